@@ -17,8 +17,10 @@ use kontiki_routes::policy::{Policy, contains};
 pub use self::basic::PasswordChecker;
 pub use self::limiter::{Limiter, Permit};
 use crate::Proxy;
-use crate::forward::Head;
-use crate::response::{Body, respond};
+use crate::error::Cause;
+use crate::head::Head;
+use crate::headers::{is_same_variable, remove_where};
+use crate::response::{Body, fail, respond};
 
 /// The effects of admitting a request.
 #[derive(Default)]
@@ -43,14 +45,9 @@ impl Admission {
     }
 
     fn set_request_headers(&mut self, headers: &mut HeaderMap) {
-        // Many frameworks do not tell `X_User` from `X-User`.
-        let spelling = |name: &HeaderName| name.as_str().replace('_', "-");
-        for reserved in self.reserved_headers.iter().map(spelling) {
-            let same = headers.keys().filter(|name| spelling(name) == reserved);
-            for name in same.cloned().collect::<Vec<_>>() {
-                headers.remove(name);
-            }
-        }
+        remove_where(headers, |name| {
+            self.reserved_headers.iter().any(|reserved| is_same_variable(name, reserved.as_str()))
+        });
         headers.extend(std::mem::take(&mut self.identity));
     }
 }
@@ -58,10 +55,14 @@ impl Admission {
 /// Fails if the rule's Ingress, or that of a guard, is closed.
 pub fn check_open(matched: &MatchedRule) -> Result<(), Response<Body>> {
     if matched.policy.iter().chain(&matched.guards).any(|it| it.is_closed) {
-        let text = "this route is closed because an annotation cannot be applied; the events of its Ingress say why";
-        return Err(respond(StatusCode::SERVICE_UNAVAILABLE, text));
+        return Err(fail(Cause::ClosedRoute));
     }
     Ok(())
+}
+
+/// Whether `admit` has anything to enforce.
+pub fn is_restricted(matched: &MatchedRule) -> bool {
+    matched.policy.iter().chain(&matched.guards).any(|it| it.is_restrictive())
 }
 
 /// Enforces all restrictions, and then adapts the request's headers. The error is the response that
@@ -94,10 +95,7 @@ async fn enforce(
     let client = head.origin.address;
     if let Some(limits) = policy.limits.as_ref().filter(|it| !contains(&it.exempt, client)) {
         let permit = proxy.0.limiter.acquire(&policy.name, client, limits);
-        // ingress-nginx responds with 503 too, so clients of existing Ingresses expect it.
-        let refusal =
-            || respond(StatusCode::SERVICE_UNAVAILABLE, "too many requests from this address");
-        admission.permits.push(permit.ok_or_else(refusal)?);
+        admission.permits.push(permit.ok_or_else(|| fail(Cause::RateLimit))?);
     }
     let basic = policy.basic_auth.as_ref().filter(|_| needs_credentials);
     let external = policy.external_auth.as_ref().filter(|_| needs_credentials);
@@ -112,7 +110,7 @@ async fn enforce(
         tally.record(contains(&policy.allow, client).then_some(()).ok_or_else(forbidden));
     }
     if let Some(auth) = basic.filter(|_| !tally.is_decided) {
-        tally.record(proxy.0.passwords.check(auth, &head.parts.headers).await);
+        tally.record(proxy.0.passwords.check(auth, client, &head.parts.headers).await);
     }
     if let Some(auth) = external.filter(|_| !tally.is_decided) {
         tally.record(external::check(proxy, auth, head, matched, admission).await);

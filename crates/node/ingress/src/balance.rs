@@ -1,11 +1,17 @@
 //! Load balancing: picks a backend by weight, and one of its endpoints round-robin.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_routes::{Backend, Port};
+
+use crate::pool::Endpoint;
+
+/// The number of random picks before all endpoints are searched in order.
+const MAX_RANDOM_PICKS: usize = 8;
 
 /// The ready endpoints of one port of a Service.
 #[derive(Debug, Default)]
@@ -14,49 +20,79 @@ pub struct Endpoints {
     /// Whether the endpoints speak HTTP/2 without TLS (`appProtocol: kubernetes.io/h2c`).
     pub is_h2c: bool,
     cursor: AtomicUsize,
+    /// The state of each address in `ready`, once `attach` has been called.
+    attached: Vec<Arc<Endpoint>>,
 }
 
 impl Endpoints {
     /// The round-robin starts at a random endpoint.
     pub fn new(ready: Vec<SocketAddr>, is_h2c: bool) -> Self {
         let cursor = SystemRandom.below(ready.len() as u64) as usize;
-        Self { ready, is_h2c, cursor: AtomicUsize::new(cursor) }
+        Self { ready, is_h2c, cursor: AtomicUsize::new(cursor), attached: Vec::new() }
     }
 
-    pub(crate) fn next(&self) -> Option<SocketAddr> {
-        let cursor = self.cursor.fetch_add(1, Ordering::Relaxed);
-        let n_ready = self.ready.len();
-        (n_ready > 0).then(|| self.ready[cursor % n_ready])
+    pub(crate) fn attach(&mut self, state_of: impl FnMut(SocketAddr) -> Arc<Endpoint>) {
+        self.attached = self.ready.iter().copied().map(state_of).collect();
+    }
+
+    pub(crate) fn find(&self, address: SocketAddr) -> Option<&Arc<Endpoint>> {
+        self.attached.iter().find(|endpoint| endpoint.address == address)
+    }
+
+    /// Picks an endpoint that has not been tried. An ejected one is only picked for its trial, or
+    /// if no other is left.
+    pub(crate) fn next(&self, tried: &[SocketAddr]) -> Option<&Arc<Endpoint>> {
+        let n_ready = self.attached.len();
+        if n_ready == 0 {
+            return None;
+        }
+        let turn = tried.is_empty().then(|| self.cursor.fetch_add(1, Ordering::Relaxed) % n_ready);
+        // Substitutes are random, because neighbours in the list are likely to share a machine.
+        let random = || SystemRandom.below(n_ready as u64) as usize;
+        let mut candidates = turn
+            .into_iter()
+            .chain(std::iter::repeat_with(random).take(MAX_RANDOM_PICKS))
+            .chain(0..n_ready)
+            .map(|idx| &self.attached[idx])
+            .filter(|endpoint| !tried.contains(&endpoint.address))
+            .peekable();
+        let first = *candidates.peek()?;
+        Some(candidates.find(|endpoint| endpoint.admits_request()).unwrap_or(first))
     }
 }
 
 /// The endpoints of all existing Service ports, by namespace, Service name and port.
 #[derive(Debug, Default)]
-pub struct Backends(HashMap<(String, String, Port), Endpoints>);
+pub struct Backends(HashMap<String, HashMap<String, Ports>>);
+
+type Ports = HashMap<Port, Arc<Endpoints>>;
 
 impl Backends {
     pub fn insert(&mut self, backend: &Backend, endpoints: Endpoints) {
-        self.0.insert(key(backend), endpoints);
+        let services = self.0.entry(backend.namespace.clone()).or_default();
+        let ports = services.entry(backend.service.clone()).or_default();
+        ports.insert(backend.port.clone(), Arc::new(endpoints));
     }
 
     /// The endpoints of a backend; `None` if its Service or port does not exist.
-    pub(crate) fn get(&self, backend: &Backend) -> Option<&Endpoints> {
-        self.0.get(&key(backend))
+    pub(crate) fn get(&self, backend: &Backend) -> Option<Arc<Endpoints>> {
+        self.0.get(&backend.namespace)?.get(&backend.service)?.get(&backend.port).cloned()
     }
 
-    pub(crate) fn addresses(&self) -> HashSet<SocketAddr> {
-        self.0.values().flat_map(|endpoints| &endpoints.ready).copied().collect()
+    /// Must not be called after `get`.
+    pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Endpoints> {
+        self.0
+            .values_mut()
+            .flat_map(HashMap::values_mut)
+            .flat_map(HashMap::values_mut)
+            .map(|endpoints| Arc::get_mut(endpoints).expect("no request uses new backends"))
     }
-}
-
-fn key(backend: &Backend) -> (String, String, Port) {
-    (backend.namespace.clone(), backend.service.clone(), backend.port.clone())
 }
 
 /// Picks a backend at random, in proportion to its weight. `None` if all weights are 0.
 pub(crate) fn choose(backends: &[Backend]) -> Option<&Backend> {
     let total: u64 = backends.iter().map(|it| u64::from(it.weight)).sum();
-    let mut remaining = SystemRandom.below(total);
+    let mut remaining = if backends.len() > 1 { SystemRandom.below(total) } else { 0 };
     backends.iter().filter(|it| it.weight > 0).find(|backend| {
         let is_chosen = remaining < u64::from(backend.weight);
         remaining = remaining.saturating_sub(u64::from(backend.weight));

@@ -1,226 +1,197 @@
-//! The bodies of requests and responses on their way through the proxy, with limits on their size
-//! and on silence.
+//! The body of a request on its way to a pod. Its beginning is kept, so that the request can be
+//! sent again.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Response, StatusCode};
-use http_body::{Body, Frame, SizeHint};
+use bytes::{Bytes, BytesMut};
+use h2::RecvStream;
+use http::{HeaderMap, header};
+use http_body::{Body, Frame};
 use hyper::body::Incoming;
-use parking_lot::Mutex;
-use tokio::time::{Instant, Sleep};
+use tokio::fs::File;
 
-use crate::access::Permit;
-use crate::response::{self, respond};
+use crate::error::{Cause, Error};
+use crate::quota::Share;
+use crate::{headers, streams};
 
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Http(#[from] hyper::Error),
-    #[error("the request's body exceeds the limit of its Ingress")]
-    TooLarge,
-    #[error("the pod stopped sending its response")]
-    Silent,
-}
+/// A request can be sent again until more than this much of its body has been read.
+const MAX_KEPT_BYTES: u64 = 64 * 1024;
+/// Limits the kept chunks too, because each of them keeps a whole buffer alive.
+const MAX_KEPT_CHUNKS: usize = 8;
+const FILE_READ_BYTES: usize = 64 * 1024;
 
-/// What a request is waiting for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
-    /// More of the body from the client.
-    AwaitingClient,
-    /// The pod's readiness to take more of the body.
-    Sending,
-    AwaitingResponse,
-}
-
-/// The longest silence in each `Stage`.
-#[derive(Debug, Clone, Copy)]
-pub struct SilenceLimits {
-    pub client: Duration,
-    pub send: Duration,
-    pub read: Duration,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Progress {
-    stage: Stage,
-    since: Instant,
-    is_read: bool,
+pub struct RequestBody {
+    source: Source,
+    length: Option<u64>,
+    /// The bytes that the source has yielded.
     n_bytes: u64,
-}
-
-/// A request body that can be passed to several attempts, as long as none of them has read from it.
-#[derive(Clone)]
-pub struct SharedBody {
-    body: Option<Arc<Mutex<Incoming>>>,
-    progress: Arc<Mutex<Progress>>,
     max_bytes: u64,
+    /// All chunks that the source has yielded, while `can_rewind`.
+    kept: Vec<Bytes>,
+    /// The index in `kept` of the next chunk.
+    position: usize,
+    can_rewind: bool,
+    /// The memory or disk space of a buffered body.
+    _share: Option<Share>,
 }
 
-impl SharedBody {
-    pub fn empty() -> Self {
-        let progress = Progress {
-            stage: Stage::AwaitingResponse,
-            since: Instant::now(),
-            is_read: false,
-            n_bytes: 0,
-        };
-        Self { body: None, progress: Arc::new(Mutex::new(progress)), max_bytes: u64::MAX }
-    }
+enum Source {
+    Ended,
+    Http1(Incoming),
+    Http2(RecvStream),
+    File(Box<File>),
+}
 
-    /// Fails if the body's announced length exceeds `max_bytes`.
-    pub fn new(
-        body: Option<Incoming>,
-        max_bytes: Option<u64>,
-    ) -> Result<Self, Response<response::Body>> {
-        let body = Self {
-            body: body.map(|body| Arc::new(Mutex::new(body))),
-            max_bytes: max_bytes.unwrap_or(u64::MAX),
-            ..Self::empty()
-        };
-        body.check_size()?;
-        Ok(body)
-    }
-
-    pub fn is_unread(&self) -> bool {
-        !self.progress.lock().is_read
-    }
-
-    /// Fails if the body is known to be too large.
-    pub fn check_size(&self) -> Result<(), Response<response::Body>> {
-        let n_read = self.progress.lock().n_bytes;
-        if n_read.max(self.size_hint().lower()) <= self.max_bytes {
-            return Ok(());
-        }
-        let text = format!("the request's body is larger than {} bytes", self.max_bytes);
-        Err(respond(StatusCode::PAYLOAD_TOO_LARGE, &text))
-    }
-
-    /// Completes when the request has made no progress for too long, counting from the first poll.
-    pub async fn silence(&self, limits: SilenceLimits) -> Stage {
-        let start = Instant::now();
-        // The stage may change to one with a shorter limit during a sleep.
-        let shortest = limits.client.min(limits.send).min(limits.read);
-        loop {
-            let Progress { stage, since, .. } = *self.progress.lock();
-            let limit = match stage {
-                Stage::AwaitingClient => limits.client,
-                Stage::Sending => limits.send,
-                Stage::AwaitingResponse => limits.read,
-            };
-            let (deadline, now) = (since.max(start) + limit, Instant::now());
-            if deadline <= now {
-                return stage;
-            }
-            tokio::time::sleep_until(deadline.min(now + shortest)).await;
-        }
+impl Default for RequestBody {
+    fn default() -> Self {
+        Self::new(Source::Ended, Some(0))
     }
 }
 
-impl Body for SharedBody {
-    type Data = Bytes;
-    type Error = Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let Some(body) = &self.body else {
-            return Poll::Ready(None);
-        };
-        let polled = Pin::new(&mut *body.lock()).poll_frame(context);
-        let (stage, n_bytes) = match &polled {
-            Poll::Pending => (Stage::AwaitingClient, 0),
-            Poll::Ready(Some(Ok(frame))) => {
-                let is_last = frame.is_trailers() || self.is_end_stream();
-                let stage = if is_last { Stage::AwaitingResponse } else { Stage::Sending };
-                (stage, frame.data_ref().map_or(0, Bytes::len))
-            }
-            Poll::Ready(_) => (Stage::AwaitingResponse, 0),
-        };
-        let mut progress = self.progress.lock();
-        if polled.is_ready() || progress.stage != stage {
-            (progress.stage, progress.since) = (stage, Instant::now());
-        }
-        progress.is_read = true;
-        progress.n_bytes += n_bytes as u64;
-        if progress.n_bytes > self.max_bytes {
-            return Poll::Ready(Some(Err(Error::TooLarge)));
-        }
-        polled.map_err(Error::Http)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(|it| it.lock().is_end_stream())
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or(SizeHint::with_exact(0), |it| it.lock().size_hint())
-    }
-}
-
-/// The body of a pod's response.
-pub struct ResponseBody {
-    body: Incoming,
-    read_timeout: Option<Duration>,
-    /// Runs while the proxy waits for the pod, but not while it waits for a slow client.
-    timer: Option<Pin<Box<Sleep>>>,
-    /// In a streaming call, data from the client also extends the timer.
-    request: Arc<Mutex<Progress>>,
-    /// The request counts against its client's limits until the response ends.
-    _permits: Vec<Permit>,
-}
-
-impl ResponseBody {
-    pub fn new(
-        body: Incoming,
-        request: &SharedBody,
-        read_timeout: Option<Duration>,
-        permits: Vec<Permit>,
-    ) -> Self {
+impl RequestBody {
+    fn new(source: Source, length: Option<u64>) -> Self {
         Self {
-            body,
-            read_timeout,
-            timer: None,
-            request: Arc::clone(&request.progress),
-            _permits: permits,
+            source,
+            length,
+            n_bytes: 0,
+            max_bytes: u64::MAX,
+            kept: Vec::new(),
+            position: 0,
+            can_rewind: true,
+            _share: None,
         }
+    }
+
+    pub fn from_http1(body: Incoming) -> Self {
+        match body.size_hint().exact() {
+            Some(0) => Self::default(),
+            length => Self::new(Source::Http1(body), length),
+        }
+    }
+
+    /// h2 has validated `Content-Length`, and resets the stream if the body has another length.
+    pub fn from_http2(stream: RecvStream, headers: &HeaderMap) -> Self {
+        if stream.is_end_stream() {
+            return Self::default();
+        }
+        let length = headers.get(header::CONTENT_LENGTH);
+        Self::new(Source::Http2(stream), length.and_then(|it| it.to_str().ok()?.parse().ok()))
+    }
+
+    pub fn from_memory(data: Bytes, share: Share) -> Self {
+        let n_bytes = data.len() as u64;
+        let kept = if data.is_empty() { Vec::new() } else { vec![data] };
+        Self { n_bytes, kept, _share: Some(share), ..Self::new(Source::Ended, Some(n_bytes)) }
+    }
+
+    pub fn from_file(file: File, length: u64, share: Share) -> Self {
+        Self { _share: Some(share), ..Self::new(Source::File(Box::new(file)), Some(length)) }
+    }
+
+    /// Limits the body's size. Fails at once if its announced length exceeds the limit.
+    pub fn limit(&mut self, max_bytes: u64) -> Result<(), Error> {
+        self.max_bytes = max_bytes;
+        match self.length {
+            Some(length) if length > max_bytes => Err(Error::BodyTooLarge(max_bytes)),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn length(&self) -> Option<u64> {
+        self.length
+    }
+
+    /// The bytes that have been read so far.
+    pub fn n_bytes(&self) -> u64 {
+        self.n_bytes
+    }
+
+    /// Whether the client has no more of the body to send.
+    pub fn is_received(&self) -> bool {
+        matches!(self.source, Source::File(_)) || self.source.is_end_stream()
+    }
+
+    /// Starts again from the first byte, and returns whether that was possible.
+    pub fn rewind(&mut self) -> bool {
+        self.position = 0;
+        self.can_rewind
+    }
+
+    /// Accounts for a frame from the source.
+    fn note(&mut self, frame: &mut Frame<Bytes>) -> Result<(), Error> {
+        self.n_bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
+        if self.n_bytes > self.max_bytes {
+            return Err(Error::BodyTooLarge(self.max_bytes));
+        }
+        if let Some(trailers) = frame.trailers_mut() {
+            // Some servers merge trailers into the headers.
+            headers::remove_where(trailers, headers::is_reserved);
+            self.source = Source::Ended;
+        }
+        let has_room = self.n_bytes <= MAX_KEPT_BYTES && self.kept.len() < MAX_KEPT_CHUNKS;
+        match frame.data_ref() {
+            Some(data) if self.can_rewind && has_room => self.kept.push(data.clone()),
+            _ => {
+                self.can_rewind = false;
+                self.kept.clear();
+            }
+        }
+        self.position = self.kept.len();
+        Ok(())
     }
 }
 
-impl Body for ResponseBody {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
-        context: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let this = self.get_mut();
-        let polled = Pin::new(&mut this.body).poll_frame(context);
-        let Some(timeout) = this.read_timeout.filter(|_| polled.is_pending()) else {
-            this.timer = None;
-            return polled.map_err(Error::Http);
+        if let Some(data) = this.kept.get(this.position) {
+            this.position += 1;
+            return Poll::Ready(Some(Ok(Frame::data(data.clone()))));
+        }
+        let Some(mut frame) = ready!(this.source.poll_frame(cx)).transpose()? else {
+            this.source = Source::Ended;
+            return Poll::Ready(None);
         };
-        let timer = this.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
-        loop {
-            ready!(timer.as_mut().poll(context));
-            let deadline = this.request.lock().since + timeout;
-            if deadline <= Instant::now() {
-                return Poll::Ready(Some(Err(Error::Silent)));
+        this.note(&mut frame)?;
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.position == self.kept.len() && self.source.is_end_stream()
+    }
+}
+
+impl Source {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        match self {
+            Self::Ended => Poll::Ready(None),
+            Self::Http1(body) => Pin::new(body).poll_frame(cx).map_err(|_| Error::InvalidBody),
+            Self::Http2(stream) => streams::poll_frame(stream, cx).map_err(|_| Error::InvalidBody),
+            Self::File(file) => {
+                let mut data = BytesMut::with_capacity(FILE_READ_BYTES);
+                let read = tokio_util::io::poll_read_buf(Pin::new(&mut **file), cx, &mut data);
+                Poll::Ready(match ready!(read) {
+                    Ok(0) => None,
+                    Ok(_) => Some(Ok(Frame::data(data.freeze()))),
+                    Err(_) => Some(Err(Cause::BufferFailed.into())),
+                })
             }
-            timer.as_mut().reset(deadline);
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        match self {
+            Self::Ended => true,
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2(stream) => stream.is_end_stream(),
+            Self::File(_) => false,
+        }
     }
 }

@@ -4,7 +4,6 @@
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use http_body_util::{Either, Full};
 use kontiki_routes::policy::Cors;
 
 use crate::filters::set_header;
@@ -63,7 +62,7 @@ impl<'a> Verdict<'a> {
 }
 
 pub fn preflight_response() -> Response<Body> {
-    let mut response = Response::new(Either::Right(Full::default()));
+    let mut response = Response::new(Body::Empty);
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }

@@ -5,104 +5,61 @@
 //! credentials.
 
 use std::convert::identity;
-use std::time::Duration;
+use std::sync::Arc;
 
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::request::Parts;
-use http::uri::{Authority, PathAndQuery, Uri};
-use http::{Method, Request, Response, StatusCode, Version};
-use http_body_util::Either;
-use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
-use kontiki_base::random::{Random as _, SystemRandom};
+use bytes::Bytes;
+use http::header::{self, HeaderValue};
+use http::uri::PathAndQuery;
+use http::{Method, Request, Response, StatusCode};
 use kontiki_routes::policy::Policy;
 use kontiki_routes::{Backend, Filter, MatchedRule};
 
-use crate::access::{self, Permit};
-use crate::balance::choose;
-use crate::body::{ResponseBody, SharedBody};
+use crate::access::{self, Admission};
+use crate::balance::{Endpoints, choose};
+use crate::body::RequestBody;
+use crate::error::Cause;
 use crate::filters::{modify_headers, modify_path, set_header};
-use crate::origin::{Client, Origin};
-use crate::response::{Body, respond};
-use crate::upstream::{self, Upstream};
+use crate::head::Head;
+use crate::origin::Client;
+use crate::record::{Outcome, Record, RecordedBody};
+use crate::response::{Body, fail, fail_with, respond};
+use crate::upstream::{self, Outgoing, Upstream};
 use crate::variables::Variables;
-use crate::{Proxy, affinity, cors, redirects, tunnel};
+use crate::{Proxy, affinity, cors, headers, nginx, path, redirects, spool};
 
-/// Headers that apply to a single connection, and must not be forwarded.
-const HOP_BY_HOP: [HeaderName; 6] = [
-    header::CONNECTION,
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-    header::EXPECT,
-];
-
-/// A request without its body.
-pub struct Head {
-    pub parts: Parts,
-    pub authority: Authority,
-    /// The host that selects the rule: in lower case, without a port.
-    pub host: String,
-    /// Whether the rules for port 443 apply.
-    pub secure: bool,
-    pub origin: Origin,
-    /// Whether this is the proxy's own request to an authentication service.
-    pub is_subrequest: bool,
-}
-
-impl Head {
-    /// The host that has selected the rule, with the port that the client has named.
-    pub fn host_and_port(&self) -> String {
-        match self.authority.port_u16() {
-            Some(port) => format!("{}:{port}", self.host),
-            None => self.host.clone(),
-        }
-    }
-}
-
-/// A client's request to switch protocols.
-pub struct Upgrade {
-    protocol: HeaderValue,
-    client_side: OnUpgrade,
-}
-
-/// Handles a request, and returns either a pod's response or one from the proxy itself.
+/// Handles a request, and returns either a pod's response or one from the proxy itself. `raw_head`
+/// has the bytes of an HTTP/1 request's head, as far as they are known.
 pub async fn handle(
     proxy: &Proxy,
-    client: Client,
-    mut request: Request<Incoming>,
-) -> Response<Body> {
-    let authority = match validate(&request) {
-        Ok(authority) => authority,
-        Err(response) => return response,
+    client: &Client,
+    request: Request<RequestBody>,
+    raw_head: Bytes,
+) -> Response<RecordedBody> {
+    let (parts, mut body) = request.into_parts();
+    let mut record = Record::start(proxy, client.address, &parts);
+    record.outcome.has_unread_body = !body.is_received();
+    let mut head = match Head::new(proxy, client, parts, raw_head) {
+        Ok(head) => head,
+        Err(response) => return record.attach(response),
     };
-    let upgrade = tunnel::requested_protocol(request.headers())
-        .map(|protocol| Upgrade { protocol, client_side: hyper::upgrade::on(&mut request) });
-    let (parts, body) = request.into_parts();
-    let head = Head {
-        origin: Origin::new(client, &parts.headers, &authority, &proxy.0.trusted_proxies),
-        host: authority.host().trim_end_matches('.').to_ascii_lowercase(),
-        secure: client.secure,
-        is_subrequest: false,
-        authority,
-        parts,
-    };
-    route(proxy, head, Some(body), upgrade).await
+    record.outcome.describe(&head);
+    let response = route(proxy, &mut head, &mut body, &mut record.outcome).await;
+    record.attach(response)
 }
 
 /// Finds the rule for a request, and follows it.
 pub async fn route(
     proxy: &Proxy,
-    head: Head,
-    body: Option<Incoming>,
-    upgrade: Option<Upgrade>,
+    head: &mut Head,
+    body: &mut RequestBody,
+    outcome: &mut Outcome,
 ) -> Response<Body> {
     let matched = proxy.0.table.load().find(head.secure, &head.host, &head.parts);
     let Some(matched) = matched else {
         let text = "no Ingress or HTTPRoute matches this host and path";
         return respond(StatusCode::NOT_FOUND, text);
     };
+    outcome.route = Some(proxy.0.metrics.get(&matched));
     if let Err(response) = access::check_open(&matched) {
         return response;
     }
@@ -114,8 +71,7 @@ pub async fn route(
     let mut response = if cors.as_ref().is_some_and(cors::Verdict::is_preflight) {
         cors::preflight_response()
     } else {
-        let forwarded = forward(proxy, &matched, head, body, upgrade).await;
-        forwarded.unwrap_or_else(identity)
+        forward(proxy, &matched, head, body, outcome).await.unwrap_or_else(identity)
     };
     if let Some(cors) = cors {
         cors.apply(response.headers_mut());
@@ -127,44 +83,37 @@ pub async fn route(
 async fn forward(
     proxy: &Proxy,
     matched: &MatchedRule,
-    mut head: Head,
-    body: Option<Incoming>,
-    upgrade: Option<Upgrade>,
+    head: &mut Head,
+    body: &mut RequestBody,
+    outcome: &mut Outcome,
 ) -> Result<Response<Body>, Response<Body>> {
-    let policy = matched.policy.as_deref();
-    redirects::check(proxy, &head, matched)?;
-    // This comes before anything adds headers, which the client could otherwise remove by naming
-    // them in `Connection`.
-    remove_hop_by_hop_headers(&mut head.parts.headers);
-    head.origin.set_forwarded_headers(&mut head.parts.headers);
-    if policy.is_some_and(|policy| policy.has_nginx_headers) {
-        set_nginx_headers(&mut head);
+    let (policy, is_nginx) = (matched.policy.as_deref(), nginx::applies_to(matched));
+    if is_nginx {
+        nginx::validate(&head.parts)?;
     }
-    let mut admission = access::admit(proxy, &mut head, matched).await?;
-    let body = SharedBody::new(body, policy.and_then(|policy| policy.max_body_bytes))?;
+    redirects::check(proxy, head, matched)?;
+    adapt_request_headers(head, is_nginx);
+    outcome.describe(head);
+    let mut admission = Admission::default();
+    if access::is_restricted(matched) {
+        // Boxed, so that the futures of other requests stay small.
+        admission = Box::pin(access::admit(proxy, head, matched)).await?;
+        outcome.permits = std::mem::take(&mut admission.permits);
+    }
+    if let Some(max_bytes) = policy.and_then(|policy| policy.max_body_bytes) {
+        body.limit(max_bytes)?;
+    }
     let backend = choose(&matched.rule.backends).filter(|it| !it.service.is_empty());
-    let backend = backend.ok_or_else(|| {
-        respond(StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend")
-    })?;
+    let backend = backend.ok_or_else(|| fail(Cause::InvalidBackend))?;
     if let Some(policy) = policy {
-        rewrite(&mut head, matched, policy)?;
+        rewrite(head, matched, policy)?;
     }
-    let filters: Vec<&Filter> = matched.rule.filters.iter().chain(&backend.filters).collect();
-    head.authority =
-        apply_request_filters(&mut head.parts, &filters, head.authority, matched.prefix_bytes);
-    let client_side = upgrade.map(|upgrade| {
-        let headers = &mut head.parts.headers;
-        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        headers.insert(header::UPGRADE, upgrade.protocol);
-        upgrade.client_side
-    });
-    let response = send(proxy, matched, backend, &head, &body).await?;
-    let read_timeout_s = policy.and_then(|policy| policy.timeouts.read_s);
-    let read_timeout = read_timeout_s.map(|seconds| Duration::from_secs(seconds.into()));
-    let permits = std::mem::take(&mut admission.permits);
-    let mut response = adapt_response(response, client_side, &body, read_timeout, permits)?;
+    let filters = matched.rule.filters.iter().chain(&backend.filters);
+    apply_request_filters(head, filters.clone(), matched.prefix_bytes);
+    let mut response = send(proxy, matched, backend, head, body, outcome).await?;
+    adapt_response_headers(&mut response, head, is_nginx)?;
     admission.set_cookies(&mut response);
-    for filter in filters.iter().filter_map(|it| it.response_header_modifier.as_ref()) {
+    for filter in filters.filter_map(|it| it.response_header_modifier.as_ref()) {
         modify_headers(response.headers_mut(), filter);
     }
     Ok(response)
@@ -175,25 +124,37 @@ async fn send(
     proxy: &Proxy,
     matched: &MatchedRule,
     backend: &Backend,
-    head: &Head,
-    body: &SharedBody,
-) -> Result<Response<Incoming>, Response<Body>> {
-    let backends = proxy.0.backends.load_full();
-    let Some(endpoints) = backends.get(backend) else {
-        let code = if matched.rule.is_missing_500 {
-            StatusCode::INTERNAL_SERVER_ERROR
-        } else {
-            StatusCode::SERVICE_UNAVAILABLE
-        };
-        return Err(respond(code, "the Service or its port does not exist"));
-    };
+    head: &mut Head,
+    body: &mut RequestBody,
+    outcome: &mut Outcome,
+) -> Result<Response<Body>, Response<Body>> {
+    let mut upstream =
+        Upstream::for_rule(matched, endpoints(proxy, matched, backend)?, head.secure);
+    if !upstream.transport.is_http2 && body.length().is_none() && needs_length(matched, head) {
+        let max_bytes = matched.policy.as_ref().and_then(|policy| policy.max_body_bytes);
+        body.limit(max_bytes.unwrap_or(spool::MAX_BODY_BYTES))?;
+        let (client, timeout) = (head.origin.address, upstream.silence.client);
+        let buffered = Box::pin(proxy.0.spool.buffer(body, client, timeout)).await?;
+        head.parts.headers.insert(header::CONTENT_LENGTH, buffered.length().unwrap_or(0).into());
+        *body = buffered;
+        // The pods may have been replaced during a long upload.
+        upstream.endpoints = endpoints(proxy, matched, backend)?;
+    }
+    if let Some(protocol) = &head.upgrade {
+        head.parts.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        head.parts.headers.insert(header::UPGRADE, protocol.clone());
+    }
     let affinity = matched.policy.as_ref().and_then(|it| it.affinity.as_ref());
-    let pinned = affinity.and_then(|it| affinity::pinned(it, &head.parts.headers, endpoints));
-    let upstream = Upstream { pinned, ..Upstream::for_rule(matched, endpoints, head.secure) };
-    let sent = upstream::send(proxy, &upstream, &head.parts, &head.authority, body).await;
-    let (mut response, address) = sent?;
-    if let Some(affinity) = affinity
-        && pinned.is_none_or(|pinned| pinned != address && affinity.change_on_failure)
+    upstream.pinned =
+        affinity.and_then(|it| affinity::pinned(it, &head.parts.headers, &upstream.endpoints));
+    let request = Outgoing {
+        parts: &head.parts,
+        authority: &head.authority,
+        raw_head: nginx::applies_to(matched).then_some(&head.raw_head[..]),
+    };
+    let mut response = upstream::send(&upstream, &request, body, outcome).await?;
+    if let (Some(affinity), Some(address)) = (affinity, outcome.upstream)
+        && upstream.pinned.is_none_or(|pinned| pinned != address && affinity.change_on_failure)
         && let Some(cookie) =
             affinity::cookie(affinity, address, &matched.rule, head.origin.is_https)
     {
@@ -202,92 +163,57 @@ async fn send(
     Ok(response)
 }
 
-/// Rejects requests that cannot be forwarded, and returns the authority of the others.
-fn validate(request: &Request<Incoming>) -> Result<Authority, Response<Body>> {
-    if request.method() == Method::CONNECT {
-        let text = "CONNECT is not supported: this is not a forward proxy";
-        return Err(respond(StatusCode::METHOD_NOT_ALLOWED, text));
-    }
-    let Some(authority) = authority(request) else {
-        return Err(respond(StatusCode::BAD_REQUEST, "the request has no valid Host header"));
-    };
-    if !has_no_dot_segments(request.uri().path()) {
-        let text = "the path must not contain `.` or `..` segments";
-        return Err(respond(StatusCode::BAD_REQUEST, text));
-    }
-    Ok(authority)
+fn endpoints(
+    proxy: &Proxy,
+    matched: &MatchedRule,
+    backend: &Backend,
+) -> Result<Arc<Endpoints>, Response<Body>> {
+    proxy.0.backends.load().get(backend).ok_or_else(|| {
+        let mut response = fail(Cause::NoService);
+        if matched.rule.is_missing_500 {
+            *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        }
+        response
+    })
 }
 
-/// Prepares a pod's response for the client's connection. If the pod switches protocols, starts a
-/// tunnel between the two.
-fn adapt_response(
-    mut response: Response<Incoming>,
-    client_side: Option<OnUpgrade>,
-    request_body: &SharedBody,
-    read_timeout: Option<Duration>,
-    mut permits: Vec<Permit>,
-) -> Result<Response<Body>, Response<Body>> {
-    *response.version_mut() = Version::HTTP_11;
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        remove_hop_by_hop_headers(response.headers_mut());
-    } else if let Some(client_side) = client_side {
-        tunnel::join(client_side, &mut response, read_timeout, std::mem::take(&mut permits));
+/// Whether an HTTP/1 pod must be told the length of the request's body.
+fn needs_length(matched: &MatchedRule, head: &Head) -> bool {
+    // Some HTTP/2 clients end even these with an empty frame, and few servers expect chunks there.
+    let is_usually_empty = matches!(head.parts.method, Method::GET | Method::HEAD);
+    head.upgrade.is_none() && (is_usually_empty || nginx::buffers_requests(matched))
+}
+
+fn adapt_request_headers(head: &mut Head, is_nginx: bool) {
+    // This comes before anything adds headers, which the client could otherwise remove by naming
+    // them in `Connection`.
+    headers::remove_hop_by_hop(&mut head.parts.headers);
+    if is_nginx {
+        nginx::adapt_headers(head);
     } else {
+        headers::remove_where(&mut head.parts.headers, |name| {
+            name == "proxy-authorization"
+                || (headers::is_unusual(name) && headers::is_reserved(name))
+        });
+    }
+    head.origin.set_forwarded_headers(&mut head.parts.headers);
+}
+
+fn adapt_response_headers(
+    response: &mut Response<Body>,
+    head: &Head,
+    is_nginx: bool,
+) -> Result<(), Response<Body>> {
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        headers::remove_hop_by_hop(response.headers_mut());
+    } else if head.upgrade.is_none() {
         let text = "the pod switched protocols without an upgrade request";
-        return Err(respond(StatusCode::BAD_GATEWAY, text));
+        return Err(fail_with(Cause::InvalidResponse, text));
     }
-    Ok(response
-        .map(|body| Either::Left(ResponseBody::new(body, request_body, read_timeout, permits))))
-}
-
-/// The request's host and port, from the URI (HTTP/2) or else from the `Host` header.
-fn authority(request: &Request<Incoming>) -> Option<Authority> {
-    let from_header = || request.headers().get(header::HOST)?.to_str().ok()?.parse().ok();
-    request.uri().authority().cloned().or_else(from_header)
-}
-
-/// Whether a path has no `.` or `..` segments. `/public/../admin` would match the route for
-/// `/public`, but the pod might serve `/admin`. Clients normally resolve such segments themselves.
-/// Servers differ in how they split a path, so encoded separators, backslashes and `;` parameters
-/// are all taken into account.
-fn has_no_dot_segments(path: &str) -> bool {
-    let path =
-        path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
-    let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
-    !path.split(['/', '\\']).any(is_dots)
-}
-
-fn remove_hop_by_hop_headers(headers: &mut HeaderMap) {
-    let lines: Vec<String> = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|line| Some(line.to_str().ok()?.to_owned()))
-        .collect();
-    for name in lines.iter().flat_map(|line| line.split(',')) {
-        headers.remove(name.trim());
+    if !is_nginx {
+        response.headers_mut().remove(header::PROXY_AUTHENTICATE);
     }
-    for name in HOP_BY_HOP {
-        headers.remove(name);
-    }
-    headers.remove("keep-alive");
-    headers.remove("proxy-connection");
-    if headers.get(header::TE).is_some_and(|te| te != "trailers") {
-        headers.remove(header::TE);
-    }
-}
-
-/// Sets the headers that applications behind ingress-nginx may rely on.
-fn set_nginx_headers(head: &mut Head) {
-    let headers = &mut head.parts.headers;
-    set_header(headers, "x-scheme", head.origin.scheme());
-    set_header(headers, "x-forwarded-scheme", head.origin.scheme());
-    if !headers.contains_key("x-request-id") {
-        let id = format!("{:016x}{:016x}", SystemRandom.bits(), SystemRandom.bits());
-        set_header(headers, "x-request-id", &id);
-    }
-    // CGI turns this header into `HTTP_PROXY`, which the application's own HTTP client would obey
-    // (httpoxy).
-    headers.remove("proxy");
+    Ok(())
 }
 
 /// Applies a policy's changes of the host and the path.
@@ -301,8 +227,10 @@ fn rewrite(head: &mut Head, matched: &MatchedRule, policy: &Policy) -> Result<()
         let uri = format!("{slash}{target}").parse::<PathAndQuery>().ok();
         // With `/static(.*)` and the target `/public/$1`, the path `/static../admin` would leave
         // `/public`.
-        let uri = uri.filter(|uri| has_no_dot_segments(uri.path()));
+        let uri = uri.filter(|uri| !path::has_dot_segments(uri.path()));
         head.parts.uri = uri.ok_or_else(|| invalid("the rewritten path is invalid"))?.into();
+    } else if let Some(sent) = head.uri_with_dots.take().filter(|_| policy.has_nginx_headers) {
+        head.parts.uri = sent;
     }
     if let Some(host) = host {
         head.authority = host.parse().map_err(|_| invalid("the rewritten host is invalid"))?;
@@ -313,30 +241,32 @@ fn rewrite(head: &mut Head, matched: &MatchedRule, policy: &Policy) -> Result<()
     Ok(())
 }
 
-/// Applies header and URL rewrite filters. Returns the authority to send to the pod.
-fn apply_request_filters(
-    parts: &mut Parts,
-    filters: &[&Filter],
-    authority: Authority,
+/// Applies header and URL rewrite filters.
+fn apply_request_filters<'a>(
+    head: &mut Head,
+    filters: impl Iterator<Item = &'a Filter>,
     prefix_bytes: usize,
-) -> Authority {
-    let mut host = authority;
-    let mut path = parts.uri.path_and_query().cloned();
+) {
+    let mut path_change = None;
     for filter in filters {
         if let Some(change) = &filter.request_header_modifier {
-            modify_headers(&mut parts.headers, change);
+            // The client's `X_User` must not stand in for an `X-User` that is set or removed.
+            headers::remove_where(&mut head.parts.headers, |name| {
+                let mut changed = change.set.iter().map(|it| &it.name).chain(&change.remove);
+                headers::is_unusual(name) && changed.any(|it| headers::is_same_variable(name, it))
+            });
+            modify_headers(&mut head.parts.headers, change);
         }
         let Some(rewrite) = &filter.url_rewrite else {
             continue;
         };
-        let hostname = rewrite.hostname.as_deref();
-        if let Some(name) = hostname.and_then(|name| name.parse().ok()) {
-            host = name;
+        if let Some(name) = rewrite.hostname.as_deref().and_then(|name| name.parse().ok()) {
+            head.authority = name;
         }
-        if let Some(change) = &rewrite.path {
-            path = modify_path(&parts.uri, change, prefix_bytes);
-        }
+        path_change = rewrite.path.as_ref().or(path_change);
     }
-    parts.uri = Uri::from(path.unwrap_or_else(|| PathAndQuery::from_static("/")));
-    host
+    if let Some(change) = path_change {
+        let path = modify_path(&head.parts.uri, change, prefix_bytes);
+        head.parts.uri = path.unwrap_or_else(|| PathAndQuery::from_static("/")).into();
+    }
 }

@@ -7,39 +7,68 @@
 //! Routes, endpoints and certificates are each swapped atomically. A request uses the ones that are
 //! current when it arrives, and open connections are not affected.
 //!
+//! Each client connection has one task, which also reads and writes the connections to pods. A
+//! small request starts no task, and usually registers no timer.
+//!
 //! This crate does not read Kubernetes objects (`kontiki-routes` does), and does not decide which
 //! nodes serve which routes.
 
 mod access;
+mod access_log;
 mod affinity;
 mod balance;
 mod body;
 mod cors;
+mod error;
 mod filters;
 mod forward;
+mod head;
+mod header_case;
+mod headers;
 mod listener;
+mod metrics;
+mod nginx;
 mod origin;
+mod path;
 mod pool;
+mod quota;
+mod record;
 mod redirects;
 mod response;
+mod spool;
+mod streams;
+mod throttle;
 mod tls;
 mod tunnel;
 mod upstream;
 mod variables;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 pub use balance::{Backends, Endpoints};
 use ipnet::IpNet;
+use kontiki_base::task::{TaskKind, spawn};
 use kontiki_routes::{Certificate, Table};
 pub use listener::serve;
 pub use tls::CertificateError;
 
 use self::access::{Limiter, PasswordChecker};
-use self::pool::ConnectionPool;
+use self::access_log::AccessLog;
+use self::metrics::Registry;
+use self::pool::Pool;
+use self::spool::Spool;
 use self::tls::Certificates;
+
+/// How often idle connections to pods are checked for expiry.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(2);
+/// The series of removed routes are dropped after this many of those checks.
+const CHECKS_PER_METRICS_SWEEP: usize = 15;
 
 /// A handle to the proxy. Clones share their state.
 #[derive(Clone, Default)]
@@ -50,10 +79,14 @@ struct Shared {
     table: ArcSwap<Table>,
     backends: ArcSwap<Backends>,
     certificates: Arc<Certificates>,
-    pool: ConnectionPool,
+    pool: Pool,
     trusted_proxies: Vec<IpNet>,
     limiter: Limiter,
     passwords: PasswordChecker,
+    spool: Spool,
+    metrics: Registry,
+    access_log: ArcSwapOption<AccessLog>,
+    has_housekeeping: AtomicBool,
 }
 
 impl Proxy {
@@ -77,18 +110,52 @@ impl Proxy {
         self.0.table.store(Arc::new(table));
     }
 
-    /// Replaces the endpoints for future requests. Idle connections to removed endpoints are
-    /// closed.
-    pub fn set_backends(&self, backends: Backends) {
-        let backends = Arc::new(backends);
-        self.0.backends.store(Arc::clone(&backends));
-        self.0.pool.retain(&backends);
+    /// Replaces the endpoints for future requests. Endpoints that remain keep their connections and
+    /// their ejection. Requests to a removed endpoint go on, unless it does not respond.
+    pub fn set_backends(&self, mut backends: Backends) {
+        self.0.pool.update(&mut backends);
+        self.0.backends.store(Arc::new(backends));
     }
 
     /// Replaces the certificates, by the names of their Secrets. If one is invalid, a warning is
     /// logged and the previous one remains in use.
     pub fn set_certificates(&self, certificates: BTreeMap<String, Certificate>) {
         self.0.certificates.set(certificates);
+    }
+
+    /// Sets the directory for the temporary files of buffered request bodies. It must exist, and
+    /// should be on a disk. The default is the system's directory for temporary files.
+    pub fn set_buffer_directory(&self, directory: PathBuf) {
+        self.0.spool.set_directory(directory);
+    }
+
+    /// Writes a line of JSON to `sink` for each future request, or turns the access log off.
+    ///
+    /// A thread writes whole lines, so `sink` may block. The previous sink is dropped when the
+    /// lines of its requests have been written. This only fails if no thread can be started.
+    pub fn set_access_log(&self, sink: Option<Box<dyn Write + Send>>) -> io::Result<()> {
+        self.0.access_log.store(sink.map(AccessLog::start).transpose()?.map(Arc::new));
+        Ok(())
+    }
+
+    fn start_housekeeping(&self) {
+        if !self.0.has_housekeeping.swap(true, Ordering::Relaxed) {
+            spawn(TaskKind::Housekeeping, keep_house(Arc::downgrade(&self.0)));
+        }
+    }
+}
+
+/// Closes idle connections and removes unused metrics, for as long as the proxy exists.
+async fn keep_house(shared: Weak<Shared>) {
+    for n_checks_left in (0..CHECKS_PER_METRICS_SWEEP).rev().cycle() {
+        tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
+        let Some(shared) = shared.upgrade() else {
+            return;
+        };
+        shared.pool.close_expired();
+        if n_checks_left == 0 {
+            shared.metrics.remove_unused();
+        }
     }
 }
 

@@ -3,22 +3,39 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use http::HeaderMap;
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::uri::Authority;
 use ipnet::IpNet;
 use kontiki_routes::policy::contains;
 
-use crate::filters::set_header;
+use crate::headers::{
+    self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PORT, X_FORWARDED_PROTO, X_REAL_IP,
+};
 
 /// The maximum number of addresses that are taken from `X-Forwarded-For`.
 const MAX_HOPS: usize = 32;
 
 /// The peer of a connection.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub struct Client {
     pub address: IpAddr,
     /// Whether the client is connected over TLS.
     pub secure: bool,
+    is_trusted: bool,
+    /// `address`, formatted once for all requests of the connection.
+    address_text: HeaderValue,
+}
+
+impl Client {
+    pub fn new(address: IpAddr, secure: bool, trusted: &[IpNet]) -> Self {
+        let address_text = header_value(&address.to_string());
+        Self { address, secure, is_trusted: contains(trusted, address), address_text }
+    }
+
+    /// The address to which limits apply. A trusted proxy has none, as it carries many clients.
+    pub fn limited_address(&self) -> Option<IpAddr> {
+        (!self.is_trusted).then_some(self.address)
+    }
 }
 
 /// The client that has made a request, and the URL that it has used.
@@ -26,48 +43,59 @@ pub struct Client {
 pub struct Origin {
     pub address: IpAddr,
     pub is_https: bool,
+    address_text: HeaderValue,
     /// The client's address, followed by those of the trusted proxies in between.
-    forwarded_for: String,
-    authority: Authority,
+    forwarded_for: HeaderValue,
+    authority: HeaderValue,
     port: u16,
 }
 
 impl Origin {
     pub fn new(
-        peer: Client,
-        headers: &HeaderMap,
+        peer: &Client,
+        fields: &HeaderMap,
         authority: &Authority,
         trusted: &[IpNet],
     ) -> Self {
-        let is_trusted = contains(trusted, peer.address);
-        let forwarded = |name: &'static str| {
-            let lines = headers.get_all(name).iter().filter(move |_| is_trusted);
-            let items = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-            items.map(|item| str::from_utf8(item).unwrap_or_default().trim())
+        let mut origin = Self {
+            address: peer.address,
+            is_https: peer.secure,
+            address_text: peer.address_text.clone(),
+            forwarded_for: peer.address_text.clone(),
+            authority: header_value(authority.as_str()),
+            port: 0,
         };
-        // Each proxy appends its peer, so the last address that is not a trusted proxy is the
-        // earliest one that cannot be forged.
-        let (mut address, mut forwarded_for) = (peer.address, peer.address.to_string());
-        for hop in forwarded("x-forwarded-for").rev().take(MAX_HOPS).map_while(parse_address) {
-            (address, forwarded_for) = (hop, format!("{hop}, {forwarded_for}"));
+        let mut port = authority.port_u16();
+        if peer.is_trusted {
+            origin.follow_hops(fields, trusted);
+            let first =
+                |name: HeaderName| str::from_utf8(headers::items(fields, name).next()?).ok();
+            if let Some(scheme) = first(X_FORWARDED_PROTO) {
+                origin.is_https = ["https", "wss"].iter().any(|it| scheme.eq_ignore_ascii_case(it));
+            }
+            if let Some(host) = first(X_FORWARDED_HOST).and_then(|it| it.parse::<Authority>().ok())
+            {
+                (origin.authority, port) = (header_value(host.as_str()), host.port_u16());
+            }
+            port = first(X_FORWARDED_PORT).and_then(|it| it.parse().ok()).or(port);
+        }
+        origin.port = port.unwrap_or(if origin.is_https { 443 } else { 80 });
+        origin
+    }
+
+    /// Each proxy appends its peer, so the last address that is not a trusted proxy is the earliest
+    /// one that cannot be forged.
+    fn follow_hops(&mut self, fields: &HeaderMap, trusted: &[IpNet]) {
+        let hops: Vec<&[u8]> = headers::items(fields, X_FORWARDED_FOR).collect();
+        let mut forwarded_for = self.address.to_string();
+        for hop in hops.into_iter().rev().take(MAX_HOPS).map_while(parse_address) {
+            (self.address, forwarded_for) = (hop, format!("{hop}, {forwarded_for}"));
             if !contains(trusted, hop) {
                 break;
             }
         }
-        let is_https = forwarded("x-forwarded-proto").next().map_or(peer.secure, |scheme| {
-            scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss")
-        });
-        let host = forwarded("x-forwarded-host").next().and_then(|it| it.parse().ok());
-        let authority: Authority = host.unwrap_or_else(|| authority.clone());
-        let port = forwarded("x-forwarded-port").next().and_then(|it| it.parse().ok());
-        let default_port = if is_https { 443 } else { 80 };
-        Self {
-            address,
-            is_https,
-            forwarded_for,
-            port: port.or(authority.port_u16()).unwrap_or(default_port),
-            authority,
-        }
+        self.address_text = header_value(&self.address.to_string());
+        self.forwarded_for = header_value(&forwarded_for);
     }
 
     pub fn scheme(&self) -> &'static str {
@@ -76,17 +104,28 @@ impl Origin {
 
     /// Sets the `X-Forwarded-*` and `X-Real-IP` headers, and overwrites those that the request came
     /// with.
-    pub fn set_forwarded_headers(&self, headers: &mut HeaderMap) {
-        set_header(headers, "x-forwarded-for", &self.forwarded_for);
-        set_header(headers, "x-real-ip", &self.address.to_string());
-        set_header(headers, "x-forwarded-proto", self.scheme());
-        set_header(headers, "x-forwarded-host", self.authority.as_str());
-        set_header(headers, "x-forwarded-port", &self.port.to_string());
+    pub fn set_forwarded_headers(&self, fields: &mut HeaderMap) {
+        let port = match self.port {
+            80 => HeaderValue::from_static("80"),
+            443 => HeaderValue::from_static("443"),
+            port => port.into(),
+        };
+        fields.reserve(5);
+        fields.insert(X_FORWARDED_FOR, self.forwarded_for.clone());
+        fields.insert(X_REAL_IP, self.address_text.clone());
+        fields.insert(X_FORWARDED_PROTO, HeaderValue::from_static(self.scheme()));
+        fields.insert(X_FORWARDED_HOST, self.authority.clone());
+        fields.insert(X_FORWARDED_PORT, port);
     }
 }
 
+fn header_value(text: &str) -> HeaderValue {
+    HeaderValue::from_str(text).expect("addresses and authorities have no control characters")
+}
+
 /// Some load balancers add the client's port.
-fn parse_address(text: &str) -> Option<IpAddr> {
+fn parse_address(item: &[u8]) -> Option<IpAddr> {
+    let text = str::from_utf8(item).ok()?;
     let with_port = || text.parse::<SocketAddr>().ok().map(|it| it.ip());
     let address = text.parse::<IpAddr>().ok().or_else(with_port)?;
     Some(address.to_canonical())
@@ -95,15 +134,16 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::filters::set_header;
 
     fn forwarded(peer: &str, forwarded_for: &'static str) -> String {
         let mut headers = HeaderMap::new();
         set_header(&mut headers, "x-forwarded-for", forwarded_for);
         set_header(&mut headers, "x-forwarded-proto", "https");
         set_header(&mut headers, "x-forwarded-host", "public.io");
-        let peer = Client { address: peer.parse().unwrap(), secure: false };
         let trusted = ["10.0.0.0/8".parse().unwrap()];
-        let origin = Origin::new(peer, &headers, &Authority::from_static("a.io"), &trusted);
+        let peer = Client::new(peer.parse().unwrap(), false, &trusted);
+        let origin = Origin::new(&peer, &headers, &Authority::from_static("a.io"), &trusted);
         origin.set_forwarded_headers(&mut headers);
         let names = [
             "x-real-ip",

@@ -1,230 +1,271 @@
-//! A pool of connections to pods.
+//! The state of each endpoint, which outlives changes of the backends: its idle connections, and
+//! whether it is ejected.
 //!
-//! hyper-util's client does not fit: it pools connections by the request's host instead of the
-//! pod's address, does not return unsent requests, and cannot close its connections to a pod that
-//! has terminated.
+//! ```text
+//!  in use ── a connection fails ──▶ ejected ── after a back-off ──▶ one request as a trial
+//!    ▲                                 ▲────────── it fails ─────────────┤
+//!    └──────────────────────────────────────── it succeeds ──────────────┘
+//! ```
+//! Only failures of the network eject an endpoint. A pod's status codes do not, because any client
+//! can provoke those.
 
-use std::collections::HashMap;
-use std::io;
+use std::collections::{HashMap, VecDeque};
+use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use kontiki_base::task::{TaskKind, spawn};
-use kontiki_outbound::insecure_client_config;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use kontiki_base::backoff::Backoff;
+use kontiki_base::random::SystemRandom;
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
 
-use crate::balance::Backends;
-use crate::body::SharedBody;
+use crate::balance::{Backends, Endpoints};
+use crate::error::Cause;
+use crate::upstream::{Connection, Transport, is_unresponsive};
 
-/// How long an idle connection is pooled. It is shorter than the timeout of any common server
-/// (Node.js: 5 s), so that a request is rarely sent on a connection that the server is closing.
+/// How long an idle connection is used. It is shorter than the timeout of most servers (Node.js:
+/// 5 s), so that a request is rarely sent on a connection that the server is closing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
-const MAX_IDLE_PER_ENDPOINT: usize = 64;
+/// With fewer idle connections than a burst has requests, each burst would open new ones.
+const MAX_IDLE_PER_ENDPOINT: usize = 1024;
+/// The pauses between the trials of an ejected endpoint.
+const EJECTION: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 
-static TLS_FOR_HTTP1: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"http/1.1"));
-static TLS_FOR_HTTP2: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"h2"));
+type ByAddress = HashMap<SocketAddr, Arc<Endpoint>>;
 
-/// Idle HTTP/1.1 connections, and one shared HTTP/2 connection per endpoint.
 #[derive(Default)]
-pub struct ConnectionPool {
-    idle: Arc<Mutex<HashMap<Target, Vec<IdleConnection>>>>,
-    shared: Mutex<HashMap<Target, http2::SendRequest<SharedBody>>>,
+pub struct Pool {
+    /// The endpoints of the current backends.
+    listed: Mutex<ByAddress>,
+    /// Authentication services outside of the cluster, while they are in use.
+    external: Mutex<ByAddress>,
 }
 
-/// An endpoint, and the protocol that it speaks.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Target {
+impl Pool {
+    /// Attaches their state to new backends, and retires the endpoints that these lack.
+    pub fn update(&self, backends: &mut Backends) {
+        let mut listed = self.listed.lock();
+        let mut previous = std::mem::take(&mut *listed);
+        for endpoints in backends.all_mut() {
+            endpoints.attach(|address| {
+                let kept = || previous.remove(&address).unwrap_or_else(|| Endpoint::new(address));
+                Arc::clone(listed.entry(address).or_insert_with(kept))
+            });
+        }
+        for endpoint in previous.into_values() {
+            endpoint.idle.lock().take();
+            endpoint.removed.cancel();
+        }
+    }
+
+    /// Endpoints for addresses that belong to no Service.
+    pub fn external(&self, addresses: Vec<SocketAddr>) -> Endpoints {
+        let mut external = self.external.lock();
+        let mut endpoints = Endpoints::new(addresses, false);
+        endpoints.attach(|address| {
+            Arc::clone(external.entry(address).or_insert_with(|| Endpoint::new(address)))
+        });
+        endpoints
+    }
+
+    /// Closes the connections that have been idle for too long.
+    pub fn close_expired(&self) {
+        let now = Instant::now();
+        for endpoint in self.listed.lock().values() {
+            endpoint.close_expired(now);
+        }
+        self.external.lock().retain(|_, endpoint| {
+            endpoint.close_expired(now) > 0 || Arc::strong_count(endpoint) > 1
+        });
+    }
+}
+
+/// Completes if an endpoint has been removed from its Service and does not respond.
+pub type Gone = Shared<BoxFuture<'static, ()>>;
+
+pub struct Endpoint {
     pub address: SocketAddr,
-    pub is_http2: bool,
-    /// The name to ask for in the TLS handshake. `None` without TLS.
-    pub tls: Option<ServerName<'static>>,
-}
-
-/// A connection that is ready for one request.
-pub struct Connection {
-    target: Target,
-    sender: Sender,
-    was_pooled: bool,
-}
-
-enum Sender {
-    Http1(http1::SendRequest<SharedBody>),
-    Http2(http2::SendRequest<SharedBody>),
+    /// The oldest connection first. `None` once the endpoint has been removed.
+    idle: Mutex<Option<VecDeque<IdleConnection>>>,
+    /// Whether `ejection` is set, so that requests to a healthy endpoint need not lock it.
+    is_ejected: AtomicBool,
+    ejection: Mutex<Option<Ejection>>,
+    removed: CancellationToken,
+    gone: OnceLock<Gone>,
 }
 
 struct IdleConnection {
-    sender: http1::SendRequest<SharedBody>,
+    connection: Box<Connection>,
     until: Instant,
 }
 
-/// A failed attempt to send a request to a pod.
-#[derive(Debug)]
-pub struct SendError {
-    pub reason: String,
-    /// Whether no part of the request was sent.
-    pub is_unsent: bool,
-    /// Whether the connection came from the pool.
-    pub was_pooled: bool,
+struct Ejection {
+    next_trial: Instant,
+    backoff: Backoff,
 }
 
-impl ConnectionPool {
-    /// Takes a connection from the pool, or opens one.
-    pub async fn connect(
-        &self,
-        target: Target,
-        timeout: Duration,
-    ) -> Result<Connection, SendError> {
-        let pooled = if target.is_http2 {
-            let shared = self.shared.lock().get(&target).cloned();
-            shared.filter(|it| !it.is_closed()).map(Sender::Http2)
-        } else {
-            self.take(&target).map(Sender::Http1)
-        };
-        let was_pooled = pooled.is_some();
-        let sender = match pooled {
-            Some(sender) => sender,
-            // Boxed, because the state of a TLS handshake would enlarge the future of every
-            // request.
-            None => match tokio::time::timeout(timeout, Box::pin(open(&target))).await {
-                Ok(opened) => opened.map_err(|error| unsent(&error))?,
-                Err(_) => return Err(unsent(&"connecting timed out")),
-            },
-        };
-        if !was_pooled && let Sender::Http2(sender) = &sender {
-            self.shared.lock().insert(target.clone(), sender.clone());
-        }
-        Ok(Connection { target, sender, was_pooled })
+impl Endpoint {
+    fn new(address: SocketAddr) -> Arc<Self> {
+        Arc::new(Self {
+            address,
+            idle: Mutex::new(Some(VecDeque::new())),
+            is_ejected: AtomicBool::new(false),
+            ejection: Mutex::default(),
+            removed: CancellationToken::new(),
+            gone: OnceLock::new(),
+        })
     }
 
-    pub async fn send(
-        &self,
-        connection: Connection,
-        request: Request<SharedBody>,
-    ) -> Result<Response<Incoming>, SendError> {
-        let sent = match connection.sender {
-            Sender::Http2(mut sender) => sender.try_send_request(request).await,
-            Sender::Http1(mut sender) => {
-                let sent = sender.try_send_request(request).await;
-                sent.inspect(|_| self.release(connection.target, sender))
+    /// Takes the most recently used connection that is still open.
+    pub fn take_idle(&self, transport: &Transport) -> Option<Box<Connection>> {
+        loop {
+            let IdleConnection { mut connection, until } = {
+                let mut idle = self.idle.lock();
+                let idle = idle.as_mut()?;
+                let idx = idle.iter().rposition(|it| it.connection.transport == *transport)?;
+                idle.remove(idx)?
+            };
+            if until > Instant::now() && connection.codec.is_open() {
+                return Some(connection);
             }
-        };
-        sent.map_err(|error| send_error(&error, connection.was_pooled))
+        }
     }
 
-    fn take(&self, target: &Target) -> Option<http1::SendRequest<SharedBody>> {
+    pub fn put_idle(&self, connection: Box<Connection>) {
+        let until = Instant::now() + IDLE_TIMEOUT;
         let mut idle = self.idle.lock();
-        let list = idle.get_mut(target)?;
-        while let Some(IdleConnection { sender, until }) = list.pop() {
-            if sender.is_ready() && until > Instant::now() {
-                return Some(sender);
-            }
+        if let Some(idle) = idle.as_mut().filter(|idle| idle.len() < MAX_IDLE_PER_ENDPOINT) {
+            idle.push_back(IdleConnection { connection, until });
         }
-        idle.remove(target);
-        None
     }
 
-    /// Pools a connection once its response has been read completely, and closes it after
-    /// `IDLE_TIMEOUT`.
-    fn release(&self, target: Target, mut sender: http1::SendRequest<SharedBody>) {
-        let idle = Arc::clone(&self.idle);
-        spawn(TaskKind::Connection, async move {
-            if sender.ready().await.is_err() {
-                return;
-            }
-            let until = Instant::now() + IDLE_TIMEOUT;
-            {
-                let mut idle = idle.lock();
-                let list = idle.entry(target.clone()).or_default();
-                if list.len() >= MAX_IDLE_PER_ENDPOINT {
-                    return;
-                }
-                list.push(IdleConnection { sender, until });
-            }
-            tokio::time::sleep_until(until).await;
-            let mut idle = idle.lock();
-            if let Some(list) = idle.get_mut(&target) {
-                let now = Instant::now();
-                list.retain(|pooled| pooled.until > now);
-                if list.is_empty() {
-                    idle.remove(&target);
-                }
-            }
-        });
+    /// Returns the number of idle connections that remain.
+    fn close_expired(&self, now: Instant) -> usize {
+        let mut guard = self.idle.lock();
+        let Some(idle) = guard.as_mut() else {
+            return 0;
+        };
+        let n_expired = idle.iter().take_while(|it| it.until <= now).count();
+        let expired: Vec<IdleConnection> = idle.drain(..n_expired).collect();
+        let n_remaining = idle.len();
+        // Closing takes system calls, for which no request should wait.
+        drop(guard);
+        drop(expired);
+        n_remaining
     }
 
-    /// Closes pooled connections to endpoints that are not in `backends`. Requests in flight are
-    /// not affected.
-    pub fn retain(&self, backends: &Backends) {
-        let current = backends.addresses();
-        self.idle.lock().retain(|target, _| current.contains(&target.address));
-        self.shared.lock().retain(|target, _| current.contains(&target.address));
-    }
-}
-
-/// Like ingress-nginx, the proxy does not verify certificates: those of pods are usually
-/// self-signed.
-fn connector(protocol: &[u8]) -> TlsConnector {
-    let mut config = insecure_client_config().expect("ring supports TLS 1.2 and 1.3");
-    config.alpn_protocols = vec![protocol.to_vec()];
-    TlsConnector::from(Arc::new(config))
-}
-
-async fn open(target: &Target) -> io::Result<Sender> {
-    let stream = TcpStream::connect(target.address).await?;
-    stream.set_nodelay(true)?;
-    let Some(name) = target.tls.clone() else {
-        return handshake(stream, target).await.map_err(io::Error::other);
-    };
-    let connector = if target.is_http2 { &TLS_FOR_HTTP2 } else { &TLS_FOR_HTTP1 };
-    let stream = connector.connect(name, stream).await?;
-    handshake(stream, target).await.map_err(io::Error::other)
-}
-
-async fn handshake<S>(stream: S, target: &Target) -> hyper::Result<Sender>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let stream = TokioIo::new(stream);
-    if target.is_http2 {
-        let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
-        drive(connection, target.address);
-        return Ok(Sender::Http2(sender));
-    }
-    let (sender, connection) = http1::handshake(stream).await?;
-    drive(connection.with_upgrades(), target.address);
-    Ok(Sender::Http1(sender))
-}
-
-fn drive(
-    connection: impl Future<Output = hyper::Result<()>> + Send + 'static,
-    address: SocketAddr,
-) {
-    spawn(TaskKind::Connection, async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%address, %error, "connection to a pod ended");
+    /// Whether a request may go to the endpoint. For an ejected one, this starts a trial.
+    pub fn admits_request(&self) -> bool {
+        if !self.is_ejected.load(Ordering::Relaxed) {
+            return true;
         }
-    });
+        let mut ejection = self.ejection.lock();
+        let Some(Ejection { next_trial, backoff }) = ejection.as_mut() else {
+            return true;
+        };
+        let now = Instant::now();
+        let is_due = *next_trial <= now;
+        if is_due {
+            *next_trial = now + backoff.next_delay(&SystemRandom);
+        }
+        is_due
+    }
+
+    /// Avoids the endpoint until a trial succeeds, and closes its idle connections.
+    pub fn eject(&self, cause: Cause) {
+        let closed = self.idle.lock().as_mut().map(std::mem::take);
+        drop(closed);
+        let mut ejection = self.ejection.lock();
+        if ejection.is_none() {
+            let mut backoff = EJECTION;
+            let next_trial = Instant::now() + backoff.next_delay(&SystemRandom);
+            *ejection = Some(Ejection { next_trial, backoff });
+            self.is_ejected.store(true, Ordering::Relaxed);
+            tracing::debug!(address = %self.address, cause = cause.label(), "ejected an endpoint");
+        }
+    }
+
+    /// Ends an ejection, because the endpoint has answered.
+    pub fn restore(&self) {
+        if self.is_ejected.load(Ordering::Relaxed) {
+            let mut ejection = self.ejection.lock();
+            *ejection = None;
+            self.is_ejected.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// A pod that terminates is removed too, and must be able to finish its requests. So the
+    /// requests that wait for a removed endpoint share one probe, which tells the two apart.
+    pub fn gone(&self) -> Gone {
+        let create = || {
+            let (address, removed) = (self.address, self.removed.clone());
+            let gone = async move {
+                removed.cancelled().await;
+                if !is_unresponsive(address).await {
+                    std::future::pending::<()>().await;
+                }
+            };
+            gone.boxed().shared()
+        };
+        self.gone.get_or_init(create).clone()
+    }
 }
 
-fn unsent(reason: &dyn std::fmt::Display) -> SendError {
-    SendError { reason: reason.to_string(), is_unsent: true, was_pooled: false }
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}", self.address)
+    }
 }
 
-fn send_error(error: &TrySendError<Request<SharedBody>>, was_pooled: bool) -> SendError {
-    SendError {
-        reason: error.error().to_string(),
-        // hyper returns the request only if it has not started to send it.
-        is_unsent: error.message().is_some(),
-        was_pooled,
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::backend;
+
+    fn address(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    fn endpoints(pool: &Pool, ports: &[u16]) -> Arc<Endpoints> {
+        let mut backends = Backends::default();
+        let ready = ports.iter().copied().map(address).collect();
+        backends.insert(&backend("web"), Endpoints::new(ready, false));
+        pool.update(&mut backends);
+        backends.get(&backend("web")).unwrap()
+    }
+
+    /// How many of 12 requests go to a port.
+    fn n_picks(endpoints: &Endpoints, port: u16) -> usize {
+        (0..12).filter(|_| endpoints.next(&[]).unwrap().address == address(port)).count()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ejected_endpoint_gets_only_trials_until_it_answers() {
+        let pool = Pool::default();
+        endpoints(&pool, &[1, 2]).find(address(1)).unwrap().eject(Cause::ConnectTimeout);
+        let web = endpoints(&pool, &[1, 2, 3]);
+        assert_eq!(n_picks(&web, 1), 0, "the ejection must survive new backends");
+        for (pause_ms, n_trials) in [(1300, 1), (1300, 0), (1300, 1)] {
+            tokio::time::advance(Duration::from_millis(pause_ms)).await;
+            assert_eq!(n_picks(&web, 1), n_trials);
+        }
+        web.find(address(1)).unwrap().restore();
+        assert_eq!(n_picks(&web, 1), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endpoints_are_used_if_all_are_ejected() {
+        let web = endpoints(&Pool::default(), &[1, 2]);
+        for port in [1, 2] {
+            web.find(address(port)).unwrap().eject(Cause::ConnectRefused);
+        }
+        assert_eq!(n_picks(&web, 1), 6);
+        assert_eq!(web.next(&[address(1)]).unwrap().address, address(2));
+        assert!(web.next(&[address(1), address(2)]).is_none());
     }
 }

@@ -6,7 +6,7 @@ use kontiki_routes::policy::HttpsRedirect;
 
 use crate::Proxy;
 use crate::filters::{RequestUrl, redirect};
-use crate::forward::Head;
+use crate::head::Head;
 use crate::response::{Body, redirect_to};
 use crate::variables::Variables;
 

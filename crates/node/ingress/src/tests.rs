@@ -1,6 +1,12 @@
 //! Sends requests through a proxy to HTTP servers in the test process.
 
 mod annotations;
+mod failures;
+mod http1_messages;
+mod http2_streams;
+mod raw;
+mod reports;
+mod shutdown;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -13,7 +19,6 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
-use kontiki_base::task::{TaskKind, spawn};
 use kontiki_routes::{Backend, Host, Listener, Port, Routes, Rule};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -83,7 +88,7 @@ async fn describe_request(
     Ok(response.body(BodyExt::boxed(StreamBody::new(frames))).unwrap())
 }
 
-fn backend(service: &str) -> Backend {
+pub fn backend(service: &str) -> Backend {
     Backend {
         namespace: "d".into(),
         service: service.into(),
@@ -162,14 +167,15 @@ async fn requests_reach_pods_with_forwarded_headers() {
     for (host, path, expected) in [
         ("other.io", "/", 404),
         ("empty.io", "/", 503),
-        ("web.io", "/a/../b", 400),
-        ("web.io", "/a/%2e%2E", 400),
+        ("web.io", "/a/../../b", 400),
         ("web.io", "/a/..%2Fb", 400),
         ("web.io", "/a/..;/b", 400),
     ] {
         let (status, _) = send(plain, request("GET", host, path), "").await;
         assert_eq!(status, expected, "{host}{path}");
     }
+    let (_, text) = send(plain, request("GET", "web.io", "/a/./b/%2e%2E/c"), "").await;
+    assert!(text.starts_with("HTTP/1.1 GET web.io/a/c "), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -270,6 +276,23 @@ async fn certificate_rotation_keeps_connections_and_ignores_invalid_certificates
     assert_eq!(call().await, expected, "the open connection must keep working");
     proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), broken)]));
     assert!(tls(secure, "rpc.io", &new_root).await.is_ok());
+}
+
+#[tokio::test]
+async fn tls_sessions_are_resumed_and_old_clients_can_name_their_protocol() {
+    let (proxy, _, secure) = proxy(vec![]).await;
+    proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), certificate("a.io").0)]));
+    let mut config = kontiki_outbound::insecure_client_config().unwrap();
+    config.alpn_protocols = vec![b"http/1.0".to_vec()];
+    let connector = TlsConnector::from(Arc::new(config));
+    for expected in [rustls::HandshakeKind::Full, rustls::HandshakeKind::Resumed] {
+        let stream = TcpStream::connect(secure).await.unwrap();
+        let name = ServerName::try_from("a.io").unwrap();
+        let mut stream = connector.connect(name, stream).await.unwrap();
+        assert_eq!(stream.get_ref().1.handshake_kind(), Some(expected));
+        raw::write(&mut stream, "GET / HTTP/1.0||").await;
+        assert!(raw::read_message(&mut stream).await.starts_with("HTTP/1.0 404"));
+    }
 }
 
 #[tokio::test]

@@ -10,8 +10,11 @@ use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::server::{ClientHello, ResolvesServerCert, ServerSessionMemoryCache};
 use rustls::sign::CertifiedKey;
+
+/// The sessions that are kept for clients of TLS 1.2 that do not support tickets.
+const MAX_SESSIONS: usize = 4096;
 
 /// Certificates by host, replaceable while connections are accepted.
 #[derive(Default)]
@@ -131,6 +134,16 @@ pub fn config(certificates: Arc<Certificates>) -> Arc<ServerConfig> {
         .with_safe_default_protocol_versions()
         .expect("ring supports TLS 1.2 and 1.3");
     let mut config = builder.with_no_client_auth().with_cert_resolver(certificates);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // rustls refuses a client whose protocols are all missing here.
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+    // Tickets let any number of clients resume. Their keys stay in memory, and rotate.
+    config.ticketer =
+        rustls::crypto::ring::Ticketer::new().expect("the system provides randomness");
+    config.send_tls13_tickets = 1;
+    config.session_storage = ServerSessionMemoryCache::new(MAX_SESSIONS);
+    // Early data can be replayed.
+    config.max_early_data_size = 0;
+    // The client knows best whether its processor has instructions for AES.
+    config.ignore_client_order = false;
     Arc::new(config)
 }

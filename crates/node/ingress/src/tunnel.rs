@@ -1,62 +1,69 @@
-//! Upgraded connections, mainly WebSockets: copies bytes in both directions until either side
-//! closes, or both have been silent for too long.
+//! Upgraded connections, mainly WebSockets: copies bytes in both directions until both sides have
+//! closed, or have been silent for too long.
 
+use std::io;
 use std::time::Duration;
 
-use http::Response;
-use http::header::{self, HeaderMap, HeaderValue};
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use kontiki_base::task::{TaskKind, spawn};
+use bytes::Bytes;
+use http::Version;
+use http::header::{self, HeaderValue};
+use http::request::Parts;
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
 use crate::access::Permit;
+use crate::headers::has_connection_option;
+use crate::pool::Gone;
+use crate::upstream::PodIo;
 
 /// The protocol to which a request wants to upgrade. Upgrades to another version of HTTP are
 /// ignored, because the requests within would bypass routes and filters.
-pub fn requested_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
-    let is_upgrade = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|line| line.to_str().ok())
-        .flat_map(|line| line.split(','))
-        .any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
-    let is_http = |protocol: &HeaderValue| {
-        let protocol = String::from_utf8_lossy(protocol.as_bytes()).to_ascii_lowercase();
-        protocol.contains("http") || protocol.contains("h2")
-    };
-    headers.get(header::UPGRADE).filter(|protocol| is_upgrade && !is_http(protocol)).cloned()
+pub fn requested_protocol(request: &Parts) -> Option<HeaderValue> {
+    let protocol = request.headers.get(header::UPGRADE)?;
+    let name = String::from_utf8_lossy(protocol.as_bytes()).to_ascii_lowercase();
+    let is_http = name.contains("http") || name.contains("h2");
+    let is_upgrade =
+        request.version == Version::HTTP_11 && has_connection_option(&request.headers, "upgrade");
+    (is_upgrade && !is_http).then(|| protocol.clone())
 }
 
-/// Connects the client to the pod after the pod has accepted the upgrade. The permits are held
-/// until the tunnel ends.
-pub fn join<B>(
-    client: OnUpgrade,
-    response: &mut Response<B>,
-    idle_timeout: Option<Duration>,
-    permits: Vec<Permit>,
-) {
-    let pod = hyper::upgrade::on(response);
-    spawn(TaskKind::Connection, async move {
-        let _permits = permits;
-        // The client's upgrade completes once the pod's response has been sent to it.
-        let (client, pod) = match futures::try_join!(client, pod) {
-            Ok(both) => both,
-            Err(error) => return tracing::debug!(%error, "connection upgrade failed"),
-        };
+/// The pod's side of an upgrade that the pod has accepted.
+pub struct Tunnel {
+    pub pod: Box<dyn PodIo>,
+    /// The bytes that were read together with the pod's response.
+    pub from_pod: Bytes,
+    pub gone: Gone,
+    pub idle_timeout: Option<Duration>,
+    /// The request counts against its client's limits until the tunnel ends.
+    pub permits: Vec<Permit>,
+}
+
+impl Tunnel {
+    /// `from_client` has the bytes that were read together with the request.
+    pub async fn run(self, client: impl AsyncRead + AsyncWrite + Unpin, from_client: Bytes) {
+        let Self { pod, from_pod, gone, idle_timeout, permits: _permits } = self;
         let last_read = Mutex::new(Instant::now());
-        let watch = |io| {
-            InspectReader::new(TokioIo::new(io), |_: &[u8]| *last_read.lock() = Instant::now())
+        let note_read = |_: &[u8]| *last_read.lock() = Instant::now();
+        let mut client = InspectReader::new(client, note_read);
+        let mut pod = InspectReader::new(pod, note_read);
+        let copy = async {
+            futures::try_join!(write(&mut client, &from_pod), write(&mut pod, &from_client))?;
+            tokio::io::copy_bidirectional(&mut client, &mut pod).await
         };
-        let (mut client, mut pod) = (watch(client), watch(pod));
         tokio::select! {
             // Either side may close the connection at any time, which is not an error.
-            _ = tokio::io::copy_bidirectional(&mut client, &mut pod) => {}
+            _ = copy => {}
             () = idle(&last_read, idle_timeout) => tracing::debug!("closing an idle tunnel"),
+            () = gone => tracing::debug!("closing a tunnel to an endpoint that is gone"),
         }
-    });
+    }
+}
+
+async fn write(io: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> io::Result<()> {
+    io.write_all(data).await?;
+    io.flush().await
 }
 
 /// Completes once nothing has been read for `timeout`.

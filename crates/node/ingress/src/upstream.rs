@@ -1,68 +1,100 @@
 //! Sends a request to one of several endpoints, and waits for the response's headers.
 //!
-//! A request is only retried on another endpoint if none of it was sent. The one exception is from
-//! RFC 9110, 9.2.2: a safe request without a body is retried if a pooled connection turns out to be
-//! closed.
+//! A request is sent again if the pod has certainly not processed it. A safe request (RFC 9110,
+//! 9.2.1) is also sent again if its connection fails, but not after a time-out.
 //!
 //! Time-outs limit silence, so a transfer may take any time. Only the `timeouts` of an HTTPRoute
 //! are a deadline, as the Gateway API specifies.
 
+mod connect;
+mod connection;
+mod exchange;
+mod http1;
+mod http2;
+
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{self, HeaderMap, HeaderValue};
+use http::Response;
 use http::request::Parts;
-use http::uri::{Authority, Scheme, Uri};
-use http::{Request, Response, StatusCode, Version};
-use http_body::Body as _;
-use hyper::body::Incoming;
+use http::uri::Authority;
 use kontiki_routes::MatchedRule;
 use kontiki_routes::policy::Protocol;
-use rustls::pki_types::ServerName;
 
-use crate::Proxy;
+pub use self::connect::is_unresponsive;
+pub use self::connection::{Connection, PodIo, Transport};
+pub use self::exchange::Exchange;
 use crate::balance::Endpoints;
-use crate::body::{SharedBody, SilenceLimits, Stage};
-use crate::pool::{SendError, Target};
-use crate::response::{Body, respond};
+use crate::body::RequestBody;
+use crate::error::{Cause, Error};
+use crate::pool::Endpoint;
+use crate::record::Outcome;
+use crate::response::Body;
 
-/// The default time-out for connecting, including the TLS handshake.
+/// The default time-out for connecting, and for the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default limit for silence (like nginx's `proxy_read_timeout`, `proxy_send_timeout` and
 /// `client_body_timeout`).
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of endpoints that one request is tried on.
-const MAX_ATTEMPTS: usize = 3;
+/// Maximum number of times that one request is sent.
+const MAX_SENDS: usize = 3;
+/// Maximum number of endpoints that one request tries to reach. A dead machine may have had many
+/// of them.
+const MAX_ENDPOINTS: usize = 8;
+/// Maximum size of a response's headers, and of its trailers. With HTTP/2 this also keeps their
+/// number below 6,554, from where a `HeaderMap` may panic.
+const MAX_HEADER_BYTES: usize = 128 * 1024;
 
-/// The endpoints for a request, and how to speak to them.
-pub struct Upstream<'a> {
-    pub endpoints: &'a Endpoints,
+/// A request as a pod gets it, without its body.
+pub struct Outgoing<'a> {
+    /// The version is the client's.
+    pub parts: &'a Parts,
+    pub authority: &'a Authority,
+    /// The head as the client has sent it, if header names keep their case in both directions.
+    pub raw_head: Option<&'a [u8]>,
+}
+
+/// The longest silence in each stage of a request.
+#[derive(Debug, Clone, Copy)]
+pub struct SilenceLimits {
+    /// While the proxy waits for more of the body from the client.
+    pub client: Duration,
+    /// While the pod takes no more of the body.
+    pub send: Duration,
+    /// While the proxy waits for the response's headers.
+    pub read: Duration,
+    /// After the response's headers.
+    pub response_body: Option<Duration>,
+}
+
+/// How to speak to the endpoints for a request.
+pub struct Upstream {
+    pub endpoints: Arc<Endpoints>,
     /// The endpoint to try first.
     pub pinned: Option<SocketAddr>,
-    pub is_http2: bool,
-    pub is_tls: bool,
-    /// The name to ask for in the TLS handshake, if any.
-    pub server_name: Option<ServerName<'static>>,
+    pub transport: Transport,
     pub connect_timeout: Duration,
     pub silence: SilenceLimits,
     /// The limit for all attempts together.
     pub deadline: Option<Duration>,
 }
 
-impl<'a> Upstream<'a> {
-    /// An upstream with the default time-outs, and without TLS.
-    pub fn new(endpoints: &'a Endpoints) -> Self {
+impl Upstream {
+    /// An upstream with the default time-outs.
+    pub fn new(endpoints: Arc<Endpoints>, transport: Transport) -> Self {
         Self {
             endpoints,
             pinned: None,
-            is_http2: endpoints.is_h2c,
-            is_tls: false,
-            server_name: None,
+            transport,
             connect_timeout: CONNECT_TIMEOUT,
             silence: SilenceLimits {
                 client: SILENCE_TIMEOUT,
                 send: SILENCE_TIMEOUT,
                 read: SILENCE_TIMEOUT,
+                response_body: None,
             },
             deadline: None,
         }
@@ -70,7 +102,7 @@ impl<'a> Upstream<'a> {
 
     /// An upstream with the protocol and time-outs of a rule. `secure` tells whether the client is
     /// connected over TLS.
-    pub fn for_rule(matched: &MatchedRule, endpoints: &'a Endpoints, secure: bool) -> Self {
+    pub fn for_rule(matched: &MatchedRule, endpoints: Arc<Endpoints>, secure: bool) -> Self {
         let policy = matched.policy.as_deref();
         let (is_http2, is_tls) = match policy.and_then(|policy| policy.protocol) {
             None => (endpoints.is_h2c, false),
@@ -83,144 +115,110 @@ impl<'a> Upstream<'a> {
         let deadline =
             Some(Duration::from_millis(matched.rule.timeout_ms)).filter(|it| !it.is_zero());
         let timeouts = policy.map(|policy| policy.timeouts).unwrap_or_default();
-        let limit = |seconds: Option<u32>, default: Duration| {
-            seconds.map_or(default, |seconds| Duration::from_secs(seconds.into()))
-        };
+        let limit = |seconds: Option<u32>| seconds.map(|it| Duration::from_secs(it.into()));
         let default_silence = deadline.unwrap_or_default().max(SILENCE_TIMEOUT);
-        let send = limit(timeouts.send_s, default_silence);
-        let read = limit(timeouts.read_s, default_silence);
+        let send = limit(timeouts.send_s).unwrap_or(default_silence);
+        let read = limit(timeouts.read_s).unwrap_or(default_silence);
         Self {
-            is_http2,
-            is_tls,
-            connect_timeout: limit(timeouts.connect_s, CONNECT_TIMEOUT),
+            endpoints,
+            pinned: None,
+            transport: Transport { is_http2, is_tls, server_name: None },
+            connect_timeout: limit(timeouts.connect_s).unwrap_or(CONNECT_TIMEOUT),
             silence: SilenceLimits {
                 // A limit that was raised for a streaming call must cover the client's pauses too.
                 client: send.max(read).max(default_silence),
                 send,
                 read,
+                response_body: limit(timeouts.read_s),
             },
             deadline,
-            ..Self::new(endpoints)
         }
     }
 
-    fn target(&self, address: SocketAddr) -> Target {
-        let name = || self.server_name.clone().unwrap_or(address.ip().into());
-        Target { address, is_http2: self.is_http2, tls: self.is_tls.then(name) }
+    /// The endpoint for the next attempt.
+    fn pick(&self, tried: &[SocketAddr]) -> Option<Arc<Endpoint>> {
+        if tried.len() >= MAX_ENDPOINTS {
+            return None;
+        }
+        self.pinned
+            .filter(|address| !tried.contains(address))
+            .and_then(|address| self.endpoints.find(address))
+            .filter(|endpoint| endpoint.admits_request())
+            .or_else(|| self.endpoints.next(tried))
+            .cloned()
     }
 }
 
-/// Tries endpoints until one responds, and returns its response and address. The error is the
-/// proxy's own response.
+/// Tries endpoints until one responds.
 pub async fn send(
-    proxy: &Proxy,
-    upstream: &Upstream<'_>,
-    parts: &Parts,
-    host: &Authority,
-    body: &SharedBody,
-) -> Result<(Response<Incoming>, SocketAddr), Response<Body>> {
-    let is_repeatable = parts.method.is_safe() && body.is_end_stream();
-    let attempts = async {
-        let (mut n_left, mut pinned) = (MAX_ATTEMPTS, upstream.pinned);
-        loop {
-            let Some(address) = pinned.or_else(|| upstream.endpoints.next()) else {
-                let text = "the Service has no ready endpoints";
-                return Err(respond(StatusCode::SERVICE_UNAVAILABLE, text));
-            };
-            let request = request(parts.clone(), body.clone(), host, upstream);
-            let SendError { reason, is_unsent, was_pooled } =
-                match attempt(proxy, upstream, address, request).await {
-                    Ok(response) => return Ok((response, address)),
-                    Err(Failure::Silence(stage)) => return Err(timed_out(stage)),
-                    Err(Failure::Send(error)) => error,
-                };
-            body.check_size()?;
-            n_left -= 1;
-            // If only a pooled connection was closed, the retry goes to the pinned pod again.
-            pinned = pinned.filter(|_| was_pooled && n_left > 1);
-            let can_retry = (is_unsent && body.is_unread()) || (was_pooled && is_repeatable);
-            if !can_retry || n_left == 0 {
-                tracing::debug!(%address, reason, "request to a pod failed");
-                return Err(respond(StatusCode::BAD_GATEWAY, "the pod did not answer"));
-            }
-        }
-    };
+    upstream: &Upstream,
+    request: &Outgoing<'_>,
+    body: &mut RequestBody,
+    outcome: &mut Outcome,
+) -> Result<Response<Body>, Error> {
+    let attempts = pin!(try_endpoints(upstream, request, body, outcome));
     let Some(deadline) = upstream.deadline else {
         return attempts.await;
     };
-    let result = tokio::time::timeout(deadline, attempts).await;
-    result.unwrap_or_else(|_| Err(timed_out(Stage::AwaitingResponse)))
+    tokio::time::timeout(deadline, attempts).await.unwrap_or_else(|_| Err(Cause::Deadline.into()))
 }
 
-enum Failure {
-    Send(SendError),
-    Silence(Stage),
-}
-
-async fn attempt(
-    proxy: &Proxy,
-    upstream: &Upstream<'_>,
-    address: SocketAddr,
-    request: Request<SharedBody>,
-) -> Result<Response<Incoming>, Failure> {
-    let pool = &proxy.0.pool;
-    let connected = pool.connect(upstream.target(address), upstream.connect_timeout).await;
-    let connection = connected.map_err(Failure::Send)?;
-    let body = request.body().clone();
-    tokio::select! {
-        biased;
-        sent = pool.send(connection, request) => sent.map_err(Failure::Send),
-        stage = body.silence(upstream.silence) => Err(Failure::Silence(stage)),
+async fn try_endpoints(
+    upstream: &Upstream,
+    request: &Outgoing<'_>,
+    body: &mut RequestBody,
+    outcome: &mut Outcome,
+) -> Result<Response<Body>, Error> {
+    let mut tried = Vec::new();
+    let mut error = Error::from(Cause::NoEndpoints);
+    for n_sends in 0..MAX_SENDS {
+        let Some(mut endpoint) = upstream.pick(&tried) else {
+            break;
+        };
+        // A retry opens a connection, because other idle ones may be as stale as the last.
+        let idle = if n_sends == 0 { endpoint.take_idle(&upstream.transport) } else { None };
+        let connection = if let Some(connection) = idle {
+            outcome.start_attempt(endpoint.address);
+            connection
+        } else {
+            // Boxed, because the state of a TLS handshake would enlarge every request's future.
+            match Box::pin(connect::open(upstream, endpoint, &mut tried, outcome)).await {
+                Ok((winner, connection)) => {
+                    endpoint = winner;
+                    connection
+                }
+                Err(cause) => {
+                    error = cause.into();
+                    continue;
+                }
+            }
+        };
+        let address = endpoint.address;
+        let mut exchange =
+            Exchange::new(endpoint, connection, std::mem::take(body), upstream.silence);
+        exchange.start(request);
+        let head = poll_fn(|cx| exchange.poll_head(cx)).await;
+        outcome.has_unread_body = !exchange.is_body_received();
+        error = match head {
+            Ok(head) => return Ok(head.map(|()| Body::from_pod(exchange))),
+            Err(error) => error,
+        };
+        *body = exchange.into_body();
+        if !may_retry(error, request) || !body.rewind() {
+            break;
+        }
+        // A pod that has merely closed an idle connection may get the request again.
+        if error == Error::Failed(Cause::Unreachable) && !tried.contains(&address) {
+            tried.push(address);
+        }
     }
+    Err(error)
 }
 
-fn timed_out(stage: Stage) -> Response<Body> {
-    let (status, text) = match stage {
-        Stage::AwaitingClient => {
-            (StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request's body")
-        }
-        Stage::Sending => {
-            (StatusCode::GATEWAY_TIMEOUT, "timed out sending the request's body to the pod")
-        }
-        Stage::AwaitingResponse => {
-            (StatusCode::GATEWAY_TIMEOUT, "timed out waiting for the pod's response")
-        }
-    };
-    respond(status, text)
-}
-
-/// Builds the request in the HTTP version that the endpoints speak.
-fn request(
-    mut parts: Parts,
-    body: SharedBody,
-    host: &Authority,
-    upstream: &Upstream<'_>,
-) -> Request<SharedBody> {
-    if upstream.is_http2 {
-        parts.version = Version::HTTP_2;
-        parts.headers.remove(header::HOST);
-        let mut uri = parts.uri.into_parts();
-        let scheme = if upstream.is_tls { Scheme::HTTPS } else { Scheme::HTTP };
-        (uri.scheme, uri.authority) = (Some(scheme), Some(host.clone()));
-        parts.uri = Uri::from_parts(uri).unwrap_or_default();
-    } else {
-        parts.version = Version::HTTP_11;
-        if let Ok(host) = HeaderValue::from_str(host.as_str()) {
-            parts.headers.insert(header::HOST, host);
-        }
-        join_cookies(&mut parts.headers);
-    }
-    Request::from_parts(parts, body)
-}
-
-/// HTTP/2 may split cookies over several headers, but HTTP/1.1 requires a single one (RFC 9113,
-/// 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<&[u8]> =
-        headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if cookies.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
-    {
-        headers.insert(header::COOKIE, joined);
+fn may_retry(error: Error, request: &Outgoing<'_>) -> bool {
+    match error {
+        Error::Refused => true,
+        Error::Failed(Cause::Reset | Cause::Unreachable) => request.parts.method.is_safe(),
+        _ => false,
     }
 }

@@ -7,7 +7,7 @@ use kontiki_routes::MatchedRule;
 use kontiki_routes::template::{Part, Variable, parts};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 
-use crate::forward::Head;
+use crate::head::Head;
 
 /// The bytes that must be encoded when decoded text goes back into a path.
 const IN_PATH: &AsciiSet = &CONTROLS

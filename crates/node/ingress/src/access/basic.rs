@@ -1,10 +1,11 @@
 //! HTTP basic authentication (RFC 7617).
 //!
 //! Password hashes are slow on purpose, and anyone can make the proxy compute them. So they run
-//! outside of the agent's asynchronous threads, few at a time, and correct passwords are
-//! remembered.
+//! outside of the asynchronous threads, few at a time and one for each client, and correct
+//! passwords are remembered.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -17,12 +18,14 @@ use ring::digest;
 use tokio::sync::Semaphore;
 
 use super::password;
+use crate::error::Cause;
 use crate::filters::set_header;
-use crate::response::{Body, respond};
+use crate::quota::{Quota, client_key};
+use crate::response::{Body, fail, respond};
 
 const MAX_RUNNING: usize = 2;
 /// Beyond this many waiting requests, those whose passwords are not remembered get a 503.
-const MAX_WAITING: usize = 1024;
+const MAX_WAITING: u64 = 1024;
 /// When this many correct passwords are remembered, all are forgotten.
 const MAX_REMEMBERED: usize = 4096;
 /// `htpasswd` accepts no longer password, and SHA-crypt's time grows with the square of the length.
@@ -33,7 +36,10 @@ pub struct PasswordChecker {
     /// entry.
     correct: Mutex<HashSet<Vec<u8>>>,
     running: Arc<Semaphore>,
-    waiting: Semaphore,
+    /// One permit for each client that has a check waiting or running. So a client's flood of
+    /// guesses delays another client by a single hash.
+    turns: Mutex<HashMap<IpAddr, Arc<Semaphore>>>,
+    waiting: Arc<Quota>,
 }
 
 impl Default for PasswordChecker {
@@ -41,14 +47,20 @@ impl Default for PasswordChecker {
         Self {
             correct: Mutex::default(),
             running: Arc::new(Semaphore::new(MAX_RUNNING)),
-            waiting: Semaphore::new(MAX_WAITING),
+            turns: Mutex::default(),
+            waiting: Quota::new(MAX_WAITING),
         }
     }
 }
 
 impl PasswordChecker {
     /// Fails with a challenge unless the request has the password of one of the users.
-    pub async fn check(&self, auth: &BasicAuth, headers: &HeaderMap) -> Result<(), Response<Body>> {
+    pub async fn check(
+        &self,
+        auth: &BasicAuth,
+        client: IpAddr,
+        headers: &HeaderMap,
+    ) -> Result<(), Response<Body>> {
         let (user, password) = credentials(headers).ok_or_else(|| challenge(auth))?;
         let hash = auth.users.get(&user).ok_or_else(|| challenge(auth))?.clone();
         let pair = [&hash.len().to_be_bytes(), hash.as_bytes(), &password].concat();
@@ -57,20 +69,22 @@ impl PasswordChecker {
         if is_remembered() {
             return Ok(());
         }
-        let busy =
-            || respond(StatusCode::SERVICE_UNAVAILABLE, "too many passwords are being checked");
-        let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
+        let busy = || fail(Cause::PasswordsBusy);
+        let mut waiting = self.waiting.share(Some(client));
+        waiting.resize(1).map_err(|_| busy())?;
+        let turn = self.turn(client).acquire_owned().await.map_err(|_| busy())?;
         let running = Arc::clone(&self.running).acquire_owned().await.map_err(|_| busy())?;
         // A browser sends many requests at once, and one of the others may have finished in the
         // meantime.
         if is_remembered() {
             return Ok(());
         }
-        // The blocking task holds the permit, because the computation continues if the client
+        // The blocking task holds the permits, because the computation continues if the client
         // disconnects.
-        let verified =
-            tokio::task::spawn_blocking(move || (password::verify(&password, &hash), running));
-        let Ok((true, _running)) = verified.await else {
+        let verified = tokio::task::spawn_blocking(move || {
+            (password::verify(&password, &hash), running, turn)
+        });
+        let Ok((true, _running, _turn)) = verified.await else {
             return Err(challenge(auth));
         };
         let mut correct = self.correct.lock();
@@ -79,6 +93,12 @@ impl PasswordChecker {
         }
         correct.insert(fingerprint);
         Ok(())
+    }
+
+    fn turn(&self, client: IpAddr) -> Arc<Semaphore> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(turns.entry(client_key(client)).or_insert_with(|| Arc::new(Semaphore::new(1))))
     }
 }
 
@@ -99,4 +119,28 @@ fn challenge(auth: &BasicAuth) -> Response<Body> {
     let realm = auth.realm.replace('\\', "\\\\").replace('"', "\\\"");
     set_header(response.headers_mut(), "www-authenticate", &format!("Basic realm=\"{realm}\""));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn flood_of_one_client_does_not_hold_up_another() {
+        let checker = PasswordChecker::default();
+        let users = [("ann".to_owned(), "{PLAIN}pw".to_owned())].into();
+        let auth = BasicAuth { realm: String::new(), users };
+        let mut headers = HeaderMap::new();
+        set_header(&mut headers, "authorization", "Basic YW5uOnB3");
+        let [flooder, other] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
+        // The flooder's first hash never ends.
+        let _turn = checker.turn(flooder).acquire_owned().await.unwrap();
+        let mut flood: Vec<_> =
+            (0..MAX_WAITING).map(|_| Box::pin(checker.check(&auth, flooder, &headers))).collect();
+        flood.retain_mut(|check| check.as_mut().now_or_never().is_none());
+        assert_eq!(flood.len() as u64, MAX_WAITING * 3 / 4);
+        assert!(checker.check(&auth, other, &headers).await.is_ok());
+    }
 }

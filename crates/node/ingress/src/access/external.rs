@@ -2,6 +2,7 @@
 //! ingress-nginx.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -14,14 +15,15 @@ use kontiki_routes::policy::{ExternalAuth, is_node_local};
 use rustls::pki_types::ServerName;
 
 use super::{Admission, forbidden};
-use crate::Proxy;
-use crate::balance::Endpoints;
-use crate::body::SharedBody;
+use crate::body::RequestBody;
+use crate::error::Cause;
 use crate::filters::set_header;
-use crate::forward::{self, Head};
-use crate::response::{Body, redirect_to, respond};
-use crate::upstream::{self, Upstream};
+use crate::head::Head;
+use crate::record::Outcome;
+use crate::response::{Body, fail_with, redirect_to, respond};
+use crate::upstream::{self, Outgoing, Transport, Upstream};
 use crate::variables::Variables;
+use crate::{Proxy, forward};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -54,8 +56,7 @@ pub async fn check(
     admission: &mut Admission,
 ) -> Result<(), Response<Body>> {
     let failed = |error: Error| {
-        let text = format!("the authentication service failed: {error}");
-        respond(StatusCode::INTERNAL_SERVER_ERROR, &text)
+        fail_with(Cause::AuthService, &format!("{}: {error}", Cause::AuthService.text()))
     };
     let variables = Variables { head, matched };
     let (status, headers) = ask(proxy, auth, &variables).await.map_err(failed)?;
@@ -105,9 +106,14 @@ async fn ask(
     let parts = subrequest(auth, variables).ok_or(Error::InvalidUrl)?;
     let response = match &auth.authority {
         Some(authority) => {
-            let authority = authority.parse().map_err(|_| Error::InvalidUrl)?;
-            // Boxed, so that the futures of requests without external authentication stay small.
-            Box::pin(send(proxy, auth, &authority, &parts)).await?
+            let authority: Authority = authority.parse().map_err(|_| Error::InvalidUrl)?;
+            let request = Outgoing {
+                parts: &parts,
+                authority: &authority,
+                raw_head: Some(&head.raw_head[..]),
+            };
+            // Boxed, so that the futures of requests with other restrictions stay small.
+            Box::pin(send(proxy, auth, &request)).await?
         }
         None => {
             let head = Head {
@@ -117,10 +123,15 @@ async fn ask(
                 secure: auth.is_https,
                 origin: head.origin.clone(),
                 is_subrequest: true,
+                upgrade: None,
+                uri_with_dots: None,
+                raw_head: head.raw_head.clone(),
             };
-            route_locally(proxy, head).await.into_parts().0
+            route_locally(proxy, head).await
         }
     };
+    let (response, body) = response.into_parts();
+    body.discard();
     Ok((response.status, response.headers))
 }
 
@@ -153,38 +164,40 @@ fn subrequest(auth: &ExternalAuth, variables: &Variables<'_>) -> Option<Parts> {
 
 /// Routes a subrequest by the proxy's own rules, because this node may be unable to reach the
 /// host's public address.
-fn route_locally(proxy: &Proxy, head: Head) -> BoxFuture<'_, Response<Body>> {
-    Box::pin(forward::route(proxy, head, None, None))
+fn route_locally(proxy: &Proxy, mut head: Head) -> BoxFuture<'_, Response<Body>> {
+    Box::pin(async move {
+        forward::route(proxy, &mut head, &mut RequestBody::default(), &mut Outcome::default()).await
+    })
 }
 
 async fn send(
     proxy: &Proxy,
     auth: &ExternalAuth,
-    authority: &Authority,
-    parts: &Parts,
-) -> Result<http::response::Parts, Error> {
-    let host = authority.host().trim_matches(['[', ']']);
-    let backends = proxy.0.backends.load_full();
-    let resolved;
+    request: &Outgoing<'_>,
+) -> Result<Response<Body>, Error> {
+    let host = request.authority.host().trim_matches(['[', ']']);
     let endpoints = match &auth.service {
-        Some(service) => backends.get(service).ok_or(Error::NoService)?,
+        Some(service) => proxy.0.backends.load().get(service).ok_or(Error::NoService)?,
         None => {
             let default_port = if auth.is_https { 443 } else { 80 };
-            resolved = resolve(host, authority.port_u16().unwrap_or(default_port)).await?;
-            &resolved
+            let addresses =
+                resolve(host, request.authority.port_u16().unwrap_or(default_port)).await?;
+            Arc::new(proxy.0.pool.external(addresses))
         }
     };
-    let upstream = Upstream {
+    let transport = Transport {
+        is_http2: endpoints.is_h2c,
         is_tls: auth.is_https,
-        server_name: ServerName::try_from(host.to_owned()).ok(),
-        ..Upstream::new(endpoints)
+        server_name: ServerName::try_from(host.to_owned()).ok().filter(|_| auth.is_https),
     };
-    let sent = upstream::send(proxy, &upstream, parts, authority, &SharedBody::empty()).await;
-    let (response, _) = sent.map_err(|_| Error::Unreachable)?;
-    Ok(response.into_parts().0)
+    let upstream = Upstream::new(endpoints, transport);
+    let (mut body, mut outcome) = (RequestBody::default(), Outcome::default());
+    upstream::send(&upstream, request, &mut body, &mut outcome)
+        .await
+        .map_err(|_| Error::Unreachable)
 }
 
-async fn resolve(host: &str, port: u16) -> Result<Endpoints, Error> {
+async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Error> {
     let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, port)));
     let Ok(Ok(addresses)) = lookup.await else {
         return Err(Error::Unresolved);
@@ -196,5 +209,5 @@ async fn resolve(host: &str, port: u16) -> Result<Endpoints, Error> {
     // The resolver puts a family that the node can reach first.
     let is_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     addresses.retain(|address| address.is_ipv4() == is_ipv4);
-    Ok(Endpoints::new(addresses, false))
+    Ok(addresses)
 }

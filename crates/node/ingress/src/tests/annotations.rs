@@ -1,7 +1,5 @@
 //! Sends requests through a proxy whose routes come from annotated Ingresses.
 
-use std::time::Duration;
-
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_routes::ingress::{Claim, Resolver, translate};
@@ -9,7 +7,6 @@ use serde_json::{Value, json};
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::body::{SharedBody, SilenceLimits, Stage};
 
 /// `ann:pw`, encoded for basic authentication.
 const ANN: &str = "Basic YW5uOnB3";
@@ -80,9 +77,9 @@ async fn mirror_pod(acceptor: Option<TlsAcceptor>) -> SocketAddr {
     address
 }
 
-struct Site {
-    proxy: Proxy,
-    address: SocketAddr,
+pub struct Site {
+    pub proxy: Proxy,
+    pub address: SocketAddr,
 }
 
 impl Site {
@@ -93,7 +90,7 @@ impl Site {
         Self::with_pods(ingresses, pods).await
     }
 
-    async fn with_pods(ingresses: &[(&str, &str)], pods: Vec<SocketAddr>) -> Self {
+    pub async fn with_pods(ingresses: &[(&str, &str)], pods: Vec<SocketAddr>) -> Self {
         let (proxy, address, _) = proxy(vec![("web", pods, false)]).await;
         let routes = ingresses.iter().map(|(path, annotations)| {
             let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
@@ -158,6 +155,7 @@ async fn paths_and_hosts_are_rewritten() {
     ] {
         assert_eq!(site.text(path).await, format!("200 HTTP/1.1 {expected}"));
     }
+    assert_eq!(site.text("/app/./a").await, "200 HTTP/1.1 /a");
     assert!(site.text("/files../admin").await.starts_with("400"));
     let response = site.get("/app/x", &[]).await;
     assert_eq!(summary(&response, &["seen-host", "seen-x-forwarded-prefix"]), "200 web.in /app");
@@ -209,6 +207,9 @@ async fn passwords_and_source_ranges_are_enforced() {
         ("/admin", "Basic YW5uOnB4", 401),
         ("//%61dmin", "", 401),
         ("/Admin;x", "", 401),
+        ("/./admin", "", 401),
+        ("/x/../admin", "", 401),
+        ("/x/%2e%2e/Admin", "", 401),
         ("/Admin;x", ANN, 200),
         ("/office", "", 403),
         ("/local", "", 200),
@@ -222,6 +223,7 @@ async fn passwords_and_source_ranges_are_enforced() {
         let headers = [("authorization", authorization), ("x-forwarded-for", "192.0.2.1")];
         assert_eq!(site.get(path, &headers).await.status(), expected, "{path} {authorization}");
     }
+    assert_eq!(site.text("/admin/../x").await, "200 HTTP/1.1 /x", "the pod must not see /admin");
     let challenge = site.get("/admin", &[]).await;
     assert_eq!(challenge.headers()["www-authenticate"], r#"Basic realm="\"Staff\"""#);
     let admitted = site.get("/admin", &[("authorization", ANN)]).await;
@@ -346,29 +348,4 @@ async fn a_silent_tunnel_is_closed() {
     };
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
-}
-
-/// The connection is in memory, so that the paused clock only advances when all tasks wait for it.
-#[tokio::test(start_paused = true)]
-async fn an_upload_may_take_any_time_but_must_not_stall() {
-    let (mut client, server) = tokio::io::duplex(1024);
-    let (bodies, mut received) = tokio::sync::mpsc::channel(1);
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        bodies.try_send(request.into_body()).unwrap();
-        std::future::pending::<Result<Response<Empty<Bytes>>, Infallible>>()
-    });
-    let connection =
-        hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server), service);
-    spawn(TaskKind::Connection, connection);
-    client.write_all(b"PUT / HTTP/1.1\r\ncontent-length: 100\r\n\r\n").await.unwrap();
-    let body = SharedBody::new(received.recv().await, None).ok().unwrap();
-    spawn(TaskKind::Request, body.clone().collect());
-    let limit = Duration::from_secs(60);
-    let mut silence =
-        std::pin::pin!(body.silence(SilenceLimits { client: limit, send: limit, read: limit }));
-    for _ in 0..10 {
-        assert!(tokio::time::timeout(limit / 2, &mut silence).await.is_err());
-        client.write_all(b"x").await.unwrap();
-    }
-    assert_eq!(silence.await, Stage::AwaitingClient);
 }

@@ -1,0 +1,184 @@
+//! The access log: one line of JSON for each request. A thread writes the lines, and a request
+//! never waits for it: if the queue is full, the line is dropped and counted.
+//!
+//! The log has no query and no header but `User-Agent` and `X-Request-ID`, because tokens and
+//! signatures travel in both.
+
+use std::io::{self, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+use chrono::{DateTime, SecondsFormat};
+use http::header::{self, HeaderValue};
+use http::request::Parts;
+use http::{Method, Uri, Version};
+use kontiki_base::clock::{SharedClock, SystemClock};
+use kontiki_base::metrics::{FAMILIES, Metric};
+use serde::Serialize;
+
+use crate::headers::X_REQUEST_ID;
+use crate::metrics::RouteName;
+use crate::throttle::Throttle;
+
+const MAX_QUEUED_LINES: usize = 8192;
+/// The lines that one write may contain.
+const MAX_BATCH_LINES: usize = 256;
+/// Longer paths are cut.
+const MAX_PATH_BYTES: usize = 1024;
+/// Other text from the client is cut at this length.
+const MAX_TEXT_BYTES: usize = 256;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub struct AccessLog {
+    queue: SyncSender<Vec<u8>>,
+    dropped: Arc<Metric>,
+    clock: SharedClock,
+}
+
+impl AccessLog {
+    /// Starts the thread. Once the log is dropped, it writes the remaining lines and drops `sink`.
+    pub fn start(sink: Box<dyn Write + Send>) -> io::Result<Self> {
+        let (queue, lines) = sync_channel(MAX_QUEUED_LINES);
+        let dropped = FAMILIES.proxy_access_log_dropped.with_labels(&[]);
+        let lost = Arc::clone(&dropped);
+        let thread = std::thread::Builder::new().name("access log".into());
+        thread.spawn(move || write_lines(&lines, sink, &lost))?;
+        Ok(Self { queue, dropped, clock: SystemClock::shared() })
+    }
+
+    fn push(&self, line: Vec<u8>) {
+        if self.queue.try_send(line).is_err() {
+            self.dropped.inc();
+        }
+    }
+}
+
+fn write_lines(lines: &Receiver<Vec<u8>>, mut sink: Box<dyn Write + Send>, lost: &Metric) {
+    let warnings = Throttle::new(WARNING_INTERVAL);
+    while let Ok(first) = lines.recv() {
+        let batch: Vec<Vec<u8>> =
+            std::iter::once(first).chain(lines.try_iter()).take(MAX_BATCH_LINES).collect();
+        if let Err(error) = sink.write_all(&batch.concat()).and_then(|()| sink.flush()) {
+            lost.add(batch.len() as u64);
+            if warnings.admit().is_some() {
+                tracing::warn!(%error, "failed to write the access log");
+            }
+        }
+    }
+}
+
+/// The request's part of a line.
+pub struct Entry {
+    log: Arc<AccessLog>,
+    pub client: IpAddr,
+    pub host: String,
+    pub request_id: Option<HeaderValue>,
+    method: Method,
+    uri: Uri,
+    version: Version,
+    user_agent: Option<HeaderValue>,
+}
+
+/// The part of a line that is known when the response has ended.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Ending<'a> {
+    pub status: u16,
+    /// The size of the response's body.
+    pub bytes: u64,
+    pub duration_ms: f64,
+    pub route: Option<&'a RouteName>,
+    pub upstream: Option<SocketAddr>,
+    pub attempts: u32,
+    pub cause: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Line<'a> {
+    time: Option<String>,
+    client: IpAddr,
+    method: String,
+    host: String,
+    path: String,
+    protocol: &'static str,
+    #[serde(flatten)]
+    ending: Ending<'a>,
+    request_id: Option<String>,
+    user_agent: Option<String>,
+}
+
+impl Entry {
+    pub fn new(log: Arc<AccessLog>, client: IpAddr, request: &Parts) -> Box<Self> {
+        Box::new(Self {
+            log,
+            client,
+            host: String::new(),
+            request_id: request.headers.get(X_REQUEST_ID).cloned(),
+            method: request.method.clone(),
+            uri: request.uri.clone(),
+            version: request.version,
+            user_agent: request.headers.get(header::USER_AGENT).cloned(),
+        })
+    }
+
+    pub fn write(&self, ending: Ending<'_>) {
+        let now = DateTime::from_timestamp_millis(self.log.clock.unix_ms() as i64);
+        let header_text = |value: &HeaderValue| text(value.as_bytes(), MAX_TEXT_BYTES);
+        let line = Line {
+            time: now.map(|now| now.to_rfc3339_opts(SecondsFormat::Millis, true)),
+            client: self.client,
+            method: text(self.method.as_str().as_bytes(), MAX_TEXT_BYTES),
+            host: text(self.host.as_bytes(), MAX_TEXT_BYTES),
+            path: text(self.uri.path().as_bytes(), MAX_PATH_BYTES),
+            protocol: match self.version {
+                Version::HTTP_10 => "HTTP/1.0",
+                Version::HTTP_2 => "HTTP/2.0",
+                _ => "HTTP/1.1",
+            },
+            ending,
+            request_id: self.request_id.as_ref().map(header_text),
+            user_agent: self.user_agent.as_ref().map(header_text),
+        };
+        let mut line = serde_json::to_vec(&line).expect("a line has only strings and numbers");
+        line.push(b'\n');
+        self.log.push(line);
+    }
+}
+
+/// Cuts a client's text, and replaces control characters. JSON would leave some of them unescaped.
+fn text(bytes: &[u8], max_bytes: usize) -> String {
+    String::from_utf8_lossy(&bytes[..bytes.len().min(max_bytes)])
+        .replace(char::is_control, "\u{fffd}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Blocks until the sender of its channel is dropped.
+    struct Stuck(Receiver<()>);
+
+    impl Write for Stuck {
+        fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+            let _ = self.0.recv();
+            Ok(data.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn full_queue_drops_and_counts_lines() {
+        let (_keeps_stuck, stuck) = sync_channel(0);
+        let log = AccessLog::start(Box::new(Stuck(stuck))).unwrap();
+        for _ in 0..MAX_QUEUED_LINES + MAX_BATCH_LINES + 5 {
+            log.push(b"{}\n".to_vec());
+        }
+        assert!(log.dropped.get() >= 5);
+    }
+}

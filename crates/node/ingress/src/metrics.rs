@@ -1,0 +1,138 @@
+//! The series of each route's metrics. A request finds them without a lock, and they are removed
+//! after their route.
+
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use http::StatusCode;
+use kontiki_base::metrics::{FAMILIES, Histogram, Metric};
+use kontiki_routes::{MatchedRule, Rule};
+use serde::Serialize;
+
+use crate::error::Cause;
+use crate::record::CLIENT_CLOSED;
+use crate::throttle::Throttle;
+
+/// A route's failures are logged at most this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The metrics of requests that match no rule. All parts of their route's name are empty.
+pub static UNROUTED: LazyLock<RouteMetrics> =
+    LazyLock::new(|| RouteMetrics::new(RouteName::default()));
+
+/// The name of a route in metrics and logs.
+#[derive(Debug, Default, Serialize)]
+pub struct RouteName {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl RouteName {
+    /// Rules do not name their Ingress or route, so the Service of the first backend stands in.
+    fn of(matched: &MatchedRule) -> Self {
+        matched.rule.backends.first().map_or_else(Self::default, |backend| Self {
+            kind: "Service".to_owned(),
+            namespace: backend.namespace.clone(),
+            name: backend.service.clone(),
+        })
+    }
+
+    fn labels<'a>(&'a self, last: &'a str) -> [&'a str; 4] {
+        [&self.kind, &self.namespace, &self.name, last]
+    }
+}
+
+pub struct RouteMetrics {
+    pub route: RouteName,
+    pub warnings: Throttle,
+    duration: Arc<Histogram>,
+    requests: Counters<StatusCode>,
+    errors: Counters<Cause>,
+}
+
+impl RouteMetrics {
+    fn new(route: RouteName) -> Self {
+        Self {
+            duration: FAMILIES.proxy_request_duration.with_labels(&route.labels("")[..3]),
+            warnings: Throttle::new(WARNING_INTERVAL),
+            requests: Counters(ArcSwap::default()),
+            errors: Counters(ArcSwap::default()),
+            route,
+        }
+    }
+
+    pub fn observe(&self, status: StatusCode, cause: Option<Cause>, duration: Duration) {
+        self.duration.observe(duration);
+        self.requests.inc(status, || {
+            FAMILIES.proxy_requests.with_labels(&self.route.labels(&code_label(status)))
+        });
+        if let Some(cause) = cause.filter(|_| status.as_u16() >= 500) {
+            let labels = self.route.labels(cause.label());
+            self.errors.inc(cause, || FAMILIES.proxy_errors.with_labels(&labels));
+        }
+    }
+}
+
+/// Unregistered codes only show their class, so that one pod cannot use up the family's series.
+fn code_label(status: StatusCode) -> String {
+    if status.canonical_reason().is_some() || status == CLIENT_CLOSED {
+        return status.as_str().to_owned();
+    }
+    format!("{}xx", status.as_u16() / 100)
+}
+
+/// The series of a counter that differ in one label.
+struct Counters<K>(ArcSwap<Vec<(K, Arc<Metric>)>>);
+
+impl<K: Copy + PartialEq> Counters<K> {
+    fn inc(&self, key: K, look_up: impl FnOnce() -> Arc<Metric>) {
+        if let Some((_, counter)) = self.0.load().iter().find(|(known, _)| *known == key) {
+            counter.inc();
+            return;
+        }
+        let counter = look_up();
+        counter.inc();
+        self.0.rcu(|known| {
+            let mut known = Vec::clone(known);
+            known.push((key, Arc::clone(&counter)));
+            known
+        });
+    }
+}
+
+/// The metrics of the rules that have had requests, by the rule's address in memory.
+#[derive(Default)]
+pub struct Registry(ArcSwap<imbl::HashMap<usize, Entry>>);
+
+#[derive(Clone)]
+struct Entry {
+    /// Tells when the rule has been dropped, and keeps another rule from getting its address.
+    rule: Weak<Rule>,
+    metrics: Arc<RouteMetrics>,
+}
+
+impl Registry {
+    pub fn get(&self, matched: &MatchedRule) -> Arc<RouteMetrics> {
+        let key = Arc::as_ptr(&matched.rule).addr();
+        if let Some(entry) = self.0.load().get(&key) {
+            return Arc::clone(&entry.metrics);
+        }
+        let metrics = Arc::new(RouteMetrics::new(RouteName::of(matched)));
+        let entry = Entry { rule: Arc::downgrade(&matched.rule), metrics };
+        self.0.rcu(|entries| entries.update(key, entry.clone()));
+        entry.metrics
+    }
+
+    /// Removes the series that no existing rule uses.
+    pub fn remove_unused(&self) {
+        self.0.rcu(|entries| {
+            let live = entries.iter().filter(|(_, entry)| entry.rule.strong_count() > 0);
+            live.map(|(key, entry)| (*key, entry.clone())).collect::<imbl::HashMap<usize, Entry>>()
+        });
+        FAMILIES.proxy_requests.remove_unused();
+        FAMILIES.proxy_request_duration.remove_unused();
+        FAMILIES.proxy_errors.remove_unused();
+    }
+}

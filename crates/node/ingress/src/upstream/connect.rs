@@ -1,0 +1,180 @@
+//! Opens a connection to one of several endpoints. A dead machine does not refuse a connection but
+//! stays silent, so further endpoints are tried while earlier attempts are still pending.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kontiki_outbound::insecure_client_config;
+use rustls::client::Resumption;
+use socket2::SockRef;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsConnector;
+
+use super::Upstream;
+use super::connection::{Codec, Connection, PodIo, Transport};
+use super::http1::Http1;
+use super::http2::Http2;
+use crate::error::Cause;
+use crate::pool::Endpoint;
+use crate::record::Outcome;
+
+/// How long an attempt may be pending before the next one starts (as in RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// The same for the pod of a client's session, which one lost packet should not take away. Linux
+/// repeats a SYN after 1 s.
+const PINNED_ATTEMPT_DELAY: Duration = Duration::from_millis(1250);
+/// How long a removed endpoint has to answer a probe. It allows for one lost SYN too.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// NetworkPolicies recognize the proxy by a TTL that no forwarded packet has.
+const TTL: u32 = 255;
+/// The TLS sessions that are kept for resumption. rustls keeps up to eight for each server.
+const MAX_TLS_SESSIONS: usize = 4096;
+
+static TLS_FOR_HTTP1: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"http/1.1"));
+static TLS_FOR_HTTP2: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"h2"));
+
+/// Connects to `first` or to another endpoint, and adds all that it tries to `tried`.
+pub async fn open(
+    upstream: &Upstream,
+    first: Arc<Endpoint>,
+    tried: &mut Vec<SocketAddr>,
+    outcome: &mut Outcome,
+) -> Result<(Arc<Endpoint>, Box<Connection>), Cause> {
+    let (endpoint, stream) = race(upstream, first, tried, outcome).await?;
+    outcome.upstream = Some(endpoint.address);
+    let handshake = handshake(stream, endpoint.address, &upstream.transport);
+    match timeout(upstream.connect_timeout, handshake).await {
+        Ok(Ok(codec)) => {
+            endpoint.restore();
+            Ok((endpoint, Connection::new(upstream.transport.clone(), codec)))
+        }
+        // The route may name the wrong protocol, and other routes may use the endpoint rightly.
+        Ok(Err(error)) => {
+            tracing::debug!(address = %endpoint.address, %error, "handshake with a pod failed");
+            Err(Cause::Handshake)
+        }
+        Err(_) => {
+            endpoint.eject(Cause::ConnectTimeout);
+            Err(Cause::ConnectTimeout)
+        }
+    }
+}
+
+/// Returns the first TCP connection that is established, and ejects the endpoints that fail.
+async fn race(
+    upstream: &Upstream,
+    first: Arc<Endpoint>,
+    tried: &mut Vec<SocketAddr>,
+    outcome: &mut Outcome,
+) -> Result<(Arc<Endpoint>, TcpStream), Cause> {
+    let mut attempts = FuturesUnordered::new();
+    // The endpoints of `attempts` with their start times, in that order.
+    let mut pending: Vec<(Arc<Endpoint>, Instant)> = Vec::new();
+    let mut next = Some(first);
+    let mut last_cause = Cause::NoEndpoints;
+    let (winner, stream) = loop {
+        let mut delay = ATTEMPT_DELAY;
+        if let Some(endpoint) = next {
+            if upstream.pinned == Some(endpoint.address) {
+                delay = PINNED_ATTEMPT_DELAY;
+            }
+            tried.push(endpoint.address);
+            outcome.start_attempt(endpoint.address);
+            pending.push((Arc::clone(&endpoint), Instant::now()));
+            attempts.push(attempt(endpoint, upstream.connect_timeout));
+        }
+        tokio::select! {
+            biased;
+            ended = attempts.next() => match ended {
+                None => return Err(last_cause),
+                Some((endpoint, Ok(stream))) => break (endpoint, stream),
+                Some((endpoint, Err(cause))) => {
+                    pending.retain(|(other, _)| other.address != endpoint.address);
+                    if cause != Cause::ConnectFailed {
+                        endpoint.eject(cause);
+                    }
+                    last_cause = cause;
+                }
+            },
+            () = sleep(delay) => {}
+        }
+        next = upstream.pick(tried);
+    };
+    for (overtaken, started) in pending.iter().take_while(|it| it.0.address != winner.address) {
+        if started.elapsed() >= ATTEMPT_DELAY {
+            overtaken.eject(Cause::ConnectTimeout);
+        }
+    }
+    Ok((winner, stream))
+}
+
+async fn attempt(
+    endpoint: Arc<Endpoint>,
+    limit: Duration,
+) -> (Arc<Endpoint>, Result<TcpStream, Cause>) {
+    let connected = connect_within(endpoint.address, limit).await;
+    (endpoint, connected)
+}
+
+/// Whether nothing answers at an address. A refusal is an answer: a pod that terminates closes its
+/// listener first.
+pub async fn is_unresponsive(address: SocketAddr) -> bool {
+    let connected = connect_within(address, PROBE_TIMEOUT).await;
+    matches!(connected, Err(Cause::ConnectTimeout | Cause::Unreachable))
+}
+
+async fn connect_within(address: SocketAddr, limit: Duration) -> Result<TcpStream, Cause> {
+    let connected = timeout(limit, connect(address)).await.map_err(|_| Cause::ConnectTimeout)?;
+    connected.map_err(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset => Cause::ConnectRefused,
+        io::ErrorKind::TimedOut => Cause::ConnectTimeout,
+        io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => Cause::Unreachable,
+        // The node has run out of ports or files, for example.
+        _ => {
+            tracing::debug!(%address, %error, "failed to connect to a pod");
+            Cause::ConnectFailed
+        }
+    })
+}
+
+async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    match address {
+        SocketAddr::V4(_) => SockRef::from(&socket).set_ttl_v4(TTL)?,
+        SocketAddr::V6(_) => SockRef::from(&socket).set_unicast_hops_v6(TTL)?,
+    }
+    socket.set_nodelay(true)?;
+    socket.connect(address).await
+}
+
+async fn handshake(
+    stream: TcpStream,
+    address: SocketAddr,
+    transport: &Transport,
+) -> io::Result<Box<dyn Codec>> {
+    let io: Box<dyn PodIo> = if transport.is_tls {
+        let connector = if transport.is_http2 { &TLS_FOR_HTTP2 } else { &TLS_FOR_HTTP1 };
+        let name = transport.server_name.clone().unwrap_or(address.ip().into());
+        Box::new(connector.connect(name, stream).await?)
+    } else {
+        Box::new(stream)
+    };
+    if transport.is_http2 {
+        return Ok(Box::new(Http2::handshake(io, transport.is_tls).await?));
+    }
+    Ok(Box::new(Http1::new(io)))
+}
+
+/// Like ingress-nginx, the proxy does not verify certificates: those of pods are usually
+/// self-signed.
+fn connector(protocol: &[u8]) -> TlsConnector {
+    let mut config = insecure_client_config().expect("ring supports TLS 1.2 and 1.3");
+    config.alpn_protocols = vec![protocol.to_vec()];
+    config.resumption = Resumption::in_memory_sessions(MAX_TLS_SESSIONS);
+    TlsConnector::from(Arc::new(config))
+}
