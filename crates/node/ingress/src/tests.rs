@@ -4,6 +4,7 @@ mod annotations;
 mod failures;
 mod http1_messages;
 mod http2_streams;
+mod oracle;
 mod raw;
 mod reports;
 mod shutdown;
