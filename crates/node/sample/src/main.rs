@@ -6,7 +6,7 @@
 //! images. It is not a general-purpose web server.
 //!
 //! - Without arguments, it serves `GET /` (`{"pod":...,"version":...}`) and `GET /healthz` on
-//!   `$PORT` (default 8080).
+//!   `$PORT` (default 8080). `GET /stream` repeats the first page until the server stops.
 //! - `--once [WORDS...]` prints one line and exits with 0, for Jobs.
 //! - `--exit CODE [SECONDS]` exits with a code after a delay, for restart tests.
 //! - `--line MIB` prints one line of that many MiB and exits with 1, for tests of huge log lines.
@@ -26,6 +26,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long connections are still accepted after SIGTERM, so that every proxy can remove the
 /// endpoint first.
 const DRAIN_DELAY: Duration = Duration::from_millis(1500);
+const STREAM_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_HEADER_BYTES: u64 = 16 * 1024;
 
 static STOPPING: AtomicBool = AtomicBool::new(false);
@@ -120,6 +121,7 @@ fn serve_connection(stream: &TcpStream, page: &str) -> std::io::Result<()> {
         let path = head.split(' ').nth(1).unwrap_or("/");
         let (status, body) = match path {
             "/" => ("200 OK", page),
+            "/stream" => return repeat_page(stream, page),
             "/healthz" => ("200 OK", "ok\n"),
             _ => ("404 Not Found", "not found\n"),
         };
@@ -135,6 +137,22 @@ fn serve_connection(stream: &TcpStream, page: &str) -> std::io::Result<()> {
             return Ok(());
         }
     }
+}
+
+/// Sends the page again and again, as the chunks of one response.
+fn repeat_page(mut stream: &TcpStream, page: &str) -> std::io::Result<()> {
+    // A client that does not read must not hold up the exit.
+    stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
+    stream.write_all(
+        b"HTTP/1.1 200 OK\r\ncontent-type: application/x-ndjson\r\n\
+          transfer-encoding: chunked\r\nconnection: close\r\n\r\n",
+    )?;
+    let chunk = format!("{:x}\r\n{page}\r\n", page.len());
+    while !STOPPING.load(Ordering::SeqCst) {
+        stream.write_all(chunk.as_bytes())?;
+        std::thread::sleep(STREAM_INTERVAL);
+    }
+    stream.write_all(b"0\r\n\r\n")
 }
 
 /// Whether the client expects the connection to close after the response. That is the default in
