@@ -6,7 +6,7 @@
 //!
 //! A run fails as invalid if a fault had no effect or the clients got too little done.
 //! `scripts/chaos` injects each fault once, then continues for a given time, with three or five
-//! replicas.
+//! replicas. It then injects the faults of `traffic.rs`, under requests to an application.
 
 mod check;
 mod clients;
@@ -23,6 +23,7 @@ mod proxy;
 mod replicas;
 mod switch;
 mod testbed;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -55,9 +56,11 @@ struct Run {
 async fn every_fault_preserves_linearizability() {
     let replica_count = env_or("KONTIKI_CHAOS_REPLICAS", 3);
     let duration = Duration::from_secs(env_or("KONTIKI_CHAOS_SECONDS", 0));
-    // Selects the faults whose name contains this text.
-    let name_filter = std::env::var("KONTIKI_CHAOS_FAULTS").unwrap_or_default();
+    let name_filter = name_filter();
     let faults: Vec<_> = FAULTS.iter().filter(|fault| fault.name.contains(&name_filter)).collect();
+    if faults.is_empty() {
+        return;
+    }
     let is_upgraded = faults.iter().any(|fault| fault.name == UPGRADE);
     let first = previous_binary().filter(|_| is_upgraded);
     let mut testbed =
@@ -84,6 +87,28 @@ async fn every_fault_preserves_linearizability() {
     let skipped = run.faults.iter().filter(is_skipped);
     let skipped: Vec<_> = skipped.map(|fault| fault.name).collect();
     println!("faults skipped with {replica_count} replicas: {skipped:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_fault_leaves_the_application_reachable() {
+    let name_filter = name_filter();
+    let faults: Vec<_> =
+        traffic::FAULTS.into_iter().filter(|(name, _)| name.contains(&name_filter)).collect();
+    if !faults.is_empty() {
+        traffic::run(&faults).await;
+    }
+}
+
+/// The text that selects faults by their names. It may select none of one test's faults.
+fn name_filter() -> String {
+    let text = std::env::var("KONTIKI_CHAOS_FAULTS").unwrap_or_default();
+    let names: Vec<_> = FAULTS
+        .iter()
+        .map(|fault| fault.name)
+        .chain(traffic::FAULTS.map(|(name, _)| name))
+        .collect();
+    assert!(names.iter().any(|name| name.contains(&text)), "{text:?} is in none of {names:#?}");
+    text
 }
 
 /// Covers the two outages in which no connection is closed. `scripts/chaos` runs the others.

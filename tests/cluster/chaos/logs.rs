@@ -45,6 +45,15 @@ impl Logs {
         }
     }
 
+    /// Moves the logs out of the run's directory, which is about to be removed.
+    pub fn keep(&self) {
+        let kept = std::env::temp_dir().join(format!("kontiki-logs-{}", std::process::id()));
+        match std::fs::rename(&self.0, &kept) {
+            Ok(()) => eprintln!("the whole logs are in {}", kept.display()),
+            Err(error) => eprintln!("failed to move the logs to {}: {error}", kept.display()),
+        }
+    }
+
     pub fn print_tails(&self) {
         for path in self.all() {
             let log = std::fs::read(&path).unwrap_or_default();

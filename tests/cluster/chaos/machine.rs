@@ -5,6 +5,7 @@
 use std::ffi::OsStr;
 use std::io::Read as _;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
@@ -34,10 +35,27 @@ pub const ALL: Namespaces = Namespaces {
     first: "echo; while :; do sleep 1000; done",
 };
 
+/// Like `ALL`, but in the network of another machine. It has a `/run` of its own, so that nothing
+/// in memory survives a power loss. `/etc/resolv.conf` may be a link into `/run`.
+const NESTED: Namespaces = Namespaces {
+    unshare: &["--mount", "--mount-proc", "--pid", "--fork", "--kill-child"],
+    enter: ALL.enter,
+    first: r#"
+        file=$(readlink -m /etc/resolv.conf)
+        text=$(cat "$file")
+        mount -t tmpfs -o mode=755 tmpfs /run || exit
+        case $file in /run/*) mkdir -p "${file%/*}" && echo "$text" >"$file" ;; esac
+        echo; while :; do sleep 1000; done"#,
+};
+
 impl Namespaces {
     /// Starts the process that holds the namespaces, and waits until they exist.
     pub fn start(&self) -> Child {
-        let mut holder = child_command("unshare")
+        self.start_with(child_command("unshare"))
+    }
+
+    fn start_with(&self, mut unshare: Command) -> Child {
+        let mut holder = unshare
             .args(self.unshare)
             .args(["sh", "-c", self.first])
             .stdout(Stdio::piped())
@@ -49,6 +67,15 @@ impl Namespaces {
         stdout.read_exact(&mut byte).unwrap();
         holder
     }
+
+    /// The first process in the namespaces of `holder`.
+    fn first_process(&self, holder: &Child) -> Pid {
+        if self.unshare.contains(&"--fork") {
+            child_of(holder).expect("unshare has forked its child")
+        } else {
+            Pid::from_raw(holder.id().cast_signed())
+        }
+    }
 }
 
 /// A running machine.
@@ -56,7 +83,7 @@ pub struct Machine {
     holder: Child,
     /// The first process in its namespaces.
     pub first: Pid,
-    enter: &'static [&'static str],
+    namespaces: &'static Namespaces,
     switch: Arc<Switch>,
     /// Its port on the switch, numbered after the slot of its first address.
     pub port: u8,
@@ -84,24 +111,59 @@ fn child_of(process: &Child) -> Option<Pid> {
 
 impl Machine {
     /// Starts a machine with the address of `slot`.
-    pub fn boot(namespaces: &Namespaces, switch: &Arc<Switch>, slot: u8) -> Self {
+    pub fn boot(namespaces: &'static Namespaces, switch: &Arc<Switch>, slot: u8) -> Self {
         let holder = namespaces.start();
-        let first = if namespaces.unshare.contains(&"--fork") {
-            child_of(&holder).expect("unshare has forked its child")
-        } else {
-            Pid::from_raw(holder.id().cast_signed())
-        };
+        let first = namespaces.first_process(&holder);
         switch.plug(slot, "eth0", first.as_raw().cast_unsigned());
         let mut machine = Self {
             holder,
             first,
-            enter: namespaces.enter,
+            namespaces,
             switch: switch.clone(),
             port: slot,
             ip: Ipv4Addr::UNSPECIFIED,
         };
         machine.renumber(slot);
         machine
+    }
+
+    /// Adds PID and mount namespaces to this machine. Dropping the result also unplugs this one.
+    pub fn nest(&self) -> Self {
+        let holder = NESTED.start_with(self.command("unshare"));
+        Self {
+            first: NESTED.first_process(&holder),
+            holder,
+            namespaces: &NESTED,
+            switch: self.switch.clone(),
+            port: self.port,
+            ip: self.ip,
+        }
+    }
+
+    /// Replaces its namespaces by empty ones, with the address of its port.
+    pub fn reboot(&mut self) {
+        self.halt();
+        self.holder = self.namespaces.start();
+        self.first = self.namespaces.first_process(&self.holder);
+        self.switch.plug(self.port, "eth0", self.first.as_raw().cast_unsigned());
+        self.renumber(self.port);
+    }
+
+    fn halt(&mut self) {
+        // With a PID namespace, the holder exits once all processes in it have.
+        let _ = kill(self.first, Signal::SIGKILL);
+        let _ = self.holder.wait();
+        self.switch.unplug(self.port);
+    }
+
+    pub fn has_address(&self, ip: Ipv4Addr) -> bool {
+        let addresses = run_checked(self.command("ip").args(["address", "show", "dev", "eth0"]));
+        addresses.contains(&format!("inet {ip}/"))
+    }
+
+    /// The file of its network namespace.
+    pub fn network(&self) -> PathBuf {
+        format!("/proc/{}/ns/net", self.first).into()
     }
 
     /// Replaces its address with that of a slot.
@@ -131,8 +193,16 @@ impl Machine {
     /// A command that runs on this machine.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = child_command("nsenter");
-        command.args(["--target", &self.first.to_string()]).args(self.enter).arg(program);
         command
+            .args(["--target", &self.first.to_string()])
+            .args(self.namespaces.enter)
+            .arg(program);
+        command
+    }
+
+    /// Sends SIGTERM to a program in a machine's PID namespace.
+    pub fn terminate(process: &Child) {
+        kill(child_of(process).expect("the program has exited"), Signal::SIGTERM).unwrap();
     }
 
     /// Kills a program in a machine's PID namespace. `process` is only its `nsenter` parent.
@@ -149,9 +219,6 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // With a PID namespace, the holder exits once all processes in it have.
-        let _ = kill(self.first, Signal::SIGKILL);
-        let _ = self.holder.wait();
-        self.switch.unplug(self.port);
+        self.halt();
     }
 }

@@ -84,6 +84,15 @@ pub async fn send(clients: &ReplicaClients, method: &str, path: &str, body: Byte
     timeout(REQUEST_TIMEOUT, send).await.ok()?
 }
 
+/// Retries until the object exists.
+pub async fn create_object(clients: &ReplicaClients, path: &str, object: &Value) {
+    eventually(&format!("{} is created in {path}", object["metadata"]["name"]), || async {
+        let code = send(clients, "POST", path, object.to_string().into()).await?;
+        matches!(code, 201 | 409).then_some(())
+    })
+    .await;
+}
+
 async fn delete(clients: &ReplicaClients, pod: &Pod) {
     let path = format!("{PATH}/{}", pod.name);
     eventually("a pod is deleted", || async {

@@ -13,14 +13,14 @@ use futures::future::join_all;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::https::{Client, Connection};
 use kontiki_client::kubeconfig;
-use kontiki_tests::{eventually, eventually_within};
+use kontiki_tests::eventually_within;
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::node;
-use super::pods::send;
+use super::pods::create_object;
 use super::replicas::ReplicaClients;
 use super::testbed::Testbed;
 
@@ -87,11 +87,7 @@ pub async fn prepare(clients: &ReplicaClients) {
     let written = |idx| (PATH, json!({ "metadata": { "name": format!("probe-{idx}") } }));
     objects.extend((0..ROUTES * CLIENTS).map(written));
     for (path, object) in objects {
-        eventually(path, || async {
-            let code = send(clients, "POST", path, object.to_string().into()).await?;
-            matches!(code, 201 | 409).then_some(())
-        })
-        .await;
+        create_object(clients, path, &object).await;
     }
 }
 

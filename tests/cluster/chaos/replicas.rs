@@ -78,6 +78,14 @@ impl Replica {
         self.process = Some(process.unwrap());
     }
 
+    /// Boots its machine again with the same disk, and starts the replica.
+    pub fn reboot(&mut self) {
+        self.kill();
+        self.machine.reboot();
+        self.machine.divert(PEER);
+        self.run();
+    }
+
     /// `host:port` of its API.
     pub fn endpoint(&self) -> String {
         format!("{}:{API}", self.machine.ip)
@@ -370,6 +378,7 @@ impl Drop for Replicas {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.logs.print_tails();
+            self.logs.keep();
         }
     }
 }

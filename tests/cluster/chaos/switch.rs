@@ -18,6 +18,9 @@ pub const REPLICA_SLOTS: u8 = 60;
 pub const NODE_SLOT: u8 = 61;
 pub const GATEWAY_SLOT: u8 = 62;
 pub const VIRTUAL_IP_SLOT: u8 = 63;
+pub const CLIENT_SLOT: u8 = 64;
+/// The first and the last slot of the address pool.
+pub const POOL_SLOTS: [u8; 2] = [100, 109];
 const HUB_SLOT: u8 = 254;
 pub const API: u16 = 6443;
 pub const PEER: u16 = 6444;
@@ -79,7 +82,9 @@ impl Switch {
 
     /// Connects a port of the bridge to a new link in the network namespace of a process.
     pub fn plug(&self, port: u8, link: &str, process: u32) {
-        self.ip(&format!("link add port{port} type veth peer name {link} netns {process}"));
+        // A machine keeps its MAC address when it reboots.
+        let peer = format!("name {link} address 02:00:00:00:00:{port:02x} netns {process}");
+        self.ip(&format!("link add port{port} type veth peer {peer}"));
         self.ip(&format!("link set port{port} master br0 up"));
     }
 
