@@ -91,6 +91,7 @@ async fn describe_request(
 
 pub fn backend(service: &str) -> Backend {
     Backend {
+        tls: None,
         namespace: "d".into(),
         service: service.into(),
         port: Port::Number(80),
@@ -105,7 +106,7 @@ async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAd
     let proxy = Proxy::default();
     let rules = services.iter().map(|(name, ..)| Rule {
         listeners: [false, true]
-            .map(|secure| Listener { secure, host: Host::Exact(format!("{name}.io")) })
+            .map(|secure| Listener::shared(secure, Host::Exact(format!("{name}.io"))))
             .to_vec(),
         backends: vec![backend(name)],
         ..Rule::default()
