@@ -154,7 +154,7 @@ pub struct DeclaredListener {
 }
 
 /// How the certificates of clients are validated.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClientValidation {
     /// The names of the trusted `CaBundle`s.

@@ -22,6 +22,8 @@ pub struct Policy {
     pub closes_hosts: bool,
     /// Whether pods get the request headers that ingress-nginx adds.
     pub has_nginx_headers: bool,
+    /// Whether bodies of unknown length reach pods in chunks.
+    pub streams_requests: bool,
 
     /// If this is not empty, only these clients are admitted.
     pub allow: Vec<IpNet>,
@@ -149,8 +151,7 @@ pub struct Limits {
 pub enum HttpsRedirect {
     #[default]
     Never,
-    /// Redirect if the host has its own certificate, or if it is one of these hosts and the node
-    /// has a default certificate.
+    /// Redirect if the host is one of these, or has a TLS Secret of its own.
     WithCertificate(Vec<Host>),
     Always,
 }

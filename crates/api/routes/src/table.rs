@@ -143,7 +143,7 @@ impl Table {
         for candidates in all.iter().flat_map(|routes| &routes.rules) {
             table.add_rule(candidates);
         }
-        if !all.is_empty() {
+        if all.iter().any(|it| it.reserved_hosts.is_none() && it.ca_bundle.is_none()) {
             // These ports are open even without rules, and answer with 404.
             table.port_mut(None, HTTP_PORT, PortProtocol::Http);
             table.port_mut(None, HTTPS_PORT, PortProtocol::Tls);
@@ -245,7 +245,7 @@ impl Table {
         Some(entry)
     }
 
-    /// Whether the table was built from no objects.
+    /// Whether nothing is served at the shared addresses.
     pub fn is_empty(&self) -> bool {
         self.shared.is_empty()
     }
@@ -262,6 +262,11 @@ impl Table {
             })
         });
         open.collect()
+    }
+
+    /// Whether an address belongs to one Gateway, as opposed to the shared addresses.
+    pub fn is_own_address(&self, local: IpAddr) -> bool {
+        self.own.contains_key(&local.to_canonical())
     }
 
     /// The routes for a connection or a datagram that has arrived at a local address. `number` is

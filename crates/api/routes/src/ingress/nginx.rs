@@ -29,8 +29,8 @@ const DEFAULT_CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,I
 const DEFAULT_CORS_MAX_AGE_S: u32 = 1_728_000;
 
 /// Annotations and values that match the proxies' built-in behaviour. For example, the proxies
-/// stream bodies and always keep a trailing slash.
-const BUILT_IN_BEHAVIOUR: [(&str, &str); 11] = [
+/// stream responses and always keep a trailing slash.
+const BUILT_IN_BEHAVIOUR: [(&str, &str); 10] = [
     ("affinity-mode", "balanced"),
     ("affinity-mode", "persistent"),
     ("enable-access-log", "false"),
@@ -39,7 +39,6 @@ const BUILT_IN_BEHAVIOUR: [(&str, &str); 11] = [
     ("proxy-buffering", "off"),
     ("proxy-http-version", "1.1"),
     ("proxy-max-temp-file-size", "0"),
-    ("proxy-request-buffering", "off"),
     ("service-upstream", "false"),
     ("ssl-passthrough", "false"),
 ];
@@ -56,6 +55,8 @@ const APP_ROOT: Syntax<String> = Syntax {
     expected: "an absolute path other than /",
     parse: |text| syntax::template(text).filter(|it| it.starts_with('/') && it != "/"),
 };
+const SWITCH: Syntax<&str> =
+    Syntax { expected: "on or off", parse: |text| one_of(text, &["on", "off"]) };
 const AFFINITY: Syntax<&str> =
     Syntax { expected: "cookie", parse: |text| one_of(text, &["cookie"]) };
 const SAME_SITE: Syntax<&str> = Syntax {
@@ -73,6 +74,7 @@ pub fn translate(
     access::read(ingress, resolver, annotations, policy);
     policy.has_nginx_headers = true;
     policy.max_body_bytes = annotations.essential("proxy-body-size", SIZE).filter(|it| *it > 0);
+    policy.streams_requests = annotations.setting("proxy-request-buffering", SWITCH) == Some("off");
     policy.https_redirect = https_redirect(ingress, annotations);
     policy.redirect = redirect(annotations);
     policy.app_root = annotations.setting("app-root", APP_ROOT);
