@@ -1,5 +1,5 @@
-//! The access log: one line of JSON for each request. A thread writes the lines, and a request
-//! never waits for it: if the queue is full, the line is dropped and counted.
+//! The access log: one line of JSON for each request or session. A thread writes the lines, and
+//! nothing waits for it: if the queue is full, the line is dropped and counted.
 //!
 //! The log has no query and no header but `User-Agent` and `X-Request-ID`, because tokens and
 //! signatures travel in both.
@@ -48,6 +48,21 @@ impl AccessLog {
         Ok(Self { queue, dropped, clock: SystemClock::shared() })
     }
 
+    pub fn write_session(&self, session: SessionLine<'_>) {
+        self.write(&Timed { time: self.time(), session });
+    }
+
+    fn time(&self) -> Option<String> {
+        let now = DateTime::from_timestamp_millis(self.clock.unix_ms() as i64)?;
+        Some(now.to_rfc3339_opts(SecondsFormat::Millis, true))
+    }
+
+    fn write(&self, line: &impl Serialize) {
+        let mut line = serde_json::to_vec(line).expect("a line has only strings and numbers");
+        line.push(b'\n');
+        self.push(line);
+    }
+
     fn push(&self, line: Vec<u8>) {
         if self.queue.try_send(line).is_err() {
             self.dropped.inc();
@@ -67,6 +82,31 @@ fn write_lines(lines: &Receiver<Vec<u8>>, mut sink: Box<dyn Write + Send>, lost:
             }
         }
     }
+}
+
+/// The line of a TCP, TLS or UDP session.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SessionLine<'a> {
+    pub client: IpAddr,
+    /// The server name of a TLS session, which rustls has validated.
+    pub host: &'a str,
+    pub protocol: &'static str,
+    /// The bytes for the client.
+    pub bytes: u64,
+    pub bytes_received: u64,
+    pub duration_ms: f64,
+    pub route: &'a RouteName,
+    pub upstream: Option<SocketAddr>,
+    pub attempts: u32,
+    pub cause: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+struct Timed<'a> {
+    time: Option<String>,
+    #[serde(flatten)]
+    session: SessionLine<'a>,
 }
 
 /// The request's part of a line.
@@ -125,10 +165,9 @@ impl Entry {
     }
 
     pub fn write(&self, ending: Ending<'_>) {
-        let now = DateTime::from_timestamp_millis(self.log.clock.unix_ms() as i64);
         let header_text = |value: &HeaderValue| text(value.as_bytes(), MAX_TEXT_BYTES);
         let line = Line {
-            time: now.map(|now| now.to_rfc3339_opts(SecondsFormat::Millis, true)),
+            time: self.log.time(),
             client: self.client,
             method: text(self.method.as_str().as_bytes(), MAX_TEXT_BYTES),
             host: text(self.host.as_bytes(), MAX_TEXT_BYTES),
@@ -142,9 +181,7 @@ impl Entry {
             request_id: self.request_id.as_ref().map(header_text),
             user_agent: self.user_agent.as_ref().map(header_text),
         };
-        let mut line = serde_json::to_vec(&line).expect("a line has only strings and numbers");
-        line.push(b'\n');
-        self.log.push(line);
+        self.log.write(&line);
     }
 }
 

@@ -19,6 +19,8 @@ pub struct Endpoints {
     pub ready: Vec<SocketAddr>,
     /// Whether the endpoints speak HTTP/2 without TLS (`appProtocol: kubernetes.io/h2c`).
     pub is_h2c: bool,
+    /// Whether the port's protocol is UDP. `new` assumes that it is not.
+    pub is_udp: bool,
     cursor: AtomicUsize,
     /// The state of each address in `ready`, once `attach` has been called.
     attached: Vec<Arc<Endpoint>>,
@@ -28,7 +30,13 @@ impl Endpoints {
     /// The round-robin starts at a random endpoint.
     pub fn new(ready: Vec<SocketAddr>, is_h2c: bool) -> Self {
         let cursor = SystemRandom.below(ready.len() as u64) as usize;
-        Self { ready, is_h2c, cursor: AtomicUsize::new(cursor), attached: Vec::new() }
+        Self {
+            ready,
+            is_h2c,
+            is_udp: false,
+            cursor: AtomicUsize::new(cursor),
+            attached: Vec::new(),
+        }
     }
 
     pub(crate) fn attach(&mut self, state_of: impl FnMut(SocketAddr) -> Arc<Endpoint>) {

@@ -2,6 +2,7 @@
 //! sent again.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
@@ -12,7 +13,8 @@ use hyper::body::Incoming;
 use tokio::fs::File;
 
 use crate::error::{Cause, Error};
-use crate::quota::Share;
+use crate::mirror::{self, CopyReceiver, CopySender};
+use crate::quota::{Quota, Share};
 use crate::{headers, streams};
 
 /// A request can be sent again until more than this much of its body has been read.
@@ -32,6 +34,8 @@ pub struct RequestBody {
     /// The index in `kept` of the next chunk.
     position: usize,
     can_rewind: bool,
+    /// The mirrors that get each frame of the source.
+    copies: Vec<CopySender>,
     /// The memory or disk space of a buffered body.
     _share: Option<Share>,
 }
@@ -41,6 +45,7 @@ enum Source {
     Http1(Incoming),
     Http2(RecvStream),
     File(Box<File>),
+    Copy(CopyReceiver),
 }
 
 impl Default for RequestBody {
@@ -59,6 +64,7 @@ impl RequestBody {
             kept: Vec::new(),
             position: 0,
             can_rewind: true,
+            copies: Vec::new(),
             _share: None,
         }
     }
@@ -87,6 +93,17 @@ impl RequestBody {
 
     pub fn from_file(file: File, length: u64, share: Share) -> Self {
         Self { _share: Some(share), ..Self::new(Source::File(Box::new(file)), Some(length)) }
+    }
+
+    /// Returns a body that gets the frames that are read from this one. `bytes` limits the memory
+    /// of those that wait.
+    pub fn tee(&mut self, bytes: &Arc<Quota>) -> Self {
+        if self.source.is_end_stream() {
+            return Self::default();
+        }
+        let (sender, receiver) = mirror::queue(bytes);
+        self.copies.push(sender);
+        Self::new(Source::Copy(receiver), self.length)
     }
 
     /// Limits the body's size. Fails at once if its announced length exceeds the limit.
@@ -129,6 +146,13 @@ impl RequestBody {
             headers::remove_where(trailers, headers::is_reserved);
             self.source = Source::Ended;
         }
+        if !self.copies.is_empty() {
+            self.copies.retain(|copy| copy.send(frame));
+            // Nobody reads beyond an end that is known.
+            if self.source.is_end_stream() || self.length == Some(self.n_bytes) {
+                self.copies.drain(..).for_each(CopySender::finish);
+            }
+        }
         let has_room = self.n_bytes <= MAX_KEPT_BYTES && self.kept.len() < MAX_KEPT_CHUNKS;
         match frame.data_ref() {
             Some(data) if self.can_rewind && has_room => self.kept.push(data.clone()),
@@ -157,6 +181,7 @@ impl Body for RequestBody {
         }
         let Some(mut frame) = ready!(this.source.poll_frame(cx)).transpose()? else {
             this.source = Source::Ended;
+            this.copies.drain(..).for_each(CopySender::finish);
             return Poll::Ready(None);
         };
         this.note(&mut frame)?;
@@ -174,6 +199,7 @@ impl Source {
             Self::Ended => Poll::Ready(None),
             Self::Http1(body) => Pin::new(body).poll_frame(cx).map_err(|_| Error::InvalidBody),
             Self::Http2(stream) => streams::poll_frame(stream, cx).map_err(|_| Error::InvalidBody),
+            Self::Copy(receiver) => receiver.poll_frame(cx),
             Self::File(file) => {
                 let mut data = BytesMut::with_capacity(FILE_READ_BYTES);
                 let read = tokio_util::io::poll_read_buf(Pin::new(&mut **file), cx, &mut data);
@@ -191,7 +217,7 @@ impl Source {
             Self::Ended => true,
             Self::Http1(body) => body.is_end_stream(),
             Self::Http2(stream) => stream.is_end_stream(),
-            Self::File(_) => false,
+            Self::File(_) | Self::Copy(_) => false,
         }
     }
 }

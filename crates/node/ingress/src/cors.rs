@@ -1,11 +1,14 @@
 //! Cross-origin resource sharing, as ingress-nginx does it: the proxy answers every `OPTIONS`
 //! request of an allowed origin.
 
+mod filter;
+
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use kontiki_routes::policy::Cors;
 
+pub use self::filter::FilterVerdict;
 use crate::filters::set_header;
 use crate::response::Body;
 

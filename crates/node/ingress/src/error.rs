@@ -13,6 +13,7 @@ pub enum Cause {
     ConnectFailed,
     Unreachable,
     Handshake,
+    BackendTls,
     SendTimeout,
     ReadTimeout,
     Deadline,
@@ -53,6 +54,11 @@ impl Cause {
             Self::ConnectFailed => ("connect_failed", 502, "the node could not open a connection"),
             Self::Unreachable => ("unreachable", 502, "the pod is unreachable"),
             Self::Handshake => ("handshake", 502, "the handshake with the pod failed"),
+            Self::BackendTls => (
+                "backend_tls",
+                500,
+                "the CA certificates or the client certificate for the backend cannot be used",
+            ),
             Self::SendTimeout => ("send_timeout", 504, "timed out sending the request to the pod"),
             Self::ReadTimeout => ("read_timeout", 504, "timed out waiting for the pod's response"),
             Self::Deadline => {

@@ -52,7 +52,7 @@ pub struct RequestUrl<'a> {
     /// Whether the request arrived over TLS.
     pub secure: bool,
     pub host: &'a str,
-    /// The port in the request's authority, if any.
+    /// The port at which the client has reached the listener, unless it is the scheme's default.
     pub port: Option<u16>,
     pub uri: &'a Uri,
     /// The length of the path prefix that the rule matched.

@@ -12,20 +12,21 @@ use http::header::{self, HeaderValue};
 use http::uri::PathAndQuery;
 use http::{Method, Request, Response, StatusCode};
 use kontiki_routes::policy::Policy;
-use kontiki_routes::{Backend, Filter, MatchedRule};
+use kontiki_routes::{Backend, Filter, MatchedRule, NoRule};
 
 use crate::access::{self, Admission};
 use crate::balance::{Endpoints, choose};
 use crate::body::RequestBody;
+use crate::cors::FilterVerdict;
 use crate::error::Cause;
 use crate::filters::{modify_headers, modify_path, set_header};
 use crate::head::Head;
 use crate::origin::Client;
 use crate::record::{Outcome, Record, RecordedBody};
-use crate::response::{Body, fail, fail_with, respond};
+use crate::response::{Body, fail, fail_with, fixed, respond};
 use crate::upstream::{self, Outgoing, Upstream};
 use crate::variables::Variables;
-use crate::{Proxy, affinity, cors, headers, nginx, path, redirects, spool};
+use crate::{Proxy, affinity, cors, grpc, headers, mirror, nginx, path, redirects, spool};
 
 /// Handles a request, and returns either a pod's response or one from the proxy itself. `raw_head`
 /// has the bytes of an HTTP/1 request's head, as far as they are known.
@@ -44,7 +45,12 @@ pub async fn handle(
     };
     record.outcome.describe(&head);
     let response = route(proxy, &mut head, &mut body, &mut record.outcome).await;
-    record.attach(response)
+    let is_grpc = record.outcome.is_grpc;
+    let mut response = record.attach(response);
+    if is_grpc {
+        grpc::convert_error(&mut response);
+    }
+    response
 }
 
 /// Finds the rule for a request, and follows it.
@@ -54,15 +60,26 @@ pub async fn route(
     body: &mut RequestBody,
     outcome: &mut Outcome,
 ) -> Response<Body> {
-    let matched = proxy.0.table.load().find(head.secure, &head.host, &head.parts);
-    let Some(matched) = matched else {
-        let text = "no Ingress or HTTPRoute matches this host and path";
-        return respond(StatusCode::NOT_FOUND, text);
+    let found = head.find_rule(&proxy.0.table.load());
+    let matched = match found {
+        Ok(matched) => matched,
+        Err(reason) => {
+            outcome.is_grpc = grpc::is_call(&head.parts);
+            return unrouted(reason);
+        }
     };
-    outcome.route = Some(proxy.0.metrics.get(&matched));
+    outcome.route = Some(proxy.0.metrics.get(&matched.rule, &matched.source));
+    outcome.is_grpc = matched.rule.is_grpc;
+    if let Some(response) = &matched.rule.response {
+        return fixed(response);
+    }
     if let Err(response) = access::check_open(&matched) {
         return response;
     }
+    let filter_verdict = match FilterVerdict::check(&matched.rule.filters, &head.parts) {
+        Ok(verdict) => verdict,
+        Err(preflight) => return preflight,
+    };
     let cors = matched
         .policy
         .as_ref()
@@ -76,7 +93,22 @@ pub async fn route(
     if let Some(cors) = cors {
         cors.apply(response.headers_mut());
     }
+    if let Some(verdict) = filter_verdict {
+        verdict.apply(response.headers_mut());
+    }
     response
+}
+
+fn unrouted(reason: NoRule) -> Response<Body> {
+    match reason {
+        NoRule::NotFound => {
+            respond(StatusCode::NOT_FOUND, "no Ingress or route matches this host and path")
+        }
+        NoRule::Misdirected => respond(
+            StatusCode::MISDIRECTED_REQUEST,
+            "this connection does not serve this host; open a new one",
+        ),
+    }
 }
 
 /// Forwards a request to a pod. The error is a response of the proxy itself.
@@ -105,14 +137,21 @@ async fn forward(
     }
     let backend = choose(&matched.rule.backends).filter(|it| !it.service.is_empty());
     let backend = backend.ok_or_else(|| fail(Cause::InvalidBackend))?;
+    let cors = FilterVerdict::check(&backend.filters, &head.parts)?;
     if let Some(policy) = policy {
         rewrite(head, matched, policy)?;
     }
     let filters = matched.rule.filters.iter().chain(&backend.filters);
     apply_request_filters(head, filters.clone(), matched.prefix_bytes);
+    for copied in filters.clone().filter_map(|it| it.mirror.as_ref()) {
+        mirror::start(proxy, copied, matched, head, body);
+    }
     let mut response = send(proxy, matched, backend, head, body, outcome).await?;
     adapt_response_headers(&mut response, head, is_nginx)?;
     admission.set_cookies(&mut response);
+    if let Some(cors) = cors {
+        cors.apply(response.headers_mut());
+    }
     for filter in filters.filter_map(|it| it.response_header_modifier.as_ref()) {
         modify_headers(response.headers_mut(), filter);
     }
@@ -130,6 +169,7 @@ async fn send(
 ) -> Result<Response<Body>, Response<Body>> {
     let mut upstream =
         Upstream::for_rule(matched, endpoints(proxy, matched, backend)?, head.secure);
+    upstream.apply_tls_policy(proxy, backend).map_err(fail)?;
     if !upstream.transport.is_http2 && body.length().is_none() && needs_length(matched, head) {
         let max_bytes = matched.policy.as_ref().and_then(|policy| policy.max_body_bytes);
         body.limit(max_bytes.unwrap_or(spool::MAX_BODY_BYTES))?;

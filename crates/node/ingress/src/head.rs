@@ -1,13 +1,16 @@
 //! A request without its body, after the checks that every request must pass.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{Method, Response, StatusCode, Uri, Version};
+use kontiki_routes::{Handshake, MatchedRule, NoRule, PortProtocol, Table, Transport};
 
 use crate::error::Cause;
-use crate::origin::{Client, Origin};
+use crate::origin::{Client, ClientTls, Local, Origin};
 use crate::response::{Body, fail, respond};
 use crate::{Proxy, headers, path, tunnel};
 
@@ -17,8 +20,10 @@ pub struct Head {
     pub authority: Authority,
     /// The host that selects the rule: in lower case, without a port.
     pub host: String,
-    /// Whether the rules for port 443 apply.
+    /// Whether the rules of an HTTPS listener apply.
     pub secure: bool,
+    pub local: Local,
+    pub tls: Option<Arc<ClientTls>>,
     pub origin: Origin,
     /// Whether this is the proxy's own request to an authentication service.
     pub is_subrequest: bool,
@@ -61,7 +66,9 @@ impl Head {
         Ok(Self {
             origin: Origin::new(client, &parts.headers, &authority, &proxy.0.trusted_proxies),
             host: authority.host().trim_end_matches('.').to_ascii_lowercase(),
-            secure: client.secure,
+            secure: client.tls.is_some(),
+            local: client.local,
+            tls: client.tls.clone(),
             is_subrequest: false,
             upgrade: tunnel::requested_protocol(&parts),
             uri_with_dots,
@@ -69,6 +76,19 @@ impl Head {
             authority,
             parts,
         })
+    }
+
+    pub fn find_rule(&self, table: &Table) -> Result<MatchedRule, NoRule> {
+        let routes = self.local.routes(table, Transport::Tcp).ok_or(NoRule::NotFound)?;
+        // The port may have changed its protocol since the connection was opened.
+        if routes.protocol() != if self.secure { PortProtocol::Tls } else { PortProtocol::Http } {
+            return Err(NoRule::Misdirected);
+        }
+        let handshake = self.tls.as_deref().map(|tls| Handshake {
+            server_name: &tls.server_name,
+            client_validation: tls.validation.as_deref(),
+        });
+        routes.find(&self.host, &self.parts, handshake.unwrap_or_default())
     }
 
     /// The host that has selected the rule, with the port that the client has named.

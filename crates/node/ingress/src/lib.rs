@@ -1,8 +1,9 @@
-//! The HTTP proxy of a node: accepts requests for Ingresses and HTTPRoutes and forwards them to
-//! pods.
+//! The proxy of a node: accepts requests for Ingresses, and requests, connections and datagrams for
+//! Gateways, and forwards them to pods.
 //!
 //! ```text
-//!  client ─▶ listener (port 80, 443) ─▶ TLS by SNI ─▶ table: host, path ─▶ policy ─▶ filters ─▶ a ready endpoint
+//!  client ─▶ address, port ─▶ TLS by SNI ─┬▶ host, path ─▶ policy ─▶ filters ─┬▶ a ready endpoint
+//!                                         └▶ TCP, TLS or UDP session ─────────┘
 //! ```
 //! Routes, endpoints and certificates are each swapped atomically. A request uses the ones that are
 //! current when it arrives, and open connections are not affected.
@@ -22,11 +23,13 @@ mod cors;
 mod error;
 mod filters;
 mod forward;
+mod grpc;
 mod head;
 mod header_case;
 mod headers;
 mod listener;
 mod metrics;
+mod mirror;
 mod nginx;
 mod origin;
 mod path;
@@ -35,6 +38,7 @@ mod quota;
 mod record;
 mod redirects;
 mod response;
+mod session;
 mod spool;
 mod streams;
 mod throttle;
@@ -54,20 +58,23 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 pub use balance::{Backends, Endpoints};
 use ipnet::IpNet;
 use kontiki_base::task::{TaskKind, spawn};
+pub use kontiki_routes::certificate::Error as CertificateError;
 use kontiki_routes::{Certificate, Table};
 pub use listener::serve;
-pub use tls::CertificateError;
+pub use session::serve_udp;
 
 use self::access::{Limiter, PasswordChecker};
 use self::access_log::AccessLog;
 use self::metrics::Registry;
+use self::mirror::Mirrors;
 use self::pool::Pool;
+use self::session::UdpSessions;
 use self::spool::Spool;
-use self::tls::Certificates;
+use self::tls::{BackendConnectors, Certificates, ServerConfigs};
 
 /// How often idle connections to pods are checked for expiry.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(2);
-/// The series of removed routes are dropped after this many of those checks.
+/// Unused series of metrics and TLS configurations are dropped after this many of those checks.
 const CHECKS_PER_METRICS_SWEEP: usize = 15;
 
 /// A handle to the proxy. Clones share their state.
@@ -78,7 +85,11 @@ pub struct Proxy(Arc<Shared>);
 struct Shared {
     table: ArcSwap<Table>,
     backends: ArcSwap<Backends>,
-    certificates: Arc<Certificates>,
+    certificates: Certificates,
+    server_configs: ServerConfigs,
+    backend_connectors: BackendConnectors,
+    mirrors: Mirrors,
+    udp_sessions: UdpSessions,
     pool: Pool,
     trusted_proxies: Vec<IpNet>,
     limiter: Limiter,
@@ -129,7 +140,7 @@ impl Proxy {
         self.0.spool.set_directory(directory);
     }
 
-    /// Writes a line of JSON to `sink` for each future request, or turns the access log off.
+    /// Writes a line of JSON to `sink` for each future request or session, or turns the log off.
     ///
     /// A thread writes whole lines, so `sink` may block. The previous sink is dropped when the
     /// lines of its requests have been written. This only fails if no thread can be started.
@@ -155,6 +166,8 @@ async fn keep_house(shared: Weak<Shared>) {
         shared.pool.close_expired();
         if n_checks_left == 0 {
             shared.metrics.remove_unused();
+            shared.server_configs.remove_unused();
+            shared.backend_connectors.remove_unused();
         }
     }
 }

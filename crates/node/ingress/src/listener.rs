@@ -1,8 +1,9 @@
-//! A port of the node: accepts connections, with TLS, HTTP/1 and HTTP/2, and ends gracefully.
+//! A TCP port of the node: accepts connections for HTTP, TLS or plain TCP, and ends gracefully.
 //!
 //! Each connection has one task, which also handles its requests and speaks to the pods.
 
 mod batch;
+mod handshake;
 mod http1;
 mod http2;
 mod wakeups;
@@ -20,13 +21,14 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::origin::Client;
-use crate::quota::{Exceeded, Quota};
-use crate::{Proxy, tls};
+use self::handshake::Opened;
+use crate::Proxy;
+use crate::metrics::{count_excess, count_refusal};
+use crate::origin::{Client, Local};
+use crate::quota::Quota;
 
 /// A connection without a request is closed after this time (nginx's `keepalive_timeout`).
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -48,8 +50,6 @@ const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// The HTTP/2 streams of a port, without the first few of each connection. Each one may hold a
 /// connection to a pod.
 const MAX_STREAMS: u64 = 32 * 1024;
-/// The most that one write to a client encrypts: four HTTP/2 frames with their headers.
-const WRITE_BYTES: usize = 66 * 1024;
 /// Ends the quiet responses and tunnels of a client that has vanished, after two minutes.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
@@ -67,15 +67,19 @@ type ClientIo = GuardedIo<Box<dyn Io>>;
 /// Serves a port until `shutdown` completes, and then until all of its connections have ended,
 /// including upgraded ones. That may take any time, so the caller should set a limit.
 ///
+/// At the shared addresses, the socket serves the routes of `shared_port`, whichever port it is
+/// bound to. At a Gateway's own address, it serves those of its real port. The routes also decide
+/// the protocol.
+///
 /// After `shutdown`, HTTP/1 responses close their connections, HTTP/2 clients get a GOAWAY, and
 /// connections that have been idle for some seconds are closed.
 pub fn serve<'a>(
     proxy: Proxy,
     listener: TcpListener,
-    secure: bool,
+    shared_port: u16,
     shutdown: impl Future<Output = ()> + Send + 'a,
 ) -> BoxFuture<'a, ()> {
-    serve_boxed(proxy, listener, secure, Box::pin(shutdown))
+    serve_boxed(proxy, listener, shared_port, Box::pin(shutdown))
 }
 
 /// Neither generic nor inlined, so that the proxy is compiled with this crate's optimizations and
@@ -84,12 +88,12 @@ pub fn serve<'a>(
 fn serve_boxed(
     proxy: Proxy,
     listener: TcpListener,
-    secure: bool,
+    shared_port: u16,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, ()> {
     Box::pin(async move {
         proxy.start_housekeeping();
-        let port = Port::new(proxy, secure);
+        let port = Port::new(proxy, shared_port);
         // Accepted connections inherit this.
         if let Err(error) = SockRef::from(&listener).set_tcp_keepalive(&KEEPALIVE) {
             tracing::debug!(%error, "failed to enable keep-alive probes");
@@ -119,25 +123,23 @@ fn serve_boxed(
 
 struct Port {
     proxy: Proxy,
-    acceptor: Option<TlsAcceptor>,
+    shared_port: u16,
     connections: Arc<Quota>,
     streams: Arc<Quota>,
-    n_open: Arc<Metric>,
+    n_http: Arc<Metric>,
+    n_https: Arc<Metric>,
     draining: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Port {
-    fn new(proxy: Proxy, secure: bool) -> Arc<Self> {
+    fn new(proxy: Proxy, shared_port: u16) -> Arc<Self> {
         Arc::new(Self {
-            acceptor: secure.then(|| TlsAcceptor::from(tls::config(proxy.0.certificates.clone()))),
+            shared_port,
             connections: Quota::new(CONNECTIONS as u64),
             streams: Quota::new(MAX_STREAMS),
-            n_open: FAMILIES.proxy_connections.with_labels(&[if secure {
-                "https"
-            } else {
-                "http"
-            }]),
+            n_http: FAMILIES.proxy_connections.with_labels(&["http"]),
+            n_https: FAMILIES.proxy_connections.with_labels(&["https"]),
             draining: CancellationToken::new(),
             tasks: TaskTracker::new(),
             proxy,
@@ -146,19 +148,20 @@ impl Port {
 
     /// Starts the task of a connection. At a limit, closing it is the cheapest response.
     fn admit(self: &Arc<Self>, stream: TcpStream, peer: SocketAddr) {
-        let address = peer.ip().to_canonical();
-        let client = Client::new(address, self.acceptor.is_some(), &self.proxy.0.trusted_proxies);
+        let Ok(bound) = stream.local_addr() else {
+            return;
+        };
+        let is_own = self.proxy.0.table.load().is_own_address(bound.ip());
+        let port = if is_own { bound.port() } else { self.shared_port };
+        let local = Local { address: bound.ip(), port };
+        let client = Client::new(peer.ip().to_canonical(), local, &self.proxy.0.trusted_proxies);
         let mut share = self.connections.share(client.limited_address());
-        match share.resize(1) {
-            Ok(()) => {}
-            Err(Exceeded::Total) => return count_refusal("limit"),
-            Err(Exceeded::Client) => return count_refusal("client_limit"),
+        if let Err(exceeded) = share.resize(1) {
+            return count_excess(exceeded);
         }
         let (port, tracked) = (Arc::clone(self), self.tasks.token());
         let connection = Box::pin(async move {
-            port.n_open.inc();
             port.serve_connection(stream, client).await;
-            port.n_open.sub(1);
             drop((share, tracked));
         });
         spawn(TaskKind::Connection, wakeups::absorb(connection));
@@ -179,16 +182,29 @@ impl Port {
         Ok(())
     }
 
-    async fn serve_connection(&self, stream: TcpStream, client: Client) {
+    async fn serve_connection(&self, stream: TcpStream, mut client: Client) {
         let _ = stream.set_nodelay(true);
-        let (io, is_http2) = match timeout(HANDSHAKE_TIMEOUT, self.negotiate(stream)).await {
-            Ok(Ok(negotiated)) => negotiated,
+        let opening = handshake::open(&self.proxy, stream, &mut client);
+        let opened = timeout(HANDSHAKE_TIMEOUT, opening).await;
+        match opened {
+            Ok(Ok(Some(Opened::Http { io, is_http2 }))) => {
+                self.serve_http(io, client, is_http2).await;
+            }
+            Ok(Ok(Some(Opened::Stream { io, received, session }))) => {
+                Box::pin(session.run(io, received)).await;
+            }
+            Ok(Ok(None)) => {}
             Ok(Err(error)) => {
                 tracing::debug!(peer = %client.address, %error, "handshake failed");
-                return count_refusal("handshake");
+                count_refusal("handshake");
             }
-            Err(_) => return count_refusal("timeout"),
-        };
+            Err(_) => count_refusal("timeout"),
+        }
+    }
+
+    async fn serve_http(&self, io: Box<dyn Io>, client: Client, is_http2: bool) {
+        let n_open = if client.tls.is_some() { &self.n_https } else { &self.n_http };
+        n_open.inc();
         // A child token has its own lock, which each poll of the connection takes.
         let (proxy, draining) = (self.proxy.clone(), self.draining.child_token());
         if is_http2 {
@@ -197,27 +213,8 @@ impl Port {
         } else {
             http1::serve(proxy, client, GuardedIo::new(io), draining).await;
         }
+        n_open.sub(1);
     }
-
-    /// Returns the stream for HTTP, and whether the client speaks HTTP/2.
-    async fn negotiate(&self, stream: TcpStream) -> std::io::Result<(Box<dyn Io>, bool)> {
-        let Some(acceptor) = &self.acceptor else {
-            // HTTP/2's preface begins with a method that is reserved for it.
-            let mut start = [0; 4];
-            stream.peek(&mut start).await?;
-            let io: Box<dyn Io> = Box::new(stream);
-            return Ok((io, start == *b"PRI "));
-        };
-        let accept = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(WRITE_BYTES)));
-        let stream = Box::pin(accept).await?;
-        let is_http2 = matches!(stream.get_ref().1.alpn_protocol(), Some(b"h2"));
-        let io: Box<dyn Io> = Box::new(stream);
-        Ok((io, is_http2))
-    }
-}
-
-fn count_refusal(reason: &str) {
-    FAMILIES.proxy_connections_refused.with_labels(&[reason]).inc();
 }
 
 /// Closes a connection after its client. Closing it with unread input would send a reset, which

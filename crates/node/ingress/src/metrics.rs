@@ -1,21 +1,26 @@
 //! The series of each route's metrics. A request finds them without a lock, and they are removed
 //! after their route.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::StatusCode;
 use kontiki_base::metrics::{FAMILIES, Histogram, Metric};
-use kontiki_routes::{MatchedRule, Rule};
+use kontiki_routes::{Rule, Source};
 use serde::Serialize;
 
 use crate::error::Cause;
+use crate::quota::Exceeded;
 use crate::record::CLIENT_CLOSED;
 use crate::throttle::Throttle;
 
 /// A route's failures are logged at most this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Limits the warnings of all routes together.
+static WARNINGS: Throttle = Throttle::new(Duration::from_millis(100));
 
 /// The metrics of requests that match no rule. All parts of their route's name are empty.
 pub static UNROUTED: LazyLock<RouteMetrics> =
@@ -30,13 +35,8 @@ pub struct RouteName {
 }
 
 impl RouteName {
-    /// Rules do not name their Ingress or route, so the Service of the first backend stands in.
-    fn of(matched: &MatchedRule) -> Self {
-        matched.rule.backends.first().map_or_else(Self::default, |backend| Self {
-            kind: "Service".to_owned(),
-            namespace: backend.namespace.clone(),
-            name: backend.service.clone(),
-        })
+    fn of(Source { namespace, kind, name }: &Source) -> Self {
+        Self { kind: kind.clone(), namespace: namespace.clone(), name: name.clone() }
     }
 
     fn labels<'a>(&'a self, last: &'a str) -> [&'a str; 4] {
@@ -46,7 +46,7 @@ impl RouteName {
 
 pub struct RouteMetrics {
     pub route: RouteName,
-    pub warnings: Throttle,
+    warnings: Throttle,
     duration: Arc<Histogram>,
     requests: Counters<StatusCode>,
     errors: Counters<Cause>,
@@ -69,10 +69,47 @@ impl RouteMetrics {
             FAMILIES.proxy_requests.with_labels(&self.route.labels(&code_label(status)))
         });
         if let Some(cause) = cause.filter(|_| status.as_u16() >= 500) {
-            let labels = self.route.labels(cause.label());
-            self.errors.inc(cause, || FAMILIES.proxy_errors.with_labels(&labels));
+            self.count_error(cause);
         }
     }
+
+    pub fn count_error(&self, cause: Cause) {
+        let labels = self.route.labels(cause.label());
+        self.errors.inc(cause, || FAMILIES.proxy_errors.with_labels(&labels));
+    }
+
+    /// Logs a failure, unless there has just been another. Only requests have a `status`.
+    pub fn warn(&self, cause: Cause, status: Option<StatusCode>, upstream: Option<SocketAddr>) {
+        if let Some(suppressed) = self.warnings.admit()
+            && WARNINGS.admit().is_some()
+        {
+            tracing::warn!(
+                kind = self.route.kind,
+                namespace = self.route.namespace,
+                name = self.route.name,
+                status = status.map(|status| status.as_u16()),
+                cause = cause.label(),
+                upstream = upstream.map(tracing::field::display),
+                suppressed,
+                "a {} through the proxy failed: {}",
+                if status.is_some() { "request" } else { "session" },
+                cause.text()
+            );
+        }
+    }
+}
+
+/// Counts a connection that is closed, or a datagram that is dropped, before it has a route.
+pub fn count_refusal(reason: &str) {
+    FAMILIES.proxy_connections_refused.with_labels(&[reason]).inc();
+}
+
+/// Counts a refusal that is due to a quota.
+pub fn count_excess(exceeded: Exceeded) {
+    count_refusal(match exceeded {
+        Exceeded::Total => "limit",
+        Exceeded::Client => "client_limit",
+    });
 }
 
 /// Unregistered codes only show their class, so that one pod cannot use up the family's series.
@@ -114,13 +151,13 @@ struct Entry {
 }
 
 impl Registry {
-    pub fn get(&self, matched: &MatchedRule) -> Arc<RouteMetrics> {
-        let key = Arc::as_ptr(&matched.rule).addr();
+    pub fn get(&self, rule: &Arc<Rule>, source: &Source) -> Arc<RouteMetrics> {
+        let key = Arc::as_ptr(rule).addr();
         if let Some(entry) = self.0.load().get(&key) {
             return Arc::clone(&entry.metrics);
         }
-        let metrics = Arc::new(RouteMetrics::new(RouteName::of(matched)));
-        let entry = Entry { rule: Arc::downgrade(&matched.rule), metrics };
+        let metrics = Arc::new(RouteMetrics::new(RouteName::of(source)));
+        let entry = Entry { rule: Arc::downgrade(rule), metrics };
         self.0.rcu(|entries| entries.update(key, entry.clone()));
         entry.metrics
     }

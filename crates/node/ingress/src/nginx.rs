@@ -21,7 +21,7 @@ pub fn applies_to(matched: &MatchedRule) -> bool {
 /// Whether a body of unknown length is buffered, and sent to an HTTP/1 pod with `Content-Length`.
 /// WSGI and PHP applications take a chunked body for an empty one.
 pub fn buffers_requests(matched: &MatchedRule) -> bool {
-    applies_to(matched)
+    matched.policy.as_ref().is_some_and(|it| it.has_nginx_headers && !it.streams_requests)
 }
 
 /// Refuses the requests that nginx never passes to an application.

@@ -2,11 +2,13 @@
 //! count from trusted proxies.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::uri::Authority;
 use ipnet::IpNet;
 use kontiki_routes::policy::contains;
+use kontiki_routes::{ClientValidation, PortRoutes, Table, Transport};
 
 use crate::headers::{
     self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PORT, X_FORWARDED_PROTO, X_REAL_IP,
@@ -15,21 +17,44 @@ use crate::headers::{
 /// The maximum number of addresses that are taken from `X-Forwarded-For`.
 const MAX_HOPS: usize = 32;
 
+/// Where a connection has arrived.
+#[derive(Debug, Clone, Copy)]
+pub struct Local {
+    pub address: IpAddr,
+    /// The port as Ingresses and Gateways name it.
+    pub port: u16,
+}
+
+impl Local {
+    pub fn routes(self, table: &Table, transport: Transport) -> Option<PortRoutes<'_>> {
+        table.port(self.address, self.port, transport)
+    }
+}
+
+/// The settings of a client's TLS handshake.
+#[derive(Debug)]
+pub struct ClientTls {
+    /// In lower case. Empty if the client has sent none.
+    pub server_name: String,
+    pub validation: Option<Arc<ClientValidation>>,
+}
+
 /// The peer of a connection.
 #[derive(Debug)]
 pub struct Client {
     pub address: IpAddr,
-    /// Whether the client is connected over TLS.
-    pub secure: bool,
+    pub local: Local,
+    /// Set if the client speaks HTTPS.
+    pub tls: Option<Arc<ClientTls>>,
     is_trusted: bool,
     /// `address`, formatted once for all requests of the connection.
     address_text: HeaderValue,
 }
 
 impl Client {
-    pub fn new(address: IpAddr, secure: bool, trusted: &[IpNet]) -> Self {
+    pub fn new(address: IpAddr, local: Local, trusted: &[IpNet]) -> Self {
         let address_text = header_value(&address.to_string());
-        Self { address, secure, is_trusted: contains(trusted, address), address_text }
+        Self { address, local, tls: None, is_trusted: contains(trusted, address), address_text }
     }
 
     /// The address to which limits apply. A trusted proxy has none, as it carries many clients.
@@ -59,7 +84,7 @@ impl Origin {
     ) -> Self {
         let mut origin = Self {
             address: peer.address,
-            is_https: peer.secure,
+            is_https: peer.tls.is_some(),
             address_text: peer.address_text.clone(),
             forwarded_for: peer.address_text.clone(),
             authority: header_value(authority.as_str()),
@@ -142,7 +167,8 @@ mod tests {
         set_header(&mut headers, "x-forwarded-proto", "https");
         set_header(&mut headers, "x-forwarded-host", "public.io");
         let trusted = ["10.0.0.0/8".parse().unwrap()];
-        let peer = Client::new(peer.parse().unwrap(), false, &trusted);
+        let local = Local { address: [10, 0, 0, 9].into(), port: 80 };
+        let peer = Client::new(peer.parse().unwrap(), local, &trusted);
         let origin = Origin::new(&peer, &headers, &Authority::from_static("a.io"), &trusted);
         origin.set_forwarded_headers(&mut headers);
         let names = [

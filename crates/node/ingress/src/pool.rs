@@ -199,6 +199,11 @@ impl Endpoint {
         }
     }
 
+    /// Completes when no backend has the endpoint any more.
+    pub async fn removed(&self) {
+        self.removed.cancelled().await;
+    }
+
     /// A pod that terminates is removed too, and must be able to finish its requests. So the
     /// requests that wait for a removed endpoint share one probe, which tells the two apart.
     pub fn gone(&self) -> Gone {

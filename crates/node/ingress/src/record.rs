@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
@@ -21,7 +20,6 @@ use crate::head::Head;
 use crate::headers::X_REQUEST_ID;
 use crate::metrics::{RouteMetrics, UNROUTED};
 use crate::response::Body;
-use crate::throttle::Throttle;
 use crate::tunnel::Tunnel;
 
 /// The code under which nginx reports a request whose client has left before the response.
@@ -29,9 +27,6 @@ pub const CLIENT_CLOSED: StatusCode = match StatusCode::from_u16(499) {
     Ok(status) => status,
     Err(_) => panic!("499 has three digits"),
 };
-
-/// Limits the warnings of all routes together.
-static WARNINGS: Throttle = Throttle::new(Duration::from_millis(100));
 
 /// The facts that are collected while a request is handled.
 #[derive(Default)]
@@ -43,7 +38,9 @@ pub struct Outcome {
     pub permits: Vec<Permit>,
     /// Whether the client had not sent its whole body when the response began.
     pub has_unread_body: bool,
-    n_attempts: u32,
+    /// Whether the client expects the proxy's errors as gRPC statuses.
+    pub is_grpc: bool,
+    pub n_attempts: u32,
     /// Only set while the access log is on.
     entry: Option<Box<Entry>>,
 }
@@ -93,24 +90,6 @@ impl Record {
         }
         response.map(|body| RecordedBody { body, record: self })
     }
-
-    fn warn(&self, metrics: &RouteMetrics, cause: Cause) {
-        if let Some(suppressed) = metrics.warnings.admit()
-            && WARNINGS.admit().is_some()
-        {
-            tracing::warn!(
-                kind = metrics.route.kind,
-                namespace = metrics.route.namespace,
-                name = metrics.route.name,
-                status = self.status.as_u16(),
-                cause = cause.label(),
-                upstream = self.outcome.upstream.map(tracing::field::display),
-                suppressed,
-                "a request through the proxy failed: {}",
-                cause.text()
-            );
-        }
-    }
 }
 
 impl Drop for Record {
@@ -120,7 +99,7 @@ impl Drop for Record {
         let metrics = route.unwrap_or_else(|| LazyLock::force(&UNROUTED));
         metrics.observe(self.status, self.cause, duration);
         if let Some(cause) = self.cause.filter(|cause| *cause != Cause::Pod) {
-            self.warn(metrics, cause);
+            metrics.warn(cause, Some(self.status), self.outcome.upstream);
         }
         if let Some(entry) = &self.outcome.entry {
             entry.write(Ending {
@@ -152,6 +131,16 @@ impl RecordedBody {
         if let Body::Pod(exchange) = &mut self.body {
             exchange.drive_upload(cx);
         }
+    }
+
+    /// Takes the body of a response that the proxy has created itself.
+    pub fn take_text(&mut self) -> Option<Bytes> {
+        let Body::Text(text) = &mut self.body else {
+            return None;
+        };
+        let text = std::mem::take(text);
+        self.body = Body::Empty;
+        Some(text)
     }
 
     /// Takes the pod's connection from a response that switches protocols.

@@ -1,8 +1,8 @@
 //! Decides whether a request is answered with a redirect.
 
 use http::{Response, StatusCode};
-use kontiki_routes::MatchedRule;
 use kontiki_routes::policy::HttpsRedirect;
+use kontiki_routes::{HTTP_PORT, HTTPS_PORT, MatchedRule};
 
 use crate::Proxy;
 use crate::filters::{RequestUrl, redirect};
@@ -17,7 +17,11 @@ pub fn check(proxy: &Proxy, head: &Head, matched: &MatchedRule) -> Result<(), Re
         let url = RequestUrl {
             secure: head.origin.is_https,
             host: &head.host,
-            port: head.authority.port_u16(),
+            port: match matched.port {
+                // A node or a load balancer may serve these under other numbers.
+                HTTP_PORT | HTTPS_PORT => head.authority.port_u16(),
+                port => Some(port),
+            },
             uri: &head.parts.uri,
             prefix_bytes: matched.prefix_bytes,
         };
@@ -56,13 +60,12 @@ pub fn check(proxy: &Proxy, head: &Head, matched: &MatchedRule) -> Result<(), Re
 }
 
 fn needs_https(proxy: &Proxy, redirect: &HttpsRedirect, host: &str) -> bool {
-    let certificates = &proxy.0.certificates;
     match redirect {
         HttpsRedirect::Never => false,
         HttpsRedirect::Always => true,
-        HttpsRedirect::WithCertificate(hosts) if hosts.iter().any(|it| it.covers(host)) => {
-            certificates.find(host).is_some()
+        // A missing or broken Secret must not expose the site over plain HTTP.
+        HttpsRedirect::WithCertificate(hosts) => {
+            hosts.iter().any(|it| it.covers(host)) || proxy.0.certificates.has_specific(host)
         }
-        HttpsRedirect::WithCertificate(_) => certificates.has_specific(host),
     }
 }

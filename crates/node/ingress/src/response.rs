@@ -5,8 +5,10 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use http_body::Frame;
+use kontiki_routes::FixedResponse;
 
 use crate::error::{Cause, Error};
+use crate::filters::set_header;
 use crate::upstream::Exchange;
 
 /// The number of frames that `Body::discard` reads in order to keep a connection.
@@ -79,6 +81,16 @@ pub fn respond(status: StatusCode, text: &str) -> Response<Body> {
     let plain = header::HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, plain);
     response.headers_mut().insert(header::CONTENT_LENGTH, length);
+    response
+}
+
+/// The response that a rule prescribes.
+pub fn fixed(fixed: &FixedResponse) -> Response<Body> {
+    let mut response = Response::new(Body::Text(fixed.body.clone().into()));
+    *response.status_mut() =
+        StatusCode::from_u16(fixed.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    set_header(response.headers_mut(), "content-type", &fixed.content_type);
+    response.headers_mut().insert(header::CONTENT_LENGTH, fixed.body.len().into());
     response
 }
 

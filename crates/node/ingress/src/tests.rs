@@ -2,12 +2,15 @@
 
 mod annotations;
 mod failures;
+mod gateway;
 mod http1_messages;
 mod http2_streams;
 mod oracle;
 mod raw;
 mod reports;
+mod sessions;
 mod shutdown;
+mod tls_settings;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -104,26 +107,31 @@ pub fn backend(service: &str) -> Backend {
 /// addresses.
 async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAddr, SocketAddr) {
     let proxy = Proxy::default();
-    let rules = services.iter().map(|(name, ..)| Rule {
-        listeners: [false, true]
-            .map(|secure| Listener::shared(secure, Host::Exact(format!("{name}.io"))))
-            .to_vec(),
-        backends: vec![backend(name)],
-        ..Rule::default()
-    });
-    let routes = Routes { rules: rules.collect(), ..Routes::default() };
-    proxy.set_routes(Table::new([("d/x", &routes)]));
+    let routes = |name: &str| {
+        let rule = Rule {
+            listeners: [false, true]
+                .map(|secure| Listener::shared(secure, Host::Exact(format!("{name}.io"))))
+                .to_vec(),
+            backends: vec![backend(name)],
+            ..Rule::default()
+        };
+        (format!("d/Ingress/{name}"), Routes { rules: vec![rule], ..Routes::default() })
+    };
+    let mut all: Vec<_> = services.iter().map(|(name, ..)| routes(name)).collect();
+    // The ports are only served while there is an object.
+    all.push(("d/Ingress/no-rules".to_owned(), Routes::default()));
+    proxy.set_routes(Table::new(all.iter().map(|(name, routes)| (name.as_str(), routes))));
     let mut backends = Backends::default();
     for (name, ready, is_h2c) in services {
         backends.insert(&backend(name), Endpoints::new(ready, is_h2c));
     }
     proxy.set_backends(backends);
     let mut addresses = Vec::new();
-    for secure in [false, true] {
+    for port in [80, 443] {
         let (listener, address) = listen().await;
         addresses.push(address);
         let never = std::future::pending();
-        spawn(TaskKind::Listener, serve(proxy.clone(), listener, secure, never));
+        spawn(TaskKind::Listener, serve(proxy.clone(), listener, port, never));
     }
     (proxy, addresses[0], addresses[1])
 }
@@ -203,7 +211,7 @@ async fn an_upgraded_connection_outlives_its_route() {
     let response = sender.send_request(upgrade.body(Full::default()).unwrap()).await.unwrap();
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
-    proxy.set_routes(Table::default());
+    proxy.set_routes(Table::new([("d/Ingress/x", &Routes::default())]));
     proxy.set_backends(Backends::default());
     stream.write_all(b"hello").await.unwrap();
     let mut echo = [0; 5];

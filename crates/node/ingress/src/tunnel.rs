@@ -1,5 +1,5 @@
-//! Upgraded connections, mainly WebSockets: copies bytes in both directions until both sides have
-//! closed, or have been silent for too long.
+//! Upgraded connections, and those of TCPRoutes and TLSRoutes: copies bytes in both directions
+//! until both sides have closed, or have been silent for too long.
 
 use std::io;
 use std::time::Duration;
@@ -29,7 +29,14 @@ pub fn requested_protocol(request: &Parts) -> Option<HeaderValue> {
     (is_upgrade && !is_http).then(|| protocol.clone())
 }
 
-/// The pod's side of an upgrade that the pod has accepted.
+/// The bytes that each side has sent.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Transferred {
+    pub from_client: u64,
+    pub from_pod: u64,
+}
+
+/// The pod's side of a connection whose bytes are copied.
 pub struct Tunnel {
     pub pod: Box<dyn PodIo>,
     /// The bytes that were read together with the pod's response.
@@ -42,12 +49,23 @@ pub struct Tunnel {
 
 impl Tunnel {
     /// `from_client` has the bytes that were read together with the request.
-    pub async fn run(self, client: impl AsyncRead + AsyncWrite + Unpin, from_client: Bytes) {
+    pub async fn run(
+        self,
+        client: impl AsyncRead + AsyncWrite + Unpin,
+        from_client: Bytes,
+    ) -> Transferred {
         let Self { pod, from_pod, gone, idle_timeout, permits: _permits } = self;
         let last_read = Mutex::new(Instant::now());
-        let note_read = |_: &[u8]| *last_read.lock() = Instant::now();
-        let mut client = InspectReader::new(client, note_read);
-        let mut pod = InspectReader::new(pod, note_read);
+        let mut transferred =
+            Transferred { from_client: from_client.len() as u64, from_pod: from_pod.len() as u64 };
+        let note_read = |total: &mut u64, data: &[u8]| {
+            *last_read.lock() = Instant::now();
+            *total += data.len() as u64;
+        };
+        let mut client =
+            InspectReader::new(client, |data: &[u8]| note_read(&mut transferred.from_client, data));
+        let mut pod =
+            InspectReader::new(pod, |data: &[u8]| note_read(&mut transferred.from_pod, data));
         let copy = async {
             futures::try_join!(write(&mut client, &from_pod), write(&mut pod, &from_client))?;
             tokio::io::copy_bidirectional(&mut client, &mut pod).await
@@ -58,6 +76,8 @@ impl Tunnel {
             () = idle(&last_read, idle_timeout) => tracing::debug!("closing an idle tunnel"),
             () = gone => tracing::debug!("closing a tunnel to an endpoint that is gone"),
         }
+        drop((client, pod));
+        transferred
     }
 }
 

@@ -21,12 +21,14 @@ use std::time::Duration;
 use http::Response;
 use http::request::Parts;
 use http::uri::Authority;
-use kontiki_routes::MatchedRule;
 use kontiki_routes::policy::Protocol;
+use kontiki_routes::{Backend, MatchedRule, Rule};
+use tokio::time::{Instant, timeout_at};
 
-pub use self::connect::is_unresponsive;
+pub use self::connect::{is_unresponsive, open_stream, set_ttl};
 pub use self::connection::{Connection, PodIo, Transport};
 pub use self::exchange::Exchange;
+use crate::Proxy;
 use crate::balance::Endpoints;
 use crate::body::RequestBody;
 use crate::error::{Cause, Error};
@@ -39,6 +41,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default limit for silence (like nginx's `proxy_read_timeout`, `proxy_send_timeout` and
 /// `client_body_timeout`).
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Stands in for a limit that is turned off.
+const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Maximum number of times that one request is sent.
 const MAX_SENDS: usize = 3;
 /// Maximum number of endpoints that one request tries to reach. A dead machine may have had many
@@ -70,6 +74,34 @@ pub struct SilenceLimits {
     pub response_body: Option<Duration>,
 }
 
+/// The `timeouts` of an HTTPRoute.
+#[derive(Debug, Clone, Copy, Default)]
+struct Deadlines {
+    /// For all attempts together, and the response's body.
+    request: Option<Duration>,
+    /// For one attempt, and the response's body.
+    attempt: Option<Duration>,
+    /// For the response's headers. It is all that a replica of an earlier release sends.
+    head: Option<Duration>,
+}
+
+impl Deadlines {
+    /// Also returns the limit for silence, which must not expire before a deadline does.
+    fn of(rule: &Rule) -> (Self, Duration) {
+        let limit = |ms: u64| (ms > 0).then(|| Duration::from_millis(ms).min(UNLIMITED));
+        let configured = [rule.request_timeout_ms, rule.backend_timeout_ms];
+        let shortest = configured.into_iter().flatten().map(|ms| limit(ms).unwrap_or(UNLIMITED));
+        // A GRPCRoute has no time-outs, because its clients send their own.
+        let shortest = shortest.min().or(rule.is_grpc.then_some(UNLIMITED));
+        let deadlines = Self {
+            request: rule.request_timeout_ms.and_then(limit),
+            attempt: rule.backend_timeout_ms.and_then(limit),
+            head: limit(rule.timeout_ms).filter(|_| shortest.is_none()),
+        };
+        (deadlines, shortest.or(deadlines.head).unwrap_or_default().max(SILENCE_TIMEOUT))
+    }
+}
+
 /// How to speak to the endpoints for a request.
 pub struct Upstream {
     pub endpoints: Arc<Endpoints>,
@@ -78,8 +110,7 @@ pub struct Upstream {
     pub transport: Transport,
     pub connect_timeout: Duration,
     pub silence: SilenceLimits,
-    /// The limit for all attempts together.
-    pub deadline: Option<Duration>,
+    deadlines: Deadlines,
 }
 
 impl Upstream {
@@ -96,7 +127,7 @@ impl Upstream {
                 read: SILENCE_TIMEOUT,
                 response_body: None,
             },
-            deadline: None,
+            deadlines: Deadlines::default(),
         }
     }
 
@@ -105,24 +136,22 @@ impl Upstream {
     pub fn for_rule(matched: &MatchedRule, endpoints: Arc<Endpoints>, secure: bool) -> Self {
         let policy = matched.policy.as_deref();
         let (is_http2, is_tls) = match policy.and_then(|policy| policy.protocol) {
-            None => (endpoints.is_h2c, false),
+            None => (endpoints.is_h2c || matched.rule.is_grpc, false),
             Some(Protocol::Http) => (false, false),
             Some(Protocol::Https) => (false, true),
             Some(Protocol::SameAsClient) => (false, secure),
             Some(Protocol::Grpc) => (true, false),
             Some(Protocol::Grpcs) => (true, true),
         };
-        let deadline =
-            Some(Duration::from_millis(matched.rule.timeout_ms)).filter(|it| !it.is_zero());
+        let (deadlines, default_silence) = Deadlines::of(&matched.rule);
         let timeouts = policy.map(|policy| policy.timeouts).unwrap_or_default();
         let limit = |seconds: Option<u32>| seconds.map(|it| Duration::from_secs(it.into()));
-        let default_silence = deadline.unwrap_or_default().max(SILENCE_TIMEOUT);
         let send = limit(timeouts.send_s).unwrap_or(default_silence);
         let read = limit(timeouts.read_s).unwrap_or(default_silence);
         Self {
             endpoints,
             pinned: None,
-            transport: Transport { is_http2, is_tls, server_name: None },
+            transport: Transport { is_http2, is_tls, ..Transport::default() },
             connect_timeout: limit(timeouts.connect_s).unwrap_or(CONNECT_TIMEOUT),
             silence: SilenceLimits {
                 // A limit that was raised for a streaming call must cover the client's pauses too.
@@ -131,8 +160,19 @@ impl Upstream {
                 read,
                 response_body: limit(timeouts.read_s),
             },
-            deadline,
+            deadlines,
         }
+    }
+
+    /// Switches to verified TLS if the backend has a BackendTLSPolicy.
+    pub fn apply_tls_policy(&mut self, proxy: &Proxy, backend: &Backend) -> Result<(), Cause> {
+        if let Some(tls) = &backend.tls {
+            let table = proxy.0.table.load();
+            let connector = proxy.0.backend_connectors.get(tls, &table, &proxy.0.certificates);
+            self.transport.verified = Some(connector.ok_or(Cause::BackendTls)?);
+            self.transport.is_tls = true;
+        }
+        Ok(())
     }
 
     /// The endpoint for the next attempt.
@@ -157,7 +197,7 @@ pub async fn send(
     outcome: &mut Outcome,
 ) -> Result<Response<Body>, Error> {
     let attempts = pin!(try_endpoints(upstream, request, body, outcome));
-    let Some(deadline) = upstream.deadline else {
+    let Some(deadline) = upstream.deadlines.head else {
         return attempts.await;
     };
     tokio::time::timeout(deadline, attempts).await.unwrap_or_else(|_| Err(Cause::Deadline.into()))
@@ -171,7 +211,11 @@ async fn try_endpoints(
 ) -> Result<Response<Body>, Error> {
     let mut tried = Vec::new();
     let mut error = Error::from(Cause::NoEndpoints);
+    let from_now = |limit: Option<Duration>| limit.map(|limit| Instant::now() + limit);
+    let request_deadline = from_now(upstream.deadlines.request);
     for n_sends in 0..MAX_SENDS {
+        let deadline =
+            from_now(upstream.deadlines.attempt).into_iter().chain(request_deadline).min();
         let Some(mut endpoint) = upstream.pick(&tried) else {
             break;
         };
@@ -182,7 +226,12 @@ async fn try_endpoints(
             connection
         } else {
             // Boxed, because the state of a TLS handshake would enlarge every request's future.
-            match Box::pin(connect::open(upstream, endpoint, &mut tried, outcome)).await {
+            let opening = Box::pin(connect::open(upstream, endpoint, &mut tried, outcome));
+            let opened = match deadline {
+                Some(at) => Box::pin(timeout_at(at, opening)).await.map_err(|_| Cause::Deadline)?,
+                None => opening.await,
+            };
+            match opened {
                 Ok((winner, connection)) => {
                     endpoint = winner;
                     connection
@@ -195,7 +244,7 @@ async fn try_endpoints(
         };
         let address = endpoint.address;
         let mut exchange =
-            Exchange::new(endpoint, connection, std::mem::take(body), upstream.silence);
+            Exchange::new(endpoint, connection, std::mem::take(body), upstream.silence, deadline);
         exchange.start(request);
         let head = poll_fn(|cx| exchange.poll_head(cx)).await;
         outcome.has_unread_body = !exchange.is_body_received();

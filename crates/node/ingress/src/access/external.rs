@@ -10,8 +10,8 @@ use http::header::{self, HeaderMap, HeaderName};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery};
 use http::{Request, Response, StatusCode};
-use kontiki_routes::MatchedRule;
 use kontiki_routes::policy::{ExternalAuth, is_node_local};
+use kontiki_routes::{HTTP_PORT, HTTPS_PORT, MatchedRule};
 use rustls::pki_types::ServerName;
 
 use super::{Admission, forbidden};
@@ -116,11 +116,17 @@ async fn ask(
             Box::pin(send(proxy, auth, &request)).await?
         }
         None => {
+            let mut local = head.local;
+            if auth.is_https != head.secure {
+                local.port = if auth.is_https { HTTPS_PORT } else { HTTP_PORT };
+            }
             let head = Head {
                 parts,
                 authority: head.host_and_port().parse().map_err(|_| Error::InvalidUrl)?,
                 host: head.host.clone(),
                 secure: auth.is_https,
+                local,
+                tls: head.tls.clone().filter(|_| auth.is_https),
                 origin: head.origin.clone(),
                 is_subrequest: true,
                 upgrade: None,
@@ -189,6 +195,7 @@ async fn send(
         is_http2: endpoints.is_h2c,
         is_tls: auth.is_https,
         server_name: ServerName::try_from(host.to_owned()).ok().filter(|_| auth.is_https),
+        verified: None,
     };
     let upstream = Upstream::new(endpoints, transport);
     let (mut body, mut outcome) = (RequestBody::default(), Outcome::default());

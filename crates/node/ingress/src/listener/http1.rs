@@ -88,7 +88,9 @@ pub(super) async fn serve(proxy: Proxy, client: Client, io: ClientIo, draining: 
     let io = io.into_inner().into_inner();
     let tunnel = connection.state.lock().tunnel.take();
     match tunnel {
-        Some(tunnel) => Box::pin(tunnel.run(io, read_buf)).await,
+        Some(tunnel) => {
+            Box::pin(tunnel.run(io, read_buf)).await;
+        }
         None => linger(io).await,
     }
 }

@@ -314,10 +314,8 @@ async fn bodies_and_requests_in_flight_are_limited() {
 
 #[tokio::test]
 async fn pods_are_reached_over_tls_and_grpc() {
-    let certificates = Arc::new(Certificates::default());
-    let (own, _) = certificate("pod.io");
-    certificates.set_default(own.chain_pem.as_bytes(), own.key_pem.as_bytes()).unwrap();
-    let pod = mirror_pod(Some(crate::tls::config(certificates).into())).await;
+    let config = tls_settings::server_config(&certificate("pod.io").0, None);
+    let pod = mirror_pod(Some(config)).await;
     let ingresses = [("/a", "backend-protocol=HTTPS"), ("/b", "backend-protocol=GRPCS")];
     let site = Site::with_pods(&ingresses, vec![pod]).await;
     assert_eq!(site.text("/a").await, "200 HTTP/1.1 /a");

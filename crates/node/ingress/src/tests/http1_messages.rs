@@ -183,7 +183,7 @@ async fn an_upload_may_take_any_time_but_must_not_stall() {
     let (parts, body) = received.recv().await.unwrap().into_parts();
     let (pod, address) = listen().await;
     let mut sent = spawn(TaskKind::Request, async move {
-        let transport = Transport { is_http2: false, is_tls: false, server_name: None };
+        let transport = Transport::default();
         let upstream = Upstream::new(Arc::new(Pool::default().external(vec![address])), transport);
         let authority = http::uri::Authority::from_static("web.io");
         let request = Outgoing { parts: &parts, authority: &authority, raw_head: None };

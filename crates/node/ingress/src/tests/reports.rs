@@ -22,13 +22,13 @@ impl Write for Sink {
     }
 }
 
-fn access_log(proxy: &Proxy) -> UnboundedReceiver<String> {
+pub fn access_log(proxy: &Proxy) -> UnboundedReceiver<String> {
     let (sink, lines) = unbounded_channel();
     proxy.set_access_log(Some(Box::new(Sink(sink)))).unwrap();
     lines
 }
 
-async fn next_line(lines: &mut UnboundedReceiver<String>) -> Value {
+pub async fn next_line(lines: &mut UnboundedReceiver<String>) -> Value {
     serde_json::from_str(&lines.recv().await.unwrap()).unwrap()
 }
 
@@ -47,7 +47,7 @@ async fn access_log_describes_requests_without_their_credentials() {
     let expected = json!({
         "time": null, "client": "127.0.0.1", "method": "GET", "host": "web.io", "path": "/a",
         "protocol": "HTTP/1.1", "status": 200, "bytes": 2, "durationMs": null,
-        "route": {"kind": "Service", "namespace": "d", "name": "web"},
+        "route": {"kind": "Ingress", "namespace": "d", "name": "web"},
         "upstream": upstream.to_string(), "attempts": 1, "cause": null, "requestId": "7",
         "userAgent": "\"a\"\u{fffd}\u{fffd}",
     });
@@ -89,14 +89,14 @@ async fn each_failure_has_its_cause_until_the_route_is_removed() {
         assert_eq!(next_result().await, expected);
     }
 
-    let labels = |last: &'static str| ["Service", "d", "counted", last];
+    let labels = |last: &'static str| ["Ingress", "d", "counted", last];
     let n_requests =
         ["200", "499", "502"].map(|it| FAMILIES.proxy_requests.with_labels(&labels(it)).get());
     assert_eq!(n_requests, [1, 1, 3]);
     let n_errors = ["pod", "reset"].map(|it| FAMILIES.proxy_errors.with_labels(&labels(it)).get());
     assert_eq!(n_errors, [1, 1]);
     proxy.0.metrics.remove_unused();
-    assert!(METRICS.render().contains(r#"_count{kind="Service",namespace="d",name="counted"} 6"#));
+    assert!(METRICS.render().contains(r#"_count{kind="Ingress",namespace="d",name="counted"} 6"#));
     proxy.set_routes(Table::default());
     proxy.0.metrics.remove_unused();
     assert!(!METRICS.render().contains(r#"name="counted""#));

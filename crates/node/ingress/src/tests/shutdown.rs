@@ -25,7 +25,7 @@ impl OpenPort {
         Self {
             address,
             stop,
-            served: spawn(TaskKind::Listener, serve(proxy, listener, false, shutdown)),
+            served: spawn(TaskKind::Listener, serve(proxy, listener, 80, shutdown)),
         }
     }
 
@@ -73,7 +73,7 @@ async fn connections_in_the_kernels_queue_are_served() {
     let (proxy, ..) = proxy(vec![("web", vec![pod().await], false)]).await;
     let (listener, address) = listen().await;
     let mut client = raw::open(address, GET).await;
-    let served = spawn(TaskKind::Listener, serve(proxy, listener, false, std::future::ready(())));
+    let served = spawn(TaskKind::Listener, serve(proxy, listener, 80, std::future::ready(())));
     assert!(raw::read_to_end(&mut client).await.starts_with("HTTP/1.1 200"));
     drop(client);
     served.await.unwrap();

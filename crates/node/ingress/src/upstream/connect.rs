@@ -10,13 +10,13 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kontiki_outbound::insecure_client_config;
 use rustls::client::Resumption;
-use socket2::SockRef;
+use socket2::{SockRef, Socket};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::Upstream;
-use super::connection::{Codec, Connection, PodIo, Transport};
+use super::connection::{Codec, Connection, KEEPALIVE, PodIo, Transport};
 use super::http1::Http1;
 use super::http2::Http2;
 use crate::error::Cause;
@@ -48,10 +48,37 @@ pub async fn open(
     let (endpoint, stream) = race(upstream, first, tried, outcome).await?;
     outcome.upstream = Some(endpoint.address);
     let handshake = handshake(stream, endpoint.address, &upstream.transport);
+    let codec = finish(upstream, &endpoint, handshake).await?;
+    Ok((endpoint, Connection::new(upstream.transport.clone(), codec)))
+}
+
+/// Connects to an endpoint for a protocol other than HTTP.
+pub async fn open_stream(
+    upstream: &Upstream,
+    outcome: &mut Outcome,
+) -> Result<(Arc<Endpoint>, Box<dyn PodIo>), Cause> {
+    let mut tried = Vec::new();
+    let first = upstream.pick(&tried).ok_or(Cause::NoEndpoints)?;
+    let (endpoint, stream) = race(upstream, first, &mut tried, outcome).await?;
+    outcome.upstream = Some(endpoint.address);
+    if let Err(error) = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE) {
+        tracing::debug!(%error, "failed to enable keep-alive probes");
+    }
+    let handshake = secure(stream, endpoint.address, &upstream.transport, None);
+    let io = finish(upstream, &endpoint, handshake).await?;
+    Ok((endpoint, io))
+}
+
+/// Waits for the handshake on a new connection.
+async fn finish<T>(
+    upstream: &Upstream,
+    endpoint: &Endpoint,
+    handshake: impl Future<Output = io::Result<T>>,
+) -> Result<T, Cause> {
     match timeout(upstream.connect_timeout, handshake).await {
-        Ok(Ok(codec)) => {
+        Ok(Ok(established)) => {
             endpoint.restore();
-            Ok((endpoint, Connection::new(upstream.transport.clone(), codec)))
+            Ok(established)
         }
         // The route may name the wrong protocol, and other routes may use the endpoint rightly.
         Ok(Err(error)) => {
@@ -144,12 +171,36 @@ async fn connect_within(address: SocketAddr, limit: Duration) -> Result<TcpStrea
 
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    match address {
-        SocketAddr::V4(_) => SockRef::from(&socket).set_ttl_v4(TTL)?,
-        SocketAddr::V6(_) => SockRef::from(&socket).set_unicast_hops_v6(TTL)?,
-    }
+    set_ttl(&SockRef::from(&socket), address)?;
     socket.set_nodelay(true)?;
     socket.connect(address).await
+}
+
+/// Prepares a socket that is about to connect to a pod.
+pub fn set_ttl(socket: &Socket, pod: SocketAddr) -> io::Result<()> {
+    match pod {
+        SocketAddr::V4(_) => socket.set_ttl_v4(TTL),
+        SocketAddr::V6(_) => socket.set_unicast_hops_v6(TTL),
+    }
+}
+
+/// Does the TLS handshake, if the transport has one. Verified TLS offers `protocol` through ALPN.
+async fn secure(
+    stream: TcpStream,
+    address: SocketAddr,
+    transport: &Transport,
+    protocol: Option<&[u8]>,
+) -> io::Result<Box<dyn PodIo>> {
+    let (name, connector) = match &transport.verified {
+        Some(verified) => verified.prepare(protocol),
+        None if transport.is_tls => {
+            let connector = if transport.is_http2 { &TLS_FOR_HTTP2 } else { &TLS_FOR_HTTP1 };
+            let name = transport.server_name.clone().unwrap_or(address.ip().into());
+            (name, TlsConnector::clone(connector))
+        }
+        None => return Ok(Box::new(stream)),
+    };
+    Ok(Box::new(connector.connect(name, stream).await?))
 }
 
 async fn handshake(
@@ -157,21 +208,16 @@ async fn handshake(
     address: SocketAddr,
     transport: &Transport,
 ) -> io::Result<Box<dyn Codec>> {
-    let io: Box<dyn PodIo> = if transport.is_tls {
-        let connector = if transport.is_http2 { &TLS_FOR_HTTP2 } else { &TLS_FOR_HTTP1 };
-        let name = transport.server_name.clone().unwrap_or(address.ip().into());
-        Box::new(connector.connect(name, stream).await?)
-    } else {
-        Box::new(stream)
-    };
+    let protocol: &[u8] = if transport.is_http2 { b"h2" } else { b"http/1.1" };
+    let io = secure(stream, address, transport, Some(protocol)).await?;
     if transport.is_http2 {
         return Ok(Box::new(Http2::handshake(io, transport.is_tls).await?));
     }
     Ok(Box::new(Http1::new(io)))
 }
 
-/// Like ingress-nginx, the proxy does not verify certificates: those of pods are usually
-/// self-signed.
+/// Like ingress-nginx, the proxy does not verify the certificates of an Ingress's pods, which are
+/// usually self-signed.
 fn connector(protocol: &[u8]) -> TlsConnector {
     let mut config = insecure_client_config().expect("ring supports TLS 1.2 and 1.3");
     config.alpn_protocols = vec![protocol.to_vec()];

@@ -21,22 +21,25 @@ use tokio_rustls::client::TlsStream;
 use super::Outgoing;
 use crate::body::RequestBody;
 use crate::error::{Cause, Error};
+use crate::tls::BackendConnector;
 
 /// With `Detection::Fast`, how long sent data may go unacknowledged. Linux sends it four times.
 pub const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// With `Detection::Patient`, a silent pod is given up after 20 s.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+pub const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(10))
     .with_interval(Duration::from_secs(2))
     .with_retries(5);
 
 /// The protocols that a pod speaks.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Transport {
     pub is_http2: bool,
     pub is_tls: bool,
     /// The name to ask for in the TLS handshake, if any.
     pub server_name: Option<ServerName<'static>>,
+    /// The TLS settings of a BackendTLSPolicy. They replace `server_name`.
+    pub verified: Option<BackendConnector>,
 }
 
 /// The stream to a pod, with or without TLS.

@@ -4,6 +4,7 @@
 //! as the response's body. Each poll also sends more of the request, so a pod may respond early,
 //! or stream in both directions.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{Response, StatusCode};
 use http_body::Frame;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::connection::{ACK_TIMEOUT, Connection, Detection};
 use super::{Outgoing, SilenceLimits};
@@ -43,6 +44,8 @@ pub struct Exchange {
     /// The start of the current wait. The time that a slow client takes does not count.
     silent_since: Option<Instant>,
     gone: Option<Gone>,
+    /// Ends the exchange even while data flows.
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,6 +61,7 @@ impl Exchange {
         connection: Box<Connection>,
         body: RequestBody,
         limits: SilenceLimits,
+        deadline: Option<Instant>,
     ) -> Box<Self> {
         Box::new(Self {
             endpoint,
@@ -68,6 +72,7 @@ impl Exchange {
             started: Instant::now(),
             silent_since: None,
             gone: None,
+            deadline: deadline.map(|deadline| Box::pin(sleep_until(deadline))),
         })
     }
 
@@ -80,6 +85,9 @@ impl Exchange {
     }
 
     pub fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<()>, Error>> {
+        if self.is_overdue(cx) {
+            return Poll::Ready(Err(Cause::Deadline.into()));
+        }
         self.drive_upload(cx);
         let error = match (self.upload, self.connection.codec.poll_head(cx)) {
             (Upload::Failed(error), _) | (_, Poll::Ready(Err(error))) => error,
@@ -104,6 +112,9 @@ impl Exchange {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        if self.is_overdue(cx) {
+            return Poll::Ready(Some(Err(Cause::Deadline.into())));
+        }
         self.drive_upload(cx);
         if self.upload == Upload::Ended {
             // There will be no retry, and the response may last for long.
@@ -164,6 +175,10 @@ impl Exchange {
         let (pod, from_pod) = self.connection.codec.into_upgraded()?;
         let (gone, idle_timeout) = (self.endpoint.gone(), self.limits.response_body);
         Some(Tunnel { pod, from_pod, gone, idle_timeout, permits })
+    }
+
+    fn is_overdue(&mut self, cx: &mut Context<'_>) -> bool {
+        self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready())
     }
 
     fn fail(&self, error: Error) -> Error {

@@ -1,0 +1,140 @@
+//! The `RequestMirror` filter: sends copies of requests to other backends, and ignores their
+//! responses.
+//!
+//! Each copy has its own task, and the request never waits for it. A copy that exceeds a limit or
+//! falls behind the request's body is given up.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::Frame;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_routes::{MatchedRule, Mirror};
+use tokio::sync::mpsc;
+
+use crate::Proxy;
+use crate::body::RequestBody;
+use crate::error::Error;
+use crate::head::Head;
+use crate::quota::{Quota, Share};
+use crate::record::Outcome;
+use crate::upstream::{self, Outgoing, Upstream};
+
+/// The copies that may be under way on a node.
+const MAX_COPIES: u64 = 4096;
+/// The frames of a body that may wait for one mirror.
+const MAX_QUEUED_FRAMES: usize = 256;
+/// The bytes that may wait for all mirrors together.
+const MAX_QUEUED_BYTES: u64 = 64 << 20;
+/// The limit for a copy and its response.
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub struct Mirrors {
+    copies: Arc<Quota>,
+    bytes: Arc<Quota>,
+}
+
+impl Default for Mirrors {
+    fn default() -> Self {
+        Self { copies: Quota::new(MAX_COPIES), bytes: Quota::new(MAX_QUEUED_BYTES) }
+    }
+}
+
+/// Starts a copy of a request whose body has not been read yet, if it is among the mirror's share.
+pub fn start(
+    proxy: &Proxy,
+    mirror: &Mirror,
+    matched: &MatchedRule,
+    head: &Head,
+    body: &mut RequestBody,
+) {
+    let is_chosen = SystemRandom.below(mirror.denominator.into()) < u64::from(mirror.numerator);
+    if !is_chosen || head.upgrade.is_some() {
+        return;
+    }
+    let mut share = proxy.0.mirrors.copies.share(Some(head.origin.address));
+    if share.resize(1).is_err() {
+        return tracing::debug!("skipped a mirror, because too many copies are under way");
+    }
+    let Some(endpoints) = proxy.0.backends.load().get(&mirror.backend) else {
+        return;
+    };
+    let mut upstream = Upstream::for_rule(matched, endpoints, head.secure);
+    if upstream.apply_tls_policy(proxy, &mirror.backend).is_err() {
+        return;
+    }
+    let (parts, authority) = (head.parts.clone(), head.authority.clone());
+    let mut body = body.tee(&proxy.0.mirrors.bytes);
+    spawn(TaskKind::Request, async move {
+        let request = Outgoing { parts: &parts, authority: &authority, raw_head: None };
+        let sent = tokio::time::timeout(COPY_TIMEOUT, send(&upstream, &request, &mut body)).await;
+        if let Ok(Err(error)) = sent {
+            tracing::debug!(%error, "a mirrored request failed");
+        }
+        drop(share);
+    });
+}
+
+async fn send(
+    upstream: &Upstream,
+    request: &Outgoing<'_>,
+    body: &mut RequestBody,
+) -> Result<(), Error> {
+    let mut outcome = Outcome::default();
+    let mut response = upstream::send(upstream, request, body, &mut outcome).await?.into_body();
+    while poll_fn(|cx| response.poll_frame(cx)).await.transpose()?.is_some() {}
+    Ok(())
+}
+
+/// A frame with the memory that it holds, or `None` for the end of the body.
+type Queued = Option<(Frame<Bytes>, Share)>;
+
+/// Creates the queue between a body and its copy. `bytes` limits the memory of its frames.
+pub fn queue(bytes: &Arc<Quota>) -> (CopySender, CopyReceiver) {
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_FRAMES);
+    (CopySender { sender, bytes: Arc::clone(bytes) }, CopyReceiver(receiver))
+}
+
+/// If this is dropped before `finish`, the copy fails.
+pub struct CopySender {
+    sender: mpsc::Sender<Queued>,
+    bytes: Arc<Quota>,
+}
+
+impl CopySender {
+    /// Returns whether the mirror keeps up.
+    pub fn send(&self, frame: &Frame<Bytes>) -> bool {
+        let mut share = self.bytes.share(None);
+        let copy = match (frame.data_ref(), frame.trailers_ref()) {
+            // A clone would keep the connection's whole buffer alive.
+            (Some(data), _) if share.resize(data.len() as u64).is_ok() => {
+                Frame::data(Bytes::copy_from_slice(data))
+            }
+            (_, Some(trailers)) => Frame::trailers(trailers.clone()),
+            _ => return false,
+        };
+        self.sender.try_send(Some((copy, share))).is_ok()
+    }
+
+    pub fn finish(self) {
+        let _ = self.sender.try_send(None);
+    }
+}
+
+pub struct CopyReceiver(mpsc::Receiver<Queued>);
+
+impl CopyReceiver {
+    pub fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        Poll::Ready(match ready!(self.0.poll_recv(cx)) {
+            Some(queued) => queued.map(|(frame, _)| Ok(frame)),
+            None => Some(Err(Error::InvalidBody)),
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! TCPRoutes, TLSRoutes and UDPRoutes.
+
+use kontiki_routes::{DeclaredListener, Frontend, ListenerProtocol};
+use serde_json::json;
+use socket2::{Domain, Socket, Type};
+use tokio::net::UdpSocket;
+
+use super::gateway::Gateway;
+use super::reports::{access_log, next_line};
+use super::tls_settings::server_config;
+use super::*;
+
+#[tokio::test]
+async fn tcp_connection_is_half_closed_and_logged() {
+    let ((pod, web), (_, dead)) = (listen().await, listen().await);
+    let gateway = Gateway::start(&[]).await;
+    let mut backends = Backends::default();
+    backends.insert(&backend("web"), Endpoints::new(vec![dead, web], false));
+    gateway.proxy.set_backends(backends);
+    gateway.set_rule(gateway.rule(ListenerProtocol::Tcp, ""));
+    let mut lines = access_log(&gateway.proxy);
+    for _ in 0..2 {
+        let mut client = TcpStream::connect(gateway.address).await.unwrap();
+        let (mut server, _) = pod.accept().await.unwrap();
+        raw::write(&mut server, "hi").await;
+        assert_eq!(raw::read_until(&mut client, "hi").await, "hi", "a server may speak first");
+        raw::write(&mut client, "query").await;
+        client.shutdown().await.unwrap();
+        assert_eq!(raw::read_to_end(&mut server).await, "query");
+        raw::write(&mut server, "result").await;
+        drop(server);
+        assert_eq!(raw::read_to_end(&mut client).await, "result");
+        let line = next_line(&mut lines).await;
+        let logged = json!([line["protocol"], line["bytes"], line["bytesReceived"], line["route"]]);
+        assert_eq!(logged, json!(["TCP", 8, 5, {"kind": "Route", "namespace": "d", "name": "r"}]));
+    }
+    gateway.proxy.set_backends(Backends::default());
+    assert_eq!(gateway.ask("").await, "");
+    assert_eq!(next_line(&mut lines).await["cause"], "no_service");
+}
+
+#[tokio::test]
+async fn server_name_selects_passthrough_or_termination() {
+    let (pod, web) = listen().await;
+    let gateway = Gateway::start(&[("web", web)]).await;
+    let ((of_pod, pod_root), (of_proxy, proxy_root)) =
+        (certificate("pass.io"), certificate("end.io"));
+    gateway.proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), of_proxy)]));
+    let terminating = DeclaredListener {
+        listener: gateway.listener(ListenerProtocol::TlsTerminate, "end.io"),
+        certificates: vec!["d/s".into()],
+        client_validation: None,
+    };
+    let rules = vec![
+        gateway.rule(ListenerProtocol::TlsPassthrough, "pass.io"),
+        gateway.rule(ListenerProtocol::TlsTerminate, "end.io"),
+    ];
+    gateway.set(rules, vec![terminating], None);
+
+    let accept = async { server_config(&of_pod, None).accept(pod.accept().await.unwrap().0).await };
+    let (client, server) = tokio::join!(tls(gateway.address, "pass.io", &pod_root), accept);
+    let (mut client, mut server) = (client.unwrap(), server.unwrap());
+    raw::write(&mut client, "secret").await;
+    assert_eq!(raw::read_until(&mut server, "secret").await, "secret");
+
+    let mut client = tls(gateway.address, "end.io", &proxy_root).await.unwrap();
+    assert_eq!(client.get_ref().1.alpn_protocol(), None);
+    raw::write(&mut client, "plain").await;
+    assert_eq!(raw::read_until(&mut pod.accept().await.unwrap().0, "plain").await, "plain");
+
+    assert!(tls(gateway.address, "other.io", &proxy_root).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn udp_replies_come_from_the_address_that_the_client_used_until_the_session_is_idle() {
+    let _frozen = raw::freeze_clock();
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
+    socket.bind_device(Some(b"lo".as_slice())).unwrap();
+    socket.bind(&SocketAddr::from(([0, 0, 0, 0], 0)).into()).unwrap();
+    let socket = std::net::UdpSocket::from(socket);
+    let port = socket.local_addr().unwrap().port();
+    let (proxy, pod) = (Proxy::default(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let mut endpoints = Endpoints::new(vec![pod.local_addr().unwrap()], false);
+    endpoints.is_udp = true;
+    let mut backends = Backends::default();
+    backends.insert(&backend("dns"), endpoints);
+    proxy.set_backends(backends);
+    let frontend = Frontend { addresses: Vec::new(), port, protocol: ListenerProtocol::Udp };
+    let listeners = vec![Listener::new(frontend, Host::Any)];
+    let rule = Rule { listeners, backends: vec![backend("dns")], ..Rule::default() };
+    proxy.set_routes(Table::new([("d/UDPRoute/r", &Routes::new(String::new(), vec![rule]))]));
+    let mut lines = access_log(&proxy);
+    let never = Box::pin(std::future::pending());
+    spawn(TaskKind::Listener, serve_udp(proxy, socket, never).unwrap());
+
+    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let gateway = SocketAddr::from(([127, 0, 0, 7], port));
+    let (mut buffer, mut sources) = ([0; 16], Vec::new());
+    for _ in 0..2 {
+        client.send_to(b"query", gateway).await.unwrap();
+        let (length, source) = pod.recv_from(&mut buffer).await.unwrap();
+        assert_eq!(&buffer[..length], b"query");
+        pod.send_to(b"ok", source).await.unwrap();
+        assert_eq!(client.recv_from(&mut buffer).await.unwrap(), (2, gateway));
+        sources.push(source);
+    }
+    assert_eq!(sources[0], sources[1], "both datagrams belong to one session");
+    tokio::time::advance(Duration::from_secs(121)).await;
+    let line = next_line(&mut lines).await;
+    assert_eq!(
+        json!([line["protocol"], line["bytes"], line["bytesReceived"]]),
+        json!(["UDP", 4, 10])
+    );
+}
