@@ -7,39 +7,48 @@
 pub(crate) mod config;
 pub(crate) mod default_certificate;
 mod endpoints;
+mod ports;
 mod standby;
 mod workers;
 
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
+use std::path::PathBuf;
 
 use kontiki_base::task::abort;
+use kontiki_routes::OpenPort;
 use tokio::task::JoinHandle;
 use tokio_util::sync::DropGuard;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use self::config::ProxyConfig;
+use self::ports::WantedPorts;
 use self::workers::Workers;
+use crate::directory::Directory;
 use crate::protocol::{IngressStatus, PortStatus};
-use crate::socket::{Protocol, Socket, SocketKey, SpareSockets};
+use crate::socket::{Socket, SocketKey, SpareSockets};
 use crate::state::{Changed, Kind, State};
-use crate::{IngressConfig, Options};
+use crate::{AccessLog, IngressConfig, Options};
 
 pub(crate) struct ProxyServer {
     /// `None` if this node has no proxy.
     options: Option<IngressConfig>,
     cluster_id: String,
+    buffer_directory: PathBuf,
+    access_log: AccessLog,
     tasks: TaskTracker,
     /// Whether the cluster's settings turn the proxy off.
     pub is_disabled: bool,
     /// The ports that should be open, each with the reason if it is not.
     ports: BTreeMap<SocketKey, io::Result<Port>>,
+    /// The ports of Gateways that cannot be served, each with the reason.
+    conflicts: Vec<PortStatus>,
     loader: Loader,
     /// Whether the state has changed since the last load began.
     is_outdated: bool,
-    /// Whether the proxy has been given routes. `None` until it has a complete state.
-    has_routes: Option<bool>,
+    /// The ports that the proxy's routes name. `None` until it has a complete state.
+    open_ports: Option<Vec<OpenPort>>,
     workers: Option<Workers>,
 }
 
@@ -58,16 +67,19 @@ struct Port {
 }
 
 impl ProxyServer {
-    pub fn new(options: &Options, tasks: TaskTracker) -> Self {
+    pub fn new(options: &Options, access_log: AccessLog, tasks: TaskTracker) -> Self {
         Self {
             options: options.ingress.clone(),
             cluster_id: options.cluster_id.clone(),
+            buffer_directory: Directory::of(&options.data_dir).path().to_owned(),
+            access_log,
             tasks,
             is_disabled: false,
             ports: BTreeMap::new(),
+            conflicts: Vec::new(),
             loader: Loader::Idle(ProxyConfig::default()),
             is_outdated: true,
-            has_routes: None,
+            open_ports: None,
             workers: None,
         }
     }
@@ -83,23 +95,49 @@ impl ProxyServer {
 
     /// Whether the proxy knows which ports it needs.
     pub fn is_ready(&self) -> bool {
-        self.has_routes.is_some()
+        self.open_ports.is_some()
     }
 
     /// Begins to load a complete state if that is due, and opens and closes ports.
     pub fn reconcile(&mut self, state: &State, spare: &mut SpareSockets) {
         self.load(state);
-        let wanted = self.wanted_ports();
-        self.ports.retain(|key, port| wanted.contains_key(key) && port.is_ok());
-        let Some(workers) = &self.workers else {
+        let WantedPorts { sockets, fallbacks, conflicts } = self.wanted_ports();
+        self.conflicts = conflicts;
+        let Some(workers) = &mut self.workers else {
             return;
         };
-        for (key, is_secure) in wanted {
+        workers.follow_access_log(&self.access_log);
+        // A socket for all addresses and those for single ones replace each other without a gap, so
+        // the old ones are closed last.
+        let (kept, mut obsolete): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            std::mem::take(&mut self.ports)
+                .into_iter()
+                .filter(|(_, port)| port.is_ok())
+                .partition(|(key, _)| sockets.contains_key(key));
+        self.ports = kept;
+        let serve = |socket: Socket, shared_port: u16| -> io::Result<Port> {
+            let _stop = workers.serve(&socket, shared_port, &self.tasks)?;
+            Ok(Port { socket, offer: None, _stop })
+        };
+        for (key, shared_port) in sockets {
             self.ports.entry(key).or_insert_with(|| {
-                let socket = spare.take_or_bind(key)?;
-                let _stop = workers.serve(&socket, is_secure, &self.tasks)?;
-                Ok(Port { socket, offer: None, _stop })
+                let old = obsolete.values().flatten().map(|port| &port.socket);
+                let replaced: Vec<_> = old.filter(|old| ports::overlap(old.key, key)).collect();
+                let socket = if replaced.is_empty() || spare.contains(key) {
+                    spare.take_or_bind(key)?
+                } else {
+                    Socket::bind_beside(key, &replaced)?
+                };
+                serve(socket, shared_port)
             });
+        }
+        for key in fallbacks {
+            let number = key.address.port();
+            let wildcard = self.ports.get(&SocketKey::wildcard(key.protocol, number));
+            if wildcard.is_some_and(Result::is_err) {
+                let open = || serve(spare.take_or_bind(key)?, number);
+                self.ports.insert(key, obsolete.remove(&key).unwrap_or_else(open));
+            }
         }
     }
 
@@ -107,10 +145,10 @@ impl ProxyServer {
         if self.workers.is_none() {
             let is_needed = !self.is_disabled && !state.objects(Kind::Routes).is_empty();
             let Some(options) = self.options.as_ref().filter(|_| is_needed) else {
-                self.has_routes = Some(false);
+                self.open_ports = Some(Vec::new());
                 return;
             };
-            self.workers = match Workers::start(options) {
+            self.workers = match Workers::start(options, self.buffer_directory.clone()) {
                 Ok(workers) => Some(workers),
                 Err(error) => abort(format_args!("failed to start the proxy's threads: {error}")),
             };
@@ -132,19 +170,17 @@ impl ProxyServer {
             Ok(config) => config,
             Err(error) => abort(format_args!("failed to load the routes: {error}")),
         };
-        self.has_routes = Some(config.has_routes());
+        self.open_ports = Some(config.open_ports.clone());
         self.loader = Loader::Idle(config);
     }
 
-    /// The sockets to serve, and whether each has TLS.
-    fn wanted_ports(&self) -> BTreeMap<SocketKey, bool> {
-        let is_needed = self.has_routes == Some(true) && !self.is_disabled;
-        self.options
-            .iter()
-            .filter(|_| is_needed)
-            .flat_map(|it| [(it.ports.http, false), (it.ports.https, true)])
-            .map(|(port, is_secure)| (SocketKey::wildcard(Protocol::Tcp, port), is_secure))
-            .collect()
+    fn wanted_ports(&self) -> WantedPorts {
+        match (&self.options, &self.open_ports) {
+            (Some(options), Some(open)) if !self.is_disabled => {
+                WantedPorts::new(open, options.ports)
+            }
+            _ => WantedPorts::default(),
+        }
     }
 
     /// Offers the open ports to the other nodes of this machine, or withdraws the offers. Closes
@@ -181,6 +217,7 @@ impl ProxyServer {
             socket: *key,
             error: port.as_ref().err().map(ToString::to_string),
         });
-        IngressStatus { is_disabled: self.is_disabled, ports: ports.collect() }
+        let ports = ports.chain(self.conflicts.iter().cloned()).collect();
+        IngressStatus { is_disabled: self.is_disabled, ports }
     }
 }

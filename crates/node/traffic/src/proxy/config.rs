@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use kontiki_ingress::Proxy;
-use kontiki_routes::{Backend, Certificate, CompiledRoutes, Routes, Table};
+use kontiki_routes::{Backend, Certificate, CompiledRoutes, OpenPort, Routes, Table};
 
 use super::endpoints;
 use crate::state::{Kind, Name, Objects, State, decode};
@@ -19,6 +19,7 @@ pub struct ProxyConfig {
     compiled: BTreeMap<Name, (CompiledRoutes, Vec<Backend>)>,
     /// The Services of these backends.
     services: HashSet<Name>,
+    pub(super) open_ports: Vec<OpenPort>,
 }
 
 impl ProxyConfig {
@@ -37,6 +38,7 @@ impl ProxyConfig {
         // Update endpoints first, so that a new route never points to a backend without endpoints.
         proxy.set_backends(endpoints::backends(&state.catalog, self.backends()));
         if let Some(table) = table {
+            self.open_ports = table.open_ports();
             proxy.set_routes(table);
         }
     }
@@ -64,9 +66,5 @@ impl ProxyConfig {
 
     pub(super) fn uses(&self, service: &Name) -> bool {
         self.services.contains(service)
-    }
-
-    pub(super) fn has_routes(&self) -> bool {
-        !self.routes.is_empty()
     }
 }

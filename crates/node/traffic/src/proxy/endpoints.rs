@@ -47,7 +47,9 @@ fn add_service(backends: &mut Backends, service: &Service, wanted: &HashMap<&Por
         service.slices.iter().map(|it| it.ready.len() + it.serving.len()).sum();
     let limit = (budget::entries(wanted.len() + n_endpoints) / wanted.len()).max(1);
     let mut remaining = wanted.clone();
-    for port in &service.ports {
+    // A number that the Service has for both protocols means TCP. UDPRoutes then use the name.
+    let (tcp, others): (Vec<_>, Vec<_>) = service.ports.iter().partition(|it| it.protocol == "tcp");
+    for port in tcp.into_iter().chain(others) {
         let sources = by_name.get(port.name.as_str()).map_or(&[][..], Vec::as_slice);
         for key in [Port::Number(port.port.into()), Port::Name(port.name.clone())] {
             let Some(backend) = wanted.get_key_value(&key).and_then(|it| remaining.remove(it.0))
@@ -60,7 +62,9 @@ fn add_service(backends: &mut Backends, service: &Service, wanted: &HashMap<&Por
                 ready = addresses(sources, limit, |slice| slice.serving.iter().copied());
             }
             let is_h2c = port.app_protocol.as_deref() == Some(H2C);
-            backends.insert(backend, Endpoints::new(ready, is_h2c));
+            let mut endpoints = Endpoints::new(ready, is_h2c);
+            endpoints.is_udp = port.protocol == "udp";
+            backends.insert(backend, endpoints);
         }
     }
 }

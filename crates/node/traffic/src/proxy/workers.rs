@@ -1,7 +1,8 @@
 //! The proxy with its threads.
 
-use std::io;
+use std::io::{self, Write};
 use std::num::NonZero;
+use std::path::PathBuf;
 
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_ingress::Proxy;
@@ -11,9 +12,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::config::ProxyConfig;
-use crate::IngressConfig;
-use crate::socket::Socket;
+use crate::socket::{Protocol, Socket};
 use crate::state::State;
+use crate::{AccessLog, IngressConfig};
 
 /// There is a thread for each core, up to this number.
 const MAX_THREADS: usize = 16;
@@ -21,12 +22,14 @@ const MAX_THREADS: usize = 16;
 pub struct Workers {
     proxy: Proxy,
     handle: Handle,
+    /// Whether the proxy has been told to write the access log.
+    is_logging: bool,
     /// Only `None` during the drop.
     runtime: Option<Runtime>,
 }
 
 impl Workers {
-    pub fn start(options: &IngressConfig) -> io::Result<Self> {
+    pub fn start(options: &IngressConfig, buffer_directory: PathBuf) -> io::Result<Self> {
         let n_cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         let runtime = Builder::new_multi_thread()
             .worker_threads(n_cores.min(MAX_THREADS))
@@ -36,11 +39,24 @@ impl Workers {
         let handle = runtime.handle().clone();
         let context = handle.enter();
         let proxy = Proxy::new(options.trusted_proxies.clone());
+        proxy.set_buffer_directory(buffer_directory);
         if let Some(files) = options.default_certificate.clone() {
             drop(spawn(TaskKind::Network, files.follow(proxy.clone())));
         }
         drop(context);
-        Ok(Self { proxy, handle, runtime: Some(runtime) })
+        Ok(Self { proxy, handle, is_logging: false, runtime: Some(runtime) })
+    }
+
+    /// Makes the proxy write to the access log while that is enabled.
+    pub fn follow_access_log(&mut self, log: &AccessLog) {
+        if self.is_logging == log.is_enabled() {
+            return;
+        }
+        self.is_logging = !self.is_logging;
+        let sink = self.is_logging.then(|| Box::new(LogSink(log.clone())) as Box<dyn Write + Send>);
+        if let Err(error) = self.proxy.set_access_log(sink) {
+            tracing::warn!(%error, "failed to start the access log");
+        }
     }
 
     /// Gives the proxy a state, in the background.
@@ -52,19 +68,40 @@ impl Workers {
         })
     }
 
-    /// Accepts connections until the guard is dropped. The task ends with the last of them.
+    /// Accepts clients until the guard is dropped. The task ends with the last of them.
+    /// `shared_port` is the port whose routes a TCP socket serves at the shared addresses.
     pub fn serve(
         &self,
         socket: &Socket,
-        is_secure: bool,
+        shared_port: u16,
         tasks: &TaskTracker,
     ) -> io::Result<DropGuard> {
         let _context = self.handle.enter();
         let (proxy, stop) = (self.proxy.clone(), CancellationToken::new());
         let stopped = stop.clone().cancelled_owned();
-        let serving = kontiki_ingress::serve(proxy, socket.to_listener()?, is_secure, stopped);
+        let serving = if socket.key.protocol == Protocol::Udp {
+            kontiki_ingress::serve_udp(proxy, socket.to_udp_socket()?, Box::pin(stopped))?
+        } else {
+            kontiki_ingress::serve(proxy, socket.to_listener()?, shared_port, stopped)
+        };
         drop(spawn(TaskKind::Listener, tasks.track_future(serving)));
         Ok(stop.drop_guard())
+    }
+}
+
+/// Queues the proxy's lines, which it always writes whole.
+struct LogSink(AccessLog);
+
+impl Write for LogSink {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            self.0.write(line);
+        }
+        Ok(lines.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
