@@ -29,4 +29,7 @@ pub use node_ports::{MACHINE_PORTS, gateway_node_ports};
 pub use resolver::SnapshotResolver;
 pub use route_problems::{route_excess, route_problems, route_warnings};
 pub use selector_index::{SelectorIndex, select};
-pub use settings::{cluster_settings, cluster_settings_key, is_cluster_settings, reserved_hosts};
+pub use settings::{
+    POOL_ADDRESSES_FIELD, cluster_settings, cluster_settings_key, is_cluster_settings,
+    is_pool_addresses, pool_addresses_key, reserved_hosts,
+};

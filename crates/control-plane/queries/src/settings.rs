@@ -9,6 +9,10 @@ use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_routes::ReservedHosts;
 use kontiki_state::{Key, Object, Snapshot};
 
+const POOL_ADDRESSES: &str = "kontiki-pool-addresses";
+/// The only entry of the ConfigMap at [`pool_addresses_key`].
+pub const POOL_ADDRESSES_FIELD: &str = "addresses.json";
+
 static DEFAULTS: LazyLock<Arc<ClusterSettings>> = LazyLock::new(Arc::default);
 
 /// The settings, which are parsed once for each revision of their ConfigMap.
@@ -43,4 +47,15 @@ pub fn cluster_settings_key() -> Key {
 /// Whether a key is that of the settings' ConfigMap.
 pub fn is_cluster_settings(key: &Key) -> bool {
     key.resource == *CONFIG_MAPS && &*key.namespace == NAMESPACE && &*key.name == NAME
+}
+
+/// The key of the ConfigMap in which the allocator lists the pool's addresses that are in use, as
+/// JSON under [`POOL_ADDRESSES_FIELD`].
+pub fn pool_addresses_key() -> Key {
+    Key::new(CONFIG_MAPS, NAMESPACE, POOL_ADDRESSES)
+}
+
+/// Whether a key is [`pool_addresses_key`].
+pub fn is_pool_addresses(key: &Key) -> bool {
+    key.resource == *CONFIG_MAPS && &*key.namespace == NAMESPACE && &*key.name == POOL_ADDRESSES
 }

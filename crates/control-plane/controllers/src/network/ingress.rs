@@ -1,12 +1,12 @@
-//! Ingresses that the nodes' proxies serve: their status lists the addresses of these nodes, unless
-//! another controller has written it.
+//! Ingresses that the nodes' proxies serve: their status lists their shared address of the pool, or
+//! else the addresses of these nodes, unless another controller has written it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressClassSpec};
 use kontiki_base::resources::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, NODES};
-use kontiki_queries::{SnapshotResolver, cluster_settings, is_cluster_settings};
+use kontiki_queries::{SnapshotResolver, cluster_settings, is_cluster_settings, is_pool_addresses};
 use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway, Gateways};
 use kontiki_routes::ingress::{CLASS, CONTROLLER, claim};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::framework::nodes::{changes_reachability, has_condition, takes_traffic};
 use crate::framework::prelude::*;
+use crate::network::load_balancer::record::Record;
 use crate::network::status_owner::other_status_manager;
 
 /// The maximum number of addresses in a status, which is the limit of the Gateway API.
@@ -50,7 +51,7 @@ impl Controller for IngressAddresses {
             NODES if changes_reachability => |view, _| view.keys(INGRESSES),
             GATEWAYS if changes_requested_addresses => |view, _| view.keys(INGRESSES),
             CLASSES => |view, _| view.keys(INGRESSES),
-            CONFIG_MAPS => ingresses_if_settings,
+            CONFIG_MAPS if changes_more_than_own_addresses => ingresses_if_settings,
         ]
     }
 
@@ -91,9 +92,16 @@ impl Controller for IngressAddresses {
     }
 }
 
-/// Maps the settings' ConfigMap to all Ingresses.
+/// Maps the ConfigMaps of the settings and of the pool's addresses to all Ingresses.
 fn ingresses_if_settings(view: &View<'_>, config_map: &Object) -> Vec<WorkKey> {
-    if is_cluster_settings(&config_map.key) { view.keys(INGRESSES) } else { Vec::new() }
+    let is_input = is_cluster_settings(&config_map.key) || is_pool_addresses(&config_map.key);
+    if is_input { view.keys(INGRESSES) } else { Vec::new() }
+}
+
+/// Otherwise each new LoadBalancer Service would reconcile all Ingresses.
+fn changes_more_than_own_addresses(previous: &Object, config_map: &Object) -> bool {
+    !is_pool_addresses(&config_map.key)
+        || Record::of(previous).shared != Record::of(config_map).shared
 }
 
 /// Whether an update of a Gateway may take a node's address from the Ingresses, or return one.
@@ -105,9 +113,27 @@ fn changes_requested_addresses(previous: &Object, gateway: &Object) -> bool {
         || old.spec.gateway_class_name != new.spec.gateway_class_name
 }
 
-/// The sorted addresses of the ready nodes that run a proxy, except those that Gateways own. The
-/// nodes' addresses are cached, because a change of a node reconciles all Ingresses.
+/// The shared addresses of the pool, or else the sorted addresses of the ready nodes that run a
+/// proxy, except those that Gateways own. There are none while no proxy is ready.
 pub(crate) fn shared_addresses(view: &View<'_>, gateways: &Gateways) -> Vec<String> {
+    let (record, settings) = (Record::read(view.snapshot), cluster_settings(view.snapshot));
+    let in_pool = record.shared.iter().filter(|address| settings.address_pool.contains(**address));
+    let of_pool: Vec<String> = in_pool.map(ToString::to_string).collect();
+    if !of_pool.is_empty() && has_ready_proxy(view) {
+        return of_pool;
+    }
+    let is_owned = |address: &str| address.parse().is_ok_and(|ip| gateways.is_own_address(ip));
+    with_proxy_addresses(view, |all| {
+        all.iter().filter(|address| !is_owned(address)).take(MAX_ADDRESSES).cloned().collect()
+    })
+}
+
+pub(crate) fn has_ready_proxy(view: &View<'_>) -> bool {
+    with_proxy_addresses(view, |all| !all.is_empty())
+}
+
+/// The nodes' addresses are cached, because a change of a node reconciles all Ingresses.
+fn with_proxy_addresses<T>(view: &View<'_>, read: impl FnOnce(&BTreeSet<String>) -> T) -> T {
     let nodes = view.snapshot.collection(NODES);
     let mut cached = view.indexes.proxy_addresses.borrow_mut();
     let (seen, addresses) = &mut *cached;
@@ -115,8 +141,7 @@ pub(crate) fn shared_addresses(view: &View<'_>, gateways: &Gateways) -> Vec<Stri
         *addresses = collect_addresses(view);
     }
     *seen = nodes;
-    let is_owned = |address: &str| address.parse().is_ok_and(|ip| gateways.is_own_address(ip));
-    addresses.iter().filter(|address| !is_owned(address)).take(MAX_ADDRESSES).cloned().collect()
+    read(addresses)
 }
 
 fn collect_addresses(view: &View<'_>) -> BTreeSet<String> {

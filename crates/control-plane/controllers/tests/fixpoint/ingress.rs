@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::world::World;
 
+mod address_pool;
 mod gateways;
 
 /// The controllers of Ingresses and the Gateway API.

@@ -1,5 +1,7 @@
 //! The cluster-wide settings that nodes need, as one object of their assignments. Without it, a
 //! node uses the defaults. Agents of earlier releases store it unread, like any unknown resource.
+//!
+//! The object also lists the pool's addresses that are in use.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,14 +11,16 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kontiki_apimachinery::cluster_settings::{NAME, NAMESPACE};
 use kontiki_base::resources::{CONFIG_MAPS, NODE_SETTINGS};
 use kontiki_proto::node::AssignmentChange;
+use kontiki_queries::{POOL_ADDRESSES_FIELD, pool_addresses_key};
 use kontiki_state::{Key, Object, Snapshot};
-use serde_json::json;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 
 use crate::assignment::removal;
 
-/// The key of the ConfigMap that holds the settings.
-pub(crate) fn key() -> Key {
-    Key::new(CONFIG_MAPS, NAMESPACE, NAME)
+/// The keys of the ConfigMaps that hold the settings and the pool's addresses.
+pub(crate) fn keys() -> [Key; 2] {
+    [Key::new(CONFIG_MAPS, NAMESPACE, NAME), pool_addresses_key()]
 }
 
 /// The settings that an agent has been sent; empty for none.
@@ -26,7 +30,11 @@ pub(crate) struct SentSettings(Bytes);
 impl SentSettings {
     /// Records the current settings as sent, and returns them if they have changed.
     pub(crate) fn diff(&mut self, snapshot: &Snapshot) -> Option<AssignmentChange> {
-        let json = snapshot.get(&key()).map_or_else(Bytes::new, |object| node_json(&object));
+        let [settings, addresses] = keys().map(|key| snapshot.get(&key));
+        let mut json = settings.map_or_else(Bytes::new, |object| node_json(&object));
+        if let Some(addresses) = addresses.filter(|_| !json.is_empty()) {
+            json = with_addresses(&json, &addresses);
+        }
         if self.0 == json {
             return None;
         }
@@ -55,6 +63,24 @@ fn node_json(object: &Object) -> Bytes {
     cached.0.clone()
 }
 
+/// The settings that the addresses were last added to, and the result, which all sessions share.
+#[derive(Default)]
+struct Combined(Mutex<(Bytes, Bytes)>);
+
+/// Adds the allocator's record to the `settings` as the field `pool`.
+fn with_addresses(settings: &Bytes, addresses: &Object) -> Bytes {
+    let Ok(cached) = addresses.project(|_: &Object| Ok::<_, Infallible>(Combined::default()));
+    let mut cached = cached.0.lock();
+    if cached.0 != *settings {
+        let stored = addresses.value();
+        let record = stored["data"][POOL_ADDRESSES_FIELD].as_str().unwrap_or_default();
+        let mut combined: Value = serde_json::from_slice(settings).unwrap_or_default();
+        combined["pool"] = serde_json::from_str(record).unwrap_or_default();
+        *cached = (settings.clone(), combined.to_string().into());
+    }
+    cached.1.clone()
+}
+
 fn is_for_nodes(key: &str) -> bool {
     matches!(key, "access-log" | "address-pool" | "disable") || key.starts_with("dns-")
 }
@@ -62,7 +88,6 @@ fn is_for_nodes(key: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use kontiki_internal_proto::node::Assignment;
-    use serde_json::Value;
 
     use super::*;
     use crate::testing::{Agent, TestCluster};
@@ -85,6 +110,10 @@ mod tests {
         first.expect(&["settings.kontiki/kontiki-settings"]).await;
         let (_second, complete) = Agent::start(&dispatcher, "n2").await;
         assert_eq!(settings(&complete), Some(json!({"data": {"dns-hosts": "192.0.2.7 nas"}})));
+
+        let record = json!({"data": {POOL_ADDRESSES_FIELD: r#"{"clusterId":"c"}"#}});
+        cluster.put("configmaps", NAMESPACE, &pool_addresses_key().name, record);
+        assert_eq!(settings(&first.assignment().await).unwrap()["pool"]["clusterId"], "c");
 
         cluster.delete("configmaps", NAMESPACE, NAME);
         first.expect(&["-settings.kontiki/kontiki-settings"]).await;

@@ -335,7 +335,7 @@ impl Assigner {
         // A node without a pod network has no DNS and no proxy either.
         if self.reader.is_some() {
             changes.extend(self.sent_settings.diff(snapshot));
-            referenced.insert(node_settings::key());
+            referenced.extend(node_settings::keys());
         }
         changes.extend(pods.removals.into_iter().chain(others).chain(pods.updates));
         self.subscribe_to(referenced, snapshot);

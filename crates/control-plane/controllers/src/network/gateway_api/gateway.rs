@@ -8,7 +8,7 @@ use kontiki_base::resources::{
     CONFIG_MAPS, CONFIGURATIONS, ENDPOINTS, INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, SECRETS,
     SERVICES,
 };
-use kontiki_queries::{GatewayIndex, cluster_settings, parent_object_key};
+use kontiki_queries::{GatewayIndex, cluster_settings, is_pool_addresses, parent_object_key};
 use kontiki_routes::gateway::{
     BACKEND_TLS_POLICIES, CLASSES, GATEWAYS, GRANTS, GROUP, GRPC_ROUTES, GatewayAddresses,
     HTTP_ROUTES, LISTENER_SETS, ListenerSet, ListenerState, ObjectName, Parent, ParentKey,
@@ -48,7 +48,7 @@ impl Controller for GatewayStatus {
             GRANTS => singleton_if_input,
             NAMESPACES => singleton_if_input,
             SECRETS => singleton_if_input,
-            CONFIG_MAPS => singleton_if_input,
+            CONFIG_MAPS => singleton_if_input_or_pool,
             SERVICES => singleton_if_input,
             INGRESSES => singleton_if_input,
             INGRESS_CLASSES => singleton_if_input,
@@ -72,6 +72,14 @@ impl Controller for GatewayStatus {
         }
         detach_orphans(&mut plan, view, self.field_manager());
         Ok(plan)
+    }
+}
+
+fn singleton_if_input_or_pool(view: &View<'_>, config_map: &Object) -> Vec<WorkKey> {
+    if is_pool_addresses(&config_map.key) {
+        singleton_if_in_use(view, config_map)
+    } else {
+        singleton_if_input(view, config_map)
     }
 }
 
@@ -172,25 +180,21 @@ impl<'a> Statuses<'a> {
         value["status"] = status;
     }
 
-    /// A Gateway's addresses. Those of the pool stay, because the allocator keeps its record here.
+    /// A Gateway's addresses. While it waits for more, those of the pool stay, because the
+    /// allocator keeps its record here.
     fn addresses(&self, gateway: &Parent, old: &Value) -> Value {
         let pool = &cluster_settings(self.view.snapshot).address_pool;
-        let mut addresses: Vec<String> = items(old)
-            .iter()
-            .filter_map(|entry| text(&entry["value"]).parse::<IpAddr>().ok())
-            .filter(|address| pool.contains(*address))
-            .map(|address| address.to_string())
-            .collect();
-        let served: Vec<String> = match &gateway.addresses {
+        let addresses: Vec<String> = match &gateway.addresses {
             GatewayAddresses::Own(own) => own.iter().map(IpAddr::to_string).collect(),
             GatewayAddresses::Shared => self.shared_addresses.clone(),
-            _ => Vec::new(),
+            GatewayAddresses::NotAssigned(_) => items(old)
+                .iter()
+                .filter_map(|entry| text(&entry["value"]).parse::<IpAddr>().ok())
+                .filter(|address| pool.contains(*address))
+                .map(|address| address.to_string())
+                .collect(),
+            GatewayAddresses::NotUsable(_) | GatewayAddresses::Unsupported(_) => Vec::new(),
         };
-        for address in served {
-            if !addresses.contains(&address) {
-                addresses.push(address);
-            }
-        }
         let entries = addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip}));
         entries.take(MAX_ADDRESSES).collect()
     }

@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 use super::{status, summary, world};
 use crate::world::World;
 
-fn object(name: &str, spec: Value) -> Value {
+pub(super) fn object(name: &str, spec: Value) -> Value {
     json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec})
 }
 
-fn listener(protocol: &str, port: u16) -> Value {
+pub(super) fn listener(protocol: &str, port: u16) -> Value {
     json!({"name": format!("port-{port}"), "protocol": protocol, "port": port})
 }
 
-fn gateway_spec(listeners: &[Value]) -> Value {
+pub(super) fn gateway_spec(listeners: &[Value]) -> Value {
     let allowed = json!({"namespaces": {"from": "Same"}});
     json!({"gatewayClassName": "kontiki", "listeners": listeners, "allowedListeners": allowed})
 }
@@ -39,7 +39,13 @@ fn route(parents: Value) -> Value {
 }
 
 /// Writes a field of a status as another controller would.
-fn write_status(world: &mut World, resource: &ResourceId, name: &str, field: &str, value: Value) {
+pub(super) fn write_status(
+    world: &mut World,
+    resource: &ResourceId,
+    name: &str,
+    field: &str,
+    value: Value,
+) {
     let stored = world.snapshot().find(resource, "default", name).unwrap();
     let mut object = stored.value();
     object["status"][field] = value;
@@ -49,7 +55,7 @@ fn write_status(world: &mut World, resource: &ResourceId, name: &str, field: &st
     world.settle();
 }
 
-fn create_settings(world: &mut World, data: Value) {
+pub(super) fn create_settings(world: &mut World, data: Value) {
     let metadata = json!({"name": "kontiki-settings", "namespace": "kube-system"});
     world.create_and_settle(CONFIG_MAPS, json!({"metadata": metadata, "data": data}));
 }
@@ -133,12 +139,17 @@ fn route_keeps_the_entries_of_other_controllers() {
 #[test]
 fn gateway_waits_for_an_address_of_the_pool_and_keeps_it() {
     let mut world = with_gateway();
-    create_settings(&mut world, json!({"address-pool": "198.51.100.0/29"}));
+    // Both addresses are in the pods' network.
+    create_settings(&mut world, json!({"address-pool": "10.244.0.1-10.244.0.2"}));
     let waiting = status(&world, GATEWAYS, "gate");
     assert_eq!(waiting["addresses"], json!([]));
     assert!(summary(&waiting["conditions"]).contains("Programmed=False(AddressNotAssigned)"));
+    for pool in ["198.51.100.2-198.51.100.3", "198.51.100.0/29"] {
+        world.edit_and_settle(CONFIG_MAPS, "kube-system", "kontiki-settings", |settings| {
+            settings["data"]["address-pool"] = json!(pool);
+        });
+    }
     let addresses = json!([{"type": "IPAddress", "value": "198.51.100.2"}]);
-    write_status(&mut world, GATEWAYS, "gate", "addresses", addresses.clone());
     let served = status(&world, GATEWAYS, "gate");
     assert_eq!(served["addresses"], addresses);
     assert!(summary(&served["conditions"]).contains("Programmed=True"), "{served}");

@@ -1,0 +1,281 @@
+//! Decides who gets which address of the pool.
+//!
+//! First everybody keeps what they have, then those who name an address get it, and then the others
+//! get any. In each round the oldest comes first. The pool's only address of a family goes to all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+use kontiki_apimachinery::cluster_settings::AddressPool;
+use kontiki_apimachinery::json::lenient::text;
+use serde_json::Value;
+
+use crate::framework::prelude::*;
+
+/// The most addresses that nodes hold.
+const MAX_ADDRESSES: usize = 4096;
+/// The most addresses of a family that are examined, because a huge range may be all unusable.
+const MAX_EXAMINED: usize = 1 << 17;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wish {
+    Named(IpAddr),
+    Any { is_ipv6: bool },
+}
+
+impl Wish {
+    fn matches(self, address: IpAddr) -> bool {
+        match self {
+            Self::Named(named) => named == address,
+            Self::Any { is_ipv6 } => address.is_ipv6() == is_ipv6,
+        }
+    }
+}
+
+/// What one object asks for, and what it gets.
+#[derive(Debug, Default)]
+pub(super) struct Request {
+    /// The creation time and the uid.
+    pub age: (String, String),
+    /// Those that are not fulfilled yet.
+    pub wishes: Vec<Wish>,
+    /// The addresses that it has had so far.
+    pub current: Vec<IpAddr>,
+    /// Requests of one namespace share an address that each of them names. `None` never shares.
+    pub namespace: Option<String>,
+    pub assigned: BTreeSet<IpAddr>,
+    /// Why wishes cannot be fulfilled.
+    pub failures: Vec<String>,
+}
+
+impl Request {
+    pub(super) fn for_object(object: &Value, current: Vec<IpAddr>) -> Self {
+        let field = |name: &str| text(&object["metadata"][name]).to_owned();
+        Self { age: (field("creationTimestamp"), field("uid")), current, ..Self::default() }
+    }
+}
+
+pub(super) struct Allocator<'a> {
+    pool: &'a AddressPool,
+    /// Whether the pool has exactly one IPv4 address, and exactly one IPv6 address.
+    is_single: [bool; 2],
+    /// The addresses of nodes and replicas.
+    machines: BTreeSet<IpAddr>,
+    /// The networks of pods and Services.
+    networks: Vec<IpNet>,
+    /// The exclusive addresses in use, each with the namespace that may share it.
+    used: BTreeMap<IpAddr, Option<String>>,
+}
+
+impl<'a> Allocator<'a> {
+    fn new(pool: &'a AddressPool, machines: BTreeSet<IpAddr>, networks: Vec<IpNet>) -> Self {
+        let is_single = [false, true].map(|is_ipv6| pool.has_one_address(is_ipv6));
+        Self { pool, is_single, machines, networks, used: BTreeMap::new() }
+    }
+
+    pub(super) fn for_cluster(
+        view: &View<'_>,
+        pool: &'a AddressPool,
+        nodes: &[Stored<Node>],
+    ) -> Self {
+        let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
+        let of_nodes = statuses.flat_map(|it| it.addresses.iter().flatten()).map(|it| &it.address);
+        let of_replicas = view.settings.api_endpoints.iter().map(|(address, _)| address);
+        let machines = of_nodes.chain(of_replicas).filter_map(|it| it.parse().ok()).collect();
+        let (pods, services) = (view.settings.cluster_cidr, view.settings.service_cidr);
+        Self::new(pool, machines, pods.networks().chain(services.networks()).collect())
+    }
+
+    pub(super) fn offers(&self, is_ipv6: bool) -> bool {
+        self.pool.addresses(is_ipv6).next().is_some()
+    }
+
+    /// Whether everything shares the pool's only address of a family.
+    pub(super) fn is_single(&self, is_ipv6: bool) -> bool {
+        self.is_single[usize::from(is_ipv6)]
+    }
+
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        self.pool.contains(address)
+    }
+
+    pub(super) fn is_of_machine(&self, address: IpAddr) -> bool {
+        self.machines.contains(&address)
+    }
+
+    /// Whether an address can be somebody's own.
+    pub(super) fn is_exclusive(&self, address: IpAddr) -> bool {
+        self.contains(address) && !self.is_single(address.is_ipv6()) && !self.is_of_machine(address)
+    }
+
+    /// Fulfils the wishes as far as possible. `shared` is the request of the Ingresses, which alone
+    /// can get the API's `virtual_ip`. `reserved` are the addresses that other controllers use.
+    pub(super) fn assign(
+        &mut self,
+        shared: &mut Request,
+        mut requests: Vec<&mut Request>,
+        virtual_ip: Option<IpAddr>,
+        reserved: &[IpAddr],
+    ) {
+        requests.sort_by(|a, b| a.age.cmp(&b.age));
+        self.keep(shared);
+        self.reserve(virtual_ip.as_slice());
+        for request in &mut requests {
+            self.keep(request);
+        }
+        self.reserve(reserved);
+        for request in &mut requests {
+            self.give_named(request);
+        }
+        let pool = self.pool;
+        let mut candidates = [false, true].map(|it| pool.addresses(it).take(MAX_EXAMINED));
+        self.give_any(shared, &mut candidates);
+        for request in requests {
+            self.give_any(request, &mut candidates);
+        }
+    }
+
+    fn reserve(&mut self, addresses: &[IpAddr]) {
+        for address in addresses {
+            if self.is_exclusive(*address) {
+                self.used.entry(*address).or_default();
+            }
+        }
+    }
+
+    fn keep(&mut self, request: &mut Request) {
+        let Request { wishes, current, namespace, assigned, .. } = request;
+        wishes.retain(|wish| {
+            let sharing = namespace.as_deref().filter(|_| matches!(wish, Wish::Named(_)));
+            let mut matching = current.iter().copied().filter(|it| wish.matches(*it));
+            let kept = matching.find(|address| self.claim(*address, sharing).is_ok());
+            assigned.extend(kept);
+            kept.is_none()
+        });
+    }
+
+    fn give_named(&mut self, request: &mut Request) {
+        let Request { wishes, namespace, assigned, failures, .. } = request;
+        wishes.retain(|wish| {
+            let Wish::Named(address) = *wish else {
+                return true;
+            };
+            match self.claim(address, namespace.as_deref()) {
+                Ok(()) => assigned.extend([address]),
+                Err(cause) => failures.push(format!("the requested address {address} {cause}")),
+            }
+            false
+        });
+    }
+
+    fn give_any(&mut self, request: &mut Request, free: &mut [impl Iterator<Item = IpAddr>; 2]) {
+        for wish in std::mem::take(&mut request.wishes) {
+            let Wish::Any { is_ipv6 } = wish else {
+                continue;
+            };
+            let found = if self.is_single(is_ipv6) {
+                let only = self.pool.addresses(is_ipv6).next();
+                only.filter(|it| self.claim(*it, None).is_ok())
+            } else {
+                let candidates = &mut free[usize::from(is_ipv6)];
+                candidates.find(|it| !is_edge_of_subnet(*it) && self.claim(*it, None).is_ok())
+            };
+            request.assigned.extend(found);
+            if found.is_none() {
+                let family = if is_ipv6 { "IPv6" } else { "IPv4" };
+                request.failures.push(format!(
+                    "the setting address-pool has no free {family} address; add some to the ConfigMap kube-system/kontiki-settings (at most {MAX_ADDRESSES} are used)"
+                ));
+            }
+        }
+    }
+
+    /// Takes an address, which requests of the namespace `sharing` may take as well.
+    fn claim(&mut self, address: IpAddr, sharing: Option<&str>) -> Result<(), &'static str> {
+        if !self.contains(address) {
+            return Err("is not in the setting address-pool");
+        }
+        if self.is_of_machine(address) {
+            return Err("belongs to a machine of the cluster");
+        }
+        if self.networks.iter().any(|network| network.contains(&address)) {
+            return Err("is in the network of the pods or the Services");
+        }
+        if self.is_single(address.is_ipv6()) {
+            return Ok(());
+        }
+        match self.used.get(&address) {
+            Some(namespace) if sharing.is_some() && namespace.as_deref() == sharing => Ok(()),
+            Some(_) => Err(
+                "is taken; Services can only share an address if they are in one namespace and all request it",
+            ),
+            None if self.used.len() >= MAX_ADDRESSES => Err("is one more than nodes can hold"),
+            None => {
+                self.used.insert(address, sharing.map(str::to_owned));
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Whether an address is probably the first or last of its subnet, which no node could hold. Such
+/// an address is only given to those who name it.
+fn is_edge_of_subnet(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => matches!(address.octets()[3], 0 | 255),
+        IpAddr::V6(address) => address.segments()[4..] == [0; 4],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ANY: Wish = Wish::Any { is_ipv6: false };
+
+    fn ip(host: u8) -> IpAddr {
+        [192, 0, 2, host].into()
+    }
+
+    /// The address or the failure of each wish. `.1` is a node's, `.2` the virtual IP, `.3` another
+    /// controller's, and `.4` to `.7` are pods'.
+    fn outcomes(pool: &str, wishes: &[Wish]) -> Vec<String> {
+        let pool: AddressPool = pool.parse().unwrap();
+        let networks = ["192.0.2.4/30", "fd00::/56"].map(|it| it.parse().unwrap());
+        let mut allocator = Allocator::new(&pool, [ip(1)].into(), networks.into());
+        let request = |wish: &Wish| Request { wishes: vec![*wish], ..Request::default() };
+        let mut requests: Vec<Request> = wishes.iter().map(request).collect();
+        let all = requests.iter_mut().collect();
+        allocator.assign(&mut Request::default(), all, Some(ip(2)), &[ip(3)]);
+        let outcome = |it: &Request| {
+            it.assigned.first().map_or_else(|| it.failures.concat(), IpAddr::to_string)
+        };
+        requests.iter().map(outcome).collect()
+    }
+
+    #[test]
+    fn addresses_of_others_are_never_given_out() {
+        let found = outcomes("192.0.2.0-192.0.2.9", &[ANY, Wish::Named(ip(8)), ANY]);
+        assert_eq!(found[..2], ["192.0.2.9", "192.0.2.8"]);
+        assert!(found[2].contains("no free IPv4 address"), "{found:?}");
+        for (host, cause) in
+            [(1, "machine"), (2, "taken"), (3, "taken"), (4, "pods"), (99, "not in the setting")]
+        {
+            let found = outcomes("192.0.2.0-192.0.2.9", &[Wish::Named(ip(host))]);
+            assert!(found[0].contains(cause), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn only_address_goes_to_all_even_if_it_is_the_virtual_ip() {
+        assert_eq!(outcomes("192.0.2.2", &[ANY, Wish::Named(ip(2)), ANY]), ["192.0.2.2"; 3]);
+    }
+
+    #[test]
+    fn search_of_a_huge_unusable_range_ends() {
+        let found = outcomes("fd00::/64", &[Wish::Any { is_ipv6: true }]);
+        assert!(found[0].contains("no free IPv6 address"), "{found:?}");
+    }
+}
