@@ -69,8 +69,11 @@ impl EventRecorder {
         self.record_for_node("Warning", reason, message);
     }
 
-    /// Records a warning about a Service or a NetworkPolicy.
+    /// Records a warning about a Service, a NetworkPolicy or this node.
     pub fn network_warning(&self, warning: &kontiki_network::Warning) {
+        if warning.kind == "Node" {
+            return self.node_warning(warning.reason, &warning.message);
+        }
         let (namespace, name) = warning.name.split_once('/').unwrap_or_default();
         let object = json!({
             "kind": warning.kind,

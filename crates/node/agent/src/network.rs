@@ -242,6 +242,10 @@ impl NetworkSyncer {
         let mut current = self.network.pod_network.warnings();
         current.extend(self.slices.warnings.values().cloned());
         current.extend(self.ipv6_slices.warnings.values().cloned());
+        if let Some(configured) = &self.configured {
+            let NetworkManager { traffic, node, .. } = &*self.network;
+            current.extend(traffic.address_warnings(&node.name, configured));
+        }
         let before = std::mem::take(&mut self.reported);
         for warning in current {
             let last = before.get(&warning).or(self.reported.get(&warning));
@@ -356,6 +360,7 @@ impl NetworkSyncer {
         }
         outcome?;
         self.configured = Some(desired);
+        self.network.traffic.set_has_rules();
         Ok(())
     }
 

@@ -362,7 +362,7 @@ impl SessionRunner<'_> {
         if changed.services || changed.nodes || changed.pods {
             self.network_changed.notify_one();
         }
-        if changed.services || changed.routes {
+        if changed.services || changed.routes || changed.nodes {
             self.deps.traffic.changed.notify_one();
         }
         if complete {

@@ -1,6 +1,7 @@
 //! The agent's side of the traffic process, which serves the node's DNS and its proxy for Ingresses
 //! and Gateways. The agent supplies it with the assigned objects, and reports its status.
 
+mod addresses;
 mod services;
 mod source;
 
@@ -9,7 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_network::resolv_conf;
+use kontiki_network::linux::marker::has_table;
+use kontiki_network::{NodeNetwork, Warning, resolv_conf};
 use kontiki_traffic::{DnsConfig, IngressStatus, Launcher, Options, Report, Supervisor};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -70,6 +72,11 @@ impl Traffic {
             resolv_conf: config.resolv_conf.clone().unwrap_or_else(resolv_conf::default_path),
             ingress: config.ingress.clone(),
         };
+        // The previous agent's rules are still in force, so its addresses need not move.
+        let (cluster, node) = (options.cluster_id.clone(), options.node_name.clone());
+        if tokio::task::spawn_blocking(move || has_table(&cluster, &node)).await.unwrap_or(false) {
+            self.set_has_rules();
+        }
         self.started.get_or_init(|| (options.clone(), launcher.clone()));
         let (state, changed) = (Arc::clone(&self.state), Arc::clone(&self.changed));
         let supervisor = Supervisor::new(options, launcher, state, changed, self.report.clone())
@@ -94,6 +101,18 @@ impl Traffic {
             // A thread ends with the agent anyway, so let it finish its requests.
             kontiki_traffic::stop(data_dir).await;
         }
+    }
+
+    /// Allows the node to hold addresses of the pool, now that it has its rules for Services.
+    pub fn set_has_rules(&self) {
+        self.state.addresses.lock().has_rules = true;
+        self.changed.notify_one();
+    }
+
+    /// Why addresses of the pool are not held.
+    pub fn address_warnings(&self, node_name: &str, network: &NodeNetwork) -> Vec<Warning> {
+        let problems = self.report.borrow().address_problems.clone();
+        self.state.addresses.lock().warnings(&problems, node_name, network)
     }
 
     /// Configures the DNS server, and waits for its address. `None` if the node has no such server.

@@ -1,5 +1,6 @@
-//! A node's traffic process, which serves DNS and the proxy for Ingresses and Gateways. The agent
-//! starts and feeds it, but it outlives the agent and serves its last state meanwhile.
+//! A node's traffic process, which serves DNS and the proxy for Ingresses and Gateways, and holds
+//! addresses of the pool. The agent starts and feeds it, but it outlives the agent and serves its
+//! last state meanwhile.
 //!
 //! ```text
 //!  agent                                               traffic process
@@ -15,6 +16,7 @@
 //! This crate reads no Kubernetes objects, and does not change the kernel's rules.
 
 mod access_log;
+mod addresses;
 mod connection;
 mod directory;
 mod dns;
@@ -31,6 +33,7 @@ mod supervisor;
 mod tests;
 
 pub use access_log::{ACCESS_LOG_DIR, AccessLog};
+pub use addresses::{PoolAddress, PoolAddresses};
 pub use dns::DnsConfig;
 pub use options::{IngressConfig, IngressPorts, Options};
 pub use process::{detach, serve};

@@ -26,6 +26,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use self::control::{Event, Greeting, Phase};
 pub use self::detach::detach;
 use self::dns_server::DnsServer;
+use crate::addresses::AddressHolder;
 use crate::connection::PEER_TIMEOUT;
 use crate::directory::Directory;
 use crate::protocol::{Status, VERSION};
@@ -98,6 +99,7 @@ struct Process {
     spare: SpareSockets,
     dns: DnsServer,
     proxy: ProxyServer,
+    addresses: AddressHolder,
     /// The tasks that serve clients.
     tasks: TaskTracker,
     access_log: AccessLog,
@@ -128,6 +130,7 @@ impl Process {
             n_agents: 1,
             agents_changed_at: Instant::now(),
             spare: SpareSockets::default(),
+            addresses: AddressHolder::default(),
             dns: DnsServer::new(options.resolv_conf.clone(), tasks.clone()),
             proxy: ProxyServer::new(&options, tasks.clone()),
             tasks,
@@ -187,7 +190,14 @@ impl Process {
     }
 
     fn apply(&mut self, update: Update) {
-        let changed = self.state.apply(update);
+        let mut changed = self.state.apply(update);
+        if changed.kinds.contains(&Kind::Addresses) {
+            self.addresses.set(self.state.addresses());
+        }
+        // Their object also changes with the pool's addresses, which must not empty the DNS cache.
+        if changed.kinds.contains(&Kind::Settings) && self.state.settings() == self.settings {
+            changed.kinds.remove(&Kind::Settings);
+        }
         if changed.kinds.contains(&Kind::Settings) {
             self.settings = self.state.settings();
             self.access_log.set_enabled(self.settings.access_log);
@@ -219,12 +229,17 @@ impl Process {
         if is_ready || self.agents_changed_at.elapsed() > SPARE_TIMEOUT {
             self.spare.clear();
         }
+        let ingress = self.proxy.status();
+        if is_ready {
+            self.addresses.reconcile(&self.options, &ingress.ports);
+        }
         let status = Status {
             fingerprint: self.fingerprint.clone(),
             applied: self.applied.filter(|_| is_ready),
             dns: self.dns.address(),
             dns_error: self.dns.error.clone(),
-            ingress: self.proxy.status(),
+            address_problems: self.addresses.problems(),
+            ingress,
         };
         let sockets = self.dns.sockets().chain(self.proxy.sockets()).chain(self.spare.iter());
         let phase = Phase::Serving(status, sockets.cloned().collect());
@@ -260,6 +275,13 @@ impl Process {
         tracing::info!(reason = ?end, "the traffic process ends after its open connections");
         self.phase.send_replace(Phase::Draining);
         self.saving.abort();
+        // The ports stay open until other nodes have the addresses.
+        let addresses = std::mem::take(&mut self.addresses);
+        if end == End::Replaced {
+            drop(addresses);
+        } else {
+            addresses.hand_over().await;
+        }
         self.dns.close();
         self.proxy.close_ports();
         self.spare.clear();

@@ -15,8 +15,9 @@
 //! those of every other version. So messages and fields may be added, and both sides ignore unknown
 //! ones, but the frames and the meaning of existing fields never change.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,7 @@ pub(crate) struct Status {
     pub dns: Option<SocketAddrV4>,
     pub dns_error: Option<String>,
     pub ingress: IngressStatus,
+    pub address_problems: BTreeMap<IpAddr, String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

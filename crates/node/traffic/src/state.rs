@@ -9,8 +9,8 @@ use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::DnsConfig;
 use crate::service::{Catalog, Service};
+use crate::{DnsConfig, PoolAddresses};
 
 /// Namespace and name.
 pub type Name = (String, String);
@@ -29,6 +29,8 @@ pub enum Kind {
     Routes,
     /// A certificate with its key, as the agent has received it.
     Certificate,
+    /// The only [`PoolAddresses`], if there are any.
+    Addresses,
     /// A kind of a later version.
     #[serde(other)]
     Unknown,
@@ -49,6 +51,11 @@ impl Change {
 
     pub fn dns(config: &DnsConfig) -> Self {
         Self { kind: Kind::Dns, name: Name::default(), json: encode(config) }
+    }
+
+    pub fn addresses(wanted: &PoolAddresses) -> Self {
+        let json = if wanted.addresses.is_empty() { Bytes::new() } else { encode(wanted) };
+        Self { kind: Kind::Addresses, name: Name::default(), json }
     }
 
     pub fn service(service: &Service) -> Self {
@@ -144,6 +151,11 @@ impl State {
 
     pub(crate) fn dns(&self) -> Option<DnsConfig> {
         decode(self.objects.get(&Kind::Dns)?.values().next()?)
+    }
+
+    pub(crate) fn addresses(&self) -> PoolAddresses {
+        let json = self.objects.get(&Kind::Addresses).and_then(|it| it.values().next());
+        json.and_then(|it| decode(it)).unwrap_or_default()
     }
 
     pub(crate) fn settings(&self) -> ClusterSettings {

@@ -13,10 +13,10 @@
 pub(crate) mod launcher;
 pub(crate) mod requests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +68,8 @@ pub struct Report {
     pub dns: Option<SocketAddrV4>,
     /// Why there is no DNS server although there should be one.
     pub dns_error: Option<String>,
+    /// Why addresses of the pool cannot be held, as sentences.
+    pub address_problems: BTreeMap<IpAddr, String>,
     /// Why no process runs, if a restart has not helped.
     pub error: Option<String>,
 }
@@ -290,6 +292,7 @@ impl Supervisor {
             tracing::info!(ports = ?status.ingress.ports, "the proxy's ports have changed");
         }
         report.ingress = Some(status.ingress);
+        report.address_problems = status.address_problems;
         if session.has_applied {
             (report.dns, report.dns_error) = (status.dns, status.dns_error);
         }

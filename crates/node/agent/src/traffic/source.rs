@@ -9,6 +9,7 @@ use kontiki_routes::{CERTIFICATES, ROUTES};
 use kontiki_traffic::{Change, DnsConfig, Kind, Source, Update, parse_settings};
 use parking_lot::Mutex;
 
+use super::addresses::Addresses;
 use super::services;
 use crate::cache::ObjectCache;
 
@@ -20,11 +21,12 @@ pub struct AssignedState {
     cache: Arc<ObjectCache>,
     /// Only known after the first complete assignment. The flag says whether it has been sent.
     dns: Mutex<Option<(DnsConfig, bool)>>,
+    pub(super) addresses: Mutex<Addresses>,
 }
 
 impl AssignedState {
     pub fn new(cache: Arc<ObjectCache>) -> Self {
-        Self { cache, dns: Mutex::default() }
+        Self { cache, dns: Mutex::default(), addresses: Mutex::default() }
     }
 
     /// Call this only after a complete assignment: it allows the process's state to be replaced.
@@ -73,6 +75,8 @@ impl Source for AssignedState {
             delta.objects.remove(SERVICES).unwrap_or_default()
         };
         changes.extend(services::changes(&self.cache, &services));
+        let addresses = self.addresses.lock().update(&self.cache, &services, is_complete);
+        changes.extend(addresses.as_ref().map(Change::addresses));
         Update { is_complete, changes }
     }
 }

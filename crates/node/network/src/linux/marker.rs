@@ -32,6 +32,12 @@ pub fn is_table_of_earlier_release(cluster_id: &str, node_name: &str) -> bool {
     lacks_marker() && get(GET_TABLES, &table).is_ok() && lacks_marker()
 }
 
+/// Whether an agent has made the node's table since the machine has started.
+pub fn has_table(cluster_id: &str, node_name: &str) -> bool {
+    let name = format!("{}\0", table_name(&node_hash(cluster_id, node_name)));
+    get(GET_TABLES, &Attributes::default().with(TABLE_NAME, name.as_bytes())).is_ok()
+}
+
 fn get(kind: u16, attributes: &Attributes) -> io::Result<()> {
     let header = [<Ipv4Addr as Address>::FAMILY, 0, 0, 0];
     netlink::request(NETLINK_NETFILTER, kind, netlink::ACK, header, attributes).map(drop)

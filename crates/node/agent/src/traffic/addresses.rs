@@ -1,0 +1,224 @@
+//! Decides which of the pool's addresses this node may hold, and what to report about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use kontiki_apimachinery::cluster_settings::NAME;
+use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
+use kontiki_base::resources::NODE_SETTINGS;
+use kontiki_network::linux::virtual_ip::{Interfaces, Unusable};
+use kontiki_network::{NodeNetwork, ServiceName, Warning};
+use kontiki_routes::NODE_LABEL;
+use kontiki_traffic::{Name, PoolAddress, PoolAddresses, parse_settings};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cache::{ObjectCache, parse};
+
+/// The label that excludes a node from load balancing.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const NOT_HELD: &str = "AddressNotHeld";
+
+/// The field `pool` of the node's settings, which the control plane's allocator writes.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Record {
+    cluster_id: String,
+    addresses: BTreeMap<IpAddr, Entry>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Entry {
+    needs_proxy: bool,
+    /// The oldest Service at the address.
+    service: Option<Name>,
+    /// Whether the holder must run an endpoint of that Service.
+    needs_endpoint: bool,
+}
+
+impl Entry {
+    fn local_service(&self) -> Option<&Name> {
+        self.service.as_ref().filter(|_| self.needs_endpoint)
+    }
+}
+
+#[derive(Default)]
+pub struct Addresses {
+    /// Whether the kernel has the node's rules for Services.
+    pub has_rules: bool,
+    record: Record,
+    /// The settings, the node and `has_rules` at the last update.
+    inputs: (Option<Bytes>, Option<Bytes>, bool),
+}
+
+impl Addresses {
+    /// Returns the addresses if they may have changed. `changed` are the Services that have.
+    pub fn update(
+        &mut self,
+        cache: &ObjectCache,
+        changed: &BTreeSet<Name>,
+        is_complete: bool,
+    ) -> Option<PoolAddresses> {
+        let (node_name, node) = cache.list_json(OWN_NODE_RESOURCE).into_iter().next().unzip();
+        let inputs = (cache.json(NODE_SETTINGS, "", NAME), node, self.has_rules);
+        let had_addresses = !self.record.addresses.is_empty();
+        if inputs.0 != self.inputs.0 {
+            self.record = read_record(inputs.0.as_ref());
+        }
+        let mut local = self.record.addresses.values().filter_map(Entry::local_service);
+        let is_due = is_complete || inputs != self.inputs || local.any(|it| changed.contains(it));
+        self.inputs = inputs;
+        let is_relevant = had_addresses || !self.record.addresses.is_empty();
+        (is_due && is_relevant).then(|| self.evaluate(cache, &node_name.unwrap_or_default().1))
+    }
+
+    fn evaluate(&self, cache: &ObjectCache, node_name: &str) -> PoolAddresses {
+        let node: Value = self.inputs.1.as_ref().and_then(parse).unwrap_or_default();
+        let labels = &node["metadata"]["labels"];
+        let takes_traffic = self.has_rules && labels.get(EXCLUDED).is_none();
+        let allows_proxy = labels[NODE_LABEL] != "false";
+        let local = self.record.addresses.values().filter_map(Entry::local_service);
+        let served_here = served_here(cache, local, node_name);
+        let addresses = self.record.addresses.iter().map(|(ip, entry)| {
+            let is_eligible = takes_traffic
+                && (allows_proxy || !entry.needs_proxy)
+                && entry.local_service().is_none_or(|it| served_here.contains(it));
+            (*ip, PoolAddress { is_eligible, needs_proxy: entry.needs_proxy })
+        });
+        PoolAddresses { cluster_id: self.record.cluster_id.clone(), addresses: addresses.collect() }
+    }
+
+    /// The warnings for the announcer's `problems`, about each address's Service or else the node.
+    pub fn warnings(
+        &self,
+        problems: &BTreeMap<IpAddr, String>,
+        node_name: &str,
+        network: &NodeNetwork,
+    ) -> Vec<Warning> {
+        let no_subnet = Unusable::NoSubnet.to_string();
+        let is_elsewhere = |problem: &str| problem.contains(no_subnet.as_str());
+        let reports_subnets =
+            problems.values().any(|it| is_elsewhere(it)) && speaks_for_all(network);
+        let warning = |(ip, problem): (&IpAddr, &String)| {
+            let message = problem.clone();
+            match self.record.addresses.get(ip).and_then(|entry| entry.service.clone()) {
+                Some((namespace, name)) => {
+                    Warning::for_service(&ServiceName { namespace, name }, NOT_HELD, message)
+                }
+                None => {
+                    let name = node_name.to_owned();
+                    Warning { api_version: "v1", kind: "Node", name, reason: NOT_HELD, message }
+                }
+            }
+        };
+        problems
+            .iter()
+            .filter(|(_, it)| reports_subnets || !is_elsewhere(it))
+            .map(warning)
+            .collect()
+    }
+}
+
+/// Whether this is the first node of a cluster whose nodes are all in this machine's subnets. An
+/// address outside of these is then unlikely to have a holder.
+fn speaks_for_all(network: &NodeNetwork) -> bool {
+    let is_neighbour = |interfaces: &Interfaces, ip: IpAddr| {
+        !matches!(interfaces.locate(ip), Err(Unusable::NoSubnet))
+    };
+    network.peers.iter().all(|peer| network.pod_cidr < peer.pod_cidr)
+        && Interfaces::read().is_ok_and(|interfaces| {
+            network.peers.iter().all(|peer| is_neighbour(&interfaces, peer.node_ip.into()))
+        })
+}
+
+/// Whatever the record says, a node holds no address outside the pool.
+fn read_record(settings: Option<&Bytes>) -> Record {
+    #[derive(Deserialize)]
+    struct Settings {
+        pool: Option<Record>,
+    }
+    let parsed = settings.and_then(parse::<Settings>);
+    let mut record = parsed.and_then(|it| it.pool).unwrap_or_default();
+    let pool = parse_settings(settings).address_pool;
+    record.addresses.retain(|ip, _| pool.contains(*ip));
+    record
+}
+
+/// The Services that have a ready endpoint on this node. One that terminates but still serves
+/// counts while no node has a ready one.
+fn served_here<'a>(
+    cache: &ObjectCache,
+    services: impl Iterator<Item = &'a Name>,
+    node_name: &str,
+) -> BTreeSet<Name> {
+    let mut by_namespace: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (namespace, name) in services {
+        by_namespace.entry(namespace.as_str()).or_default().insert(name.as_str());
+    }
+    let mut found = BTreeSet::new();
+    for (namespace, names) in by_namespace {
+        for (name, slices) in cache.slices_of(namespace, &names) {
+            let endpoints = || slices.iter().flat_map(|slice| slice.endpoints.values());
+            let is_draining = !endpoints().any(|it| it.ready);
+            let mut local = endpoints().filter(|it| it.node_name == node_name);
+            if local.any(|it| it.ready || (is_draining && it.serving)) {
+                found.insert((namespace.to_owned(), name.to_owned()));
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::resources::ENDPOINT_SLICES;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::change;
+
+    #[test]
+    fn node_is_eligible_with_its_rules_its_labels_and_a_local_endpoint() {
+        let settings = json!({"data": {"address-pool": "192.0.2.1-192.0.2.3"}, "pool": {"addresses": {
+            "192.0.2.1": {"needsProxy": true},
+            "192.0.2.2": {"service": ["d", "db"]},
+            "192.0.2.3": {"service": ["d", "db"], "needsEndpoint": true},
+            "192.0.2.4": {},
+        }}});
+        let node = |labels: Value| {
+            change(
+                OWN_NODE_RESOURCE.as_str(),
+                "",
+                "n1",
+                "",
+                &json!({"metadata": {"labels": labels}}),
+            )
+        };
+        let slice = |node: &str| {
+            let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "db"}},
+                "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": node}]});
+            change(ENDPOINT_SLICES.as_str(), "d", "slice", "", &slice)
+        };
+        let (cache, mut addresses) = (ObjectCache::default(), Addresses::default());
+        let settings = change(NODE_SETTINGS.as_str(), "", NAME, "", &settings);
+        cache.apply(true, vec![settings, node(json!({}))]);
+        let changed = BTreeSet::from([("d".to_owned(), "db".to_owned())]);
+        for (has_rules, change, expected) in [
+            (false, slice("n1"), [false; 3]),
+            (true, slice("n2"), [true, true, false]),
+            (true, slice("n1"), [true; 3]),
+            (true, node(json!({NODE_LABEL: "false"})), [false, true, true]),
+            (true, node(json!({EXCLUDED: ""})), [false; 3]),
+        ] {
+            addresses.has_rules = has_rules;
+            cache.apply(false, vec![change]);
+            let found = addresses.update(&cache, &changed, false).unwrap().addresses;
+            assert_eq!(Vec::from_iter(found.values().map(|it| it.is_eligible)), expected);
+        }
+        assert_eq!(addresses.update(&cache, &BTreeSet::new(), false), None);
+        cache.apply(true, Vec::new());
+        assert_eq!(addresses.update(&cache, &changed, false), Some(PoolAddresses::default()));
+    }
+}
