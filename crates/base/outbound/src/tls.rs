@@ -66,17 +66,23 @@ impl Trust {
         Ok(Self::Bundle(bundle.as_bytes().into()))
     }
 
+    /// The verifier of servers' certificates. It checks the server's name last.
+    pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, Error> {
+        let provider = Arc::new(ring::default_provider());
+        let built = match self {
+            Self::Insecure => return Ok(Arc::new(AcceptAnyCertificate(provider))),
+            Self::Bundle(pem) => bundle_verifier(pem, &provider),
+            Self::System => authorities::load(Path::new("/"), env_var)
+                .and_then(|certificates| verifier(certificates, &provider)),
+        };
+        built.map_err(|error| Error::Unreachable(format!("tls: {error}")))
+    }
+
     /// The configuration of a client that trusts these authorities.
     pub fn client_config(&self, identity: Option<&Identity>) -> Result<ClientConfig, Error> {
         let provider = Arc::new(ring::default_provider());
         let failed = |error: String| Error::Unreachable(format!("tls: {error}"));
-        let verifier: Arc<dyn ServerCertVerifier> = match self {
-            Self::Insecure => Arc::new(AcceptAnyCertificate(Arc::clone(&provider))),
-            Self::Bundle(pem) => bundle_verifier(pem, &provider).map_err(failed)?,
-            Self::System => authorities::load(Path::new("/"), env_var)
-                .and_then(|certificates| verifier(certificates, &provider))
-                .map_err(failed)?,
-        };
+        let verifier = self.verifier()?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| failed(error.to_string()))?

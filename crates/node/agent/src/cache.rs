@@ -399,7 +399,8 @@ mod tests {
             let changes = ChangedObjects { objects: Vec::new(), slices };
             assert!(cache.apply_assignment(complete, changes).services);
             assert_eq!(cache.take_network_delta().slices, BTreeSet::from([key(name)]));
-            let present = ["a", "b"].map(key).into_iter().filter(|it| cache.slice(it).is_some());
+            let present =
+                ["a", "b", "c"].map(key).into_iter().filter(|it| cache.slice(it).is_some());
             assert_eq!(Vec::from_iter(present), expected);
         }
     }

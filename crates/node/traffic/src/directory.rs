@@ -25,6 +25,10 @@ impl Directory {
         Self(data_dir.join("traffic"))
     }
 
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
     pub fn socket(&self, generation: u64) -> PathBuf {
         self.0.join(socket_name(generation))
     }

@@ -132,7 +132,7 @@ impl Process {
             spare: SpareSockets::default(),
             addresses: AddressHolder::default(),
             dns: DnsServer::new(options.resolv_conf.clone(), tasks.clone()),
-            proxy: ProxyServer::new(&options, tasks.clone()),
+            proxy: ProxyServer::new(&options, access_log.clone(), tasks.clone()),
             tasks,
             _logging: AbortOnDropHandle::new(spawn(TaskKind::Storage, access_log.clone().run())),
             access_log,

@@ -42,7 +42,21 @@ pub struct Socket {
 
 impl Socket {
     /// Opens a socket. A specific address need not belong to the machine yet.
-    pub fn bind(SocketKey { protocol, mut address }: SocketKey) -> io::Result<Self> {
+    pub fn bind(key: SocketKey) -> io::Result<Self> {
+        Self::open(key, false)
+    }
+
+    /// Opens a socket although `replaced` still have its port at overlapping addresses. The port is
+    /// only shared during this call, so it stays in use for all other processes.
+    pub fn bind_beside(key: SocketKey, replaced: &[&Self]) -> io::Result<Self> {
+        let share =
+            |is_shared| replaced.iter().try_for_each(|old| old.inner.set_reuse_port(is_shared));
+        let opened = share(true).and_then(|()| Self::open(key, true));
+        share(false)?;
+        opened.and_then(|socket| socket.inner.set_reuse_port(false).map(|()| socket))
+    }
+
+    fn open(SocketKey { protocol, mut address }: SocketKey, is_shared: bool) -> io::Result<Self> {
         let kind = match protocol {
             Protocol::Tcp => Type::STREAM,
             Protocol::Udp => Type::DGRAM,
@@ -60,6 +74,7 @@ impl Socket {
             SocketAddr::V6(_) if is_wildcard => socket.set_only_v6(false)?,
             SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
         }
+        socket.set_reuse_port(is_shared)?;
         if protocol == Protocol::Udp {
             socket.bind(&address.into())?;
         } else {

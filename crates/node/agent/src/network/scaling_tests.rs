@@ -134,7 +134,7 @@ async fn reach_through(proxy: kontiki_ingress::Proxy, backend: &TcpListener) {
     let request = b"GET / HTTP/1.1\r\nHost: neighbour.test\r\n\r\n";
     client.write_all(request).await.unwrap();
     tokio::select! {
-        () = kontiki_ingress::serve(proxy, listener, false, std::future::pending()) => {
+        () = kontiki_ingress::serve(proxy, listener, 80, std::future::pending()) => {
             panic!("the proxy has stopped")
         }
         _ = client.readable() => panic!("the proxy has answered by itself"),
