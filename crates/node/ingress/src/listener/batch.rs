@@ -9,7 +9,8 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{ClientIo, WRITE_BYTES};
+use super::ClientIo;
+use super::handshake::WRITE_BYTES;
 
 /// An idle connection frees a buffer that is larger than this.
 const MAX_IDLE_BYTES: usize = 16 * 1024;

@@ -25,7 +25,7 @@ const MAX_HELLO_BYTES: usize = 64 * 1024;
 /// rustls takes this much at once.
 const HELLO_READ_BYTES: usize = 4096;
 /// The most that one write to a client encrypts: four HTTP/2 frames with their headers.
-const WRITE_BYTES: usize = 66 * 1024;
+pub(super) const WRITE_BYTES: usize = 66 * 1024;
 
 pub(super) enum Opened {
     Http {
