@@ -192,3 +192,60 @@ async fn backend_tls_policy_verifies_the_pod_and_fails_closed() {
         assert_eq!(code, expected, "{policy:?}");
     }
 }
+
+#[tokio::test]
+async fn surplus_input_inside_tls_is_never_another_clients_response() {
+    let (listener, address) = listen().await;
+    let acceptor = server_config(&certificate("pod.io").0, None);
+    spawn(TaskKind::Listener, async move {
+        // With its head, the first response has the 8 KiB of the proxy's first read.
+        let response = format!("HTTP/1.1 200 OK|content-length: 8151||{}", "a".repeat(8151));
+        let record = format!("{response}HTTP/1.1 200 OK|content-length: 6||secret");
+        loop {
+            let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+            raw::read_message(&mut stream).await;
+            raw::write(&mut stream, &record).await;
+            spawn(TaskKind::Connection, async move { raw::read_to_end(&mut stream).await });
+        }
+    });
+    let site =
+        annotations::Site::with_pods(&[("/", "backend-protocol=HTTPS")], vec![address]).await;
+    for _ in 0..2 {
+        let answer = send(site.address, request("GET", "a.io", "/"), "").await;
+        assert_eq!(answer, (200, "a".repeat(8151)));
+    }
+}
+
+#[tokio::test]
+async fn only_a_verified_pod_must_announce_the_end_of_its_response() {
+    let (ca, (pod, address)) = (Authority::new(), listen().await);
+    let acceptor = server_config(&ca.issue("pod.io"), None);
+    let site =
+        annotations::Site::with_pods(&[("/", "backend-protocol=HTTPS")], vec![address]).await;
+    let gateway = Gateway::start(&[("web", address)]).await;
+    let mut rule = gateway.rule(ListenerProtocol::Http, "");
+    rule.backends[0].tls = Some(BackendTls {
+        hostname: "pod.io".into(),
+        ca_bundles: vec!["d/ca".into()],
+        trusts_system: false,
+        subject_alt_names: Vec::new(),
+        client_certificate: None,
+    });
+    gateway.set(vec![rule], Vec::new(), Some(ca.root.pem()));
+    for (to, announces, is_complete) in [
+        (site.address, false, true),
+        (gateway.address, true, true),
+        (gateway.address, false, false),
+    ] {
+        let mut client = raw::open(to, "GET / HTTP/1.1|host: a.io|connection: close||").await;
+        let mut stream = acceptor.accept(pod.accept().await.unwrap().0).await.unwrap();
+        raw::read_message(&mut stream).await;
+        raw::write(&mut stream, "HTTP/1.1 200 OK||body").await;
+        assert!(raw::read_until(&mut client, "body|").await.starts_with("HTTP/1.1 200"));
+        if announces {
+            stream.shutdown().await.unwrap();
+        }
+        drop(stream);
+        assert_eq!(raw::read_to_end(&mut client).await, if is_complete { "0||" } else { "" });
+    }
+}

@@ -213,7 +213,7 @@ async fn handshake(
     if transport.is_http2 {
         return Ok(Box::new(Http2::handshake(io, transport.is_tls).await?));
     }
-    Ok(Box::new(Http1::new(io)))
+    Ok(Box::new(Http1::new(io, transport.verified.is_some())))
 }
 
 /// Like ingress-nginx, the proxy does not verify the certificates of an Ingress's pods, which are

@@ -10,13 +10,13 @@ mod head;
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{Method, Response, Version};
 use http_body::{Body as _, Frame};
 use socket2::SockRef;
-use tokio::io::AsyncWrite as _;
+use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use self::decode::Decoder;
 use self::encode::Encoder;
@@ -34,6 +34,9 @@ const MAX_OUTPUT_BYTES: usize = 32 * 1024;
 
 pub struct Http1 {
     io: Box<dyn PodIo>,
+    /// Whether only TLS's `close_notify` ends a response of unknown length. Anybody on the path
+    /// could close the TCP connection, but many servers announce nothing.
+    needs_close_notify: bool,
     output: BytesMut,
     encoder: Encoder,
     /// The bytes of the current request that have been written.
@@ -49,9 +52,10 @@ pub struct Http1 {
 }
 
 impl Http1 {
-    pub fn new(io: Box<dyn PodIo>) -> Self {
+    pub fn new(io: Box<dyn PodIo>, needs_close_notify: bool) -> Self {
         Self {
             io,
+            needs_close_notify,
             output: BytesMut::new(),
             encoder: Encoder::Ended,
             n_written: 0,
@@ -104,8 +108,9 @@ impl Http1 {
                 self.has_progress = true;
                 Ok(n_bytes > 0)
             }
-            // Many servers close a TLS connection without announcing it.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                if self.needs_close_notify { Err(self.truncated()) } else { Ok(false) }
+            }
             Err(error) => Err(io_cause(&error).into()),
         })
     }
@@ -124,7 +129,13 @@ impl Codec for Http1 {
 
     /// This takes no system call unless the socket has become readable.
     fn is_open(&mut self) -> bool {
-        self.io.tcp().try_read(&mut [0]).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock)
+        let (mut cx, mut byte) = (Context::from_waker(Waker::noop()), [0]);
+        // rustls may hold input that the socket no longer has.
+        if Pin::new(&mut self.io).poll_read(&mut cx, &mut ReadBuf::new(&mut byte)).is_ready() {
+            return false;
+        }
+        // The poll also skips a readable socket if the task has used up its budget.
+        self.io.tcp().try_read(&mut byte).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock)
     }
 
     fn start(&mut self, request: &Outgoing<'_>, body: &RequestBody) -> Result<(), Error> {
@@ -179,7 +190,9 @@ impl Codec for Http1 {
                 return Poll::Ready(frame.map(Ok));
             }
             if !ready!(self.poll_read_input(cx))? {
-                if self.decoder != Decoder::UntilClose {
+                // The input also ends when a write has got the error of a dead machine.
+                let is_dead = self.write_failure == Some(Cause::Unreachable);
+                if self.decoder != Decoder::UntilClose || is_dead {
                     return Poll::Ready(Some(Err(self.truncated())));
                 }
                 self.decoder = Decoder::Ended;
@@ -217,4 +230,28 @@ impl Codec for Http1 {
 fn invalid(problem: &str) -> Error {
     tracing::debug!(problem, "a pod's response is invalid");
     Cause::InvalidResponse.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn dead_machine_does_not_complete_a_response_of_unknown_length() {
+        let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let dead = Some(Cause::Unreachable);
+        // A pod that responds early and closes makes the write fail too.
+        for (write_failure, expected) in [(None, None), (Some(Cause::Reset), None), (dead, dead)] {
+            let stream = TcpStream::connect(pod.local_addr().unwrap()).await.unwrap();
+            drop(pod.accept().await.unwrap());
+            let mut codec = Http1::new(Box::new(stream), false);
+            (codec.decoder, codec.write_failure) = (Decoder::UntilClose, write_failure);
+            let end = poll_fn(|cx| codec.poll_frame(cx)).await;
+            assert_eq!(end.map(Result::unwrap_err), expected.map(Error::Failed));
+        }
+    }
 }
