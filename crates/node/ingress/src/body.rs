@@ -34,6 +34,7 @@ pub struct RequestBody {
     /// The index in `kept` of the next chunk.
     position: usize,
     can_rewind: bool,
+    drops_trailers: bool,
     /// The mirrors that get each frame of the source.
     copies: Vec<CopySender>,
     /// The memory or disk space of a buffered body.
@@ -64,6 +65,7 @@ impl RequestBody {
             kept: Vec::new(),
             position: 0,
             can_rewind: true,
+            drops_trailers: false,
             copies: Vec::new(),
             _share: None,
         }
@@ -113,6 +115,11 @@ impl RequestBody {
             Some(length) if length > max_bytes => Err(Error::BodyTooLarge(max_bytes)),
             _ => Ok(()),
         }
+    }
+
+    /// Makes the body end without its trailers, for its copies too.
+    pub fn drop_trailers(&mut self) {
+        self.drops_trailers = true;
     }
 
     pub fn length(&self) -> Option<u64> {
@@ -179,7 +186,8 @@ impl Body for RequestBody {
             this.position += 1;
             return Poll::Ready(Some(Ok(Frame::data(data.clone()))));
         }
-        let Some(mut frame) = ready!(this.source.poll_frame(cx)).transpose()? else {
+        let frame = ready!(this.source.poll_frame(cx)).transpose()?;
+        let Some(mut frame) = frame.filter(|it| it.is_data() || !this.drops_trailers) else {
             this.source = Source::Ended;
             this.copies.drain(..).for_each(CopySender::finish);
             return Poll::Ready(None);

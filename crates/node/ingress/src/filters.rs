@@ -7,16 +7,26 @@ use kontiki_routes::{Header, HeaderFilter, PathChange, RedirectFilter};
 
 use crate::response::{Body, redirect_to};
 
+/// Applies a header modifier, except to the headers that frame the body.
 pub fn modify_headers(headers: &mut HeaderMap, filter: &HeaderFilter) {
-    for name in &filter.remove {
+    for name in filter.remove.iter().filter(|name| !is_framing(name)) {
         headers.remove(name.as_str());
     }
-    for (name, value) in filter.set.iter().filter_map(parse_header) {
+    for (name, value) in
+        filter.set.iter().filter(|it| !is_framing(&it.name)).filter_map(parse_header)
+    {
         headers.insert(name, value);
     }
-    for (name, value) in filter.add.iter().filter_map(parse_header) {
+    for (name, value) in
+        filter.add.iter().filter(|it| !is_framing(&it.name)).filter_map(parse_header)
+    {
         headers.append(name, value);
     }
+}
+
+/// With another length, the recipient would take a part of a body for the next message.
+fn is_framing(name: &str) -> bool {
+    name.eq_ignore_ascii_case("content-length") || name.eq_ignore_ascii_case("transfer-encoding")
 }
 
 /// The CRD's schema validates names, so only values with control characters fail to parse.

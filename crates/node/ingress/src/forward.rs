@@ -127,7 +127,8 @@ async fn forward(
     adapt_request_headers(head, is_nginx);
     outcome.describe(head);
     let mut admission = Admission::default();
-    if access::is_restricted(matched) {
+    let is_restricted = access::is_restricted(matched);
+    if is_restricted {
         // Boxed, so that the futures of other requests stay small.
         admission = Box::pin(access::admit(proxy, head, matched)).await?;
         outcome.permits = std::mem::take(&mut admission.permits);
@@ -143,6 +144,11 @@ async fn forward(
     }
     let filters = matched.rule.filters.iter().chain(&backend.filters);
     apply_request_filters(head, filters.clone(), matched.prefix_bytes);
+    // Some servers merge trailers into the headers, which would bring back a header that
+    // authentication or a filter has replaced or removed.
+    if is_restricted || filters.clone().any(|it| it.request_header_modifier.is_some()) {
+        body.drop_trailers();
+    }
     for copied in filters.clone().filter_map(|it| it.mirror.as_ref()) {
         mirror::start(proxy, copied, matched, head, body);
     }

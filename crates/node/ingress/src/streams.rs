@@ -8,6 +8,7 @@ use h2::{Reason, RecvStream, SendStream};
 use http_body::{Body, Frame};
 
 use crate::error::Error;
+use crate::headers;
 
 /// The data that h2 takes from one stream before it has written earlier data.
 pub const SEND_BUFFER_BYTES: usize = 128 * 1024;
@@ -90,7 +91,9 @@ impl BodySender {
                     continue;
                 }
                 Some(Err(frame)) => {
-                    let trailers = frame.into_trailers().expect("a frame has data or trailers");
+                    let mut trailers = frame.into_trailers().expect("a frame has data or trailers");
+                    // h2 would refuse them, and leave the stream open.
+                    headers::remove_hop_by_hop(&mut trailers);
                     self.stream.send_trailers(trailers)
                 }
                 None => self.stream.send_data(Bytes::new(), true),

@@ -347,3 +347,21 @@ async fn a_silent_tunnel_is_closed() {
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
 }
+
+#[tokio::test]
+async fn unbuffered_body_streams_and_keeps_its_trailers_unless_access_is_restricted() {
+    for (restriction, end) in
+        [("", "0|x-user: root||"), ("auth-type=basic auth-secret=users", "0||")]
+    {
+        let (pod, address) = listen().await;
+        let annotations = format!("proxy-request-buffering=off {restriction}");
+        let site = Site::with_pods(&[("/", annotations.as_str())], vec![address]).await;
+        let headers = format!("host: a.io|authorization: {ANN}|transfer-encoding: chunked");
+        let mut client = raw::open(site.address, &format!("POST / HTTP/1.1|{headers}||1|a|")).await;
+        let (mut pod, head) = raw::accept(&pod).await;
+        assert!(head.ends_with(": chunked||"), "{head}");
+        assert_eq!(raw::read_until(&mut pod, "a|").await, "1|a|");
+        raw::write(&mut client, "0|x-user: root||").await;
+        assert_eq!(raw::read_until(&mut pod, "||").await, end);
+    }
+}

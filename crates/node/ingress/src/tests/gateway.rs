@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use kontiki_routes::{
-    CaBundle, CorsFilter, DeclaredListener, Filter, FixedResponse, Frontend, ListenerProtocol,
-    Mirror, RedirectFilter,
+    CaBundle, CorsFilter, DeclaredListener, Filter, FixedResponse, Frontend, Header, HeaderFilter,
+    ListenerProtocol, Mirror, RedirectFilter,
 };
 
 use super::raw::{self, OK};
@@ -175,5 +175,43 @@ async fn grpc_calls_reach_pods_over_http2_and_fail_with_grpc_statuses() {
         assert_eq!(parts.status, 200);
         assert_eq!(body.trailers().unwrap_or(&parts.headers)["grpc-status"], expected);
         assert_eq!(body.to_bytes().starts_with(b"HTTP/2.0"), expected == "0");
+    }
+}
+
+#[tokio::test]
+async fn trailers_do_not_bring_back_a_header_that_a_filter_removes() {
+    let (gateway, pod, mut rule) = site().await;
+    let change = HeaderFilter { remove: vec!["X-User".into()], ..HeaderFilter::default() };
+    rule.backends[0].filters =
+        vec![Filter { request_header_modifier: Some(change), ..Filter::default() }];
+    gateway.set_rule(rule);
+    let post = "POST / HTTP/1.1|host: a.io|transfer-encoding: chunked||1|a|0|x-user: root||";
+    let _client = raw::open(gateway.address, post).await;
+    assert_eq!(raw::read_until(&mut raw::accept(&pod).await.0, "||").await, "1|a|0||");
+}
+
+#[tokio::test]
+async fn header_filters_do_not_change_the_framing() {
+    let header = |name: &str, value: &str| Header { name: name.into(), value: value.into() };
+    let framing = vec![header("Content-Length", "1"), header("Transfer-Encoding", "chunked")];
+    for change in [
+        HeaderFilter { set: framing.clone(), ..HeaderFilter::default() },
+        HeaderFilter { add: framing, ..HeaderFilter::default() },
+        HeaderFilter { remove: vec!["Content-Length".into()], ..HeaderFilter::default() },
+    ] {
+        let (gateway, pod, mut rule) = site().await;
+        rule.filters = vec![
+            Filter { request_header_modifier: Some(change.clone()), ..Filter::default() },
+            Filter { response_header_modifier: Some(change), ..Filter::default() },
+        ];
+        gateway.set_rule(rule);
+        let post = "POST / HTTP/1.1|host: a.io|content-length: 2||ok";
+        let mut client = raw::open(gateway.address, post).await;
+        let (mut stream, request) = raw::accept(&pod).await;
+        raw::write(&mut stream, OK).await;
+        for message in [request, raw::read_message(&mut client).await] {
+            assert!(message.ends_with("||ok") && !message.contains("chunked"), "{message}");
+            assert_eq!(message.matches("content-length").count(), 1, "{message}");
+        }
     }
 }

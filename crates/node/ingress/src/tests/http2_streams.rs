@@ -125,3 +125,15 @@ async fn refused_stream_is_sent_to_another_pod_with_its_body() {
         assert!(status == 200 && text.ends_with("+body"), "{status} {text}");
     }
 }
+
+#[tokio::test]
+async fn hop_by_hop_trailers_do_not_keep_a_stream_from_ending() {
+    let (pod, address) = raw::site().await;
+    let mut sender = connect_h2c(address).await;
+    let request = Request::get("http://web.io/").body(()).unwrap();
+    let (response, _) = sender.send_request(request, true).unwrap();
+    let chunked = "HTTP/1.1 200 OK|transfer-encoding: chunked||0|keep-alive: 1|te: gzip|u: 2||";
+    raw::write(&mut raw::accept(&pod).await.0, chunked).await;
+    let trailers = response.await.unwrap().into_body().trailers().await.unwrap().unwrap();
+    assert_eq!(trailers.keys().collect::<Vec<_>>(), ["u"]);
+}

@@ -88,7 +88,7 @@ impl Http2 {
         fields.clone_from(&parts.headers);
         fields.remove(header::HOST);
         headers::remove_hop_by_hop(fields);
-        // A filter may have changed the header.
+        // As with HTTP/1, the length comes from the body alone.
         if fields.remove(header::CONTENT_LENGTH).is_some()
             && let Some(length) = length
         {
