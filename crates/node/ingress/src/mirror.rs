@@ -44,6 +44,16 @@ impl Default for Mirrors {
     }
 }
 
+#[cfg(test)]
+impl Mirrors {
+    /// Leaves no room for a copy until the result is dropped.
+    pub fn exhaust(&self) -> Share {
+        let mut share = self.copies.share(None);
+        share.resize(MAX_COPIES).expect("no copy is under way");
+        share
+    }
+}
+
 /// Starts a copy of a request whose body has not been read yet, if it is among the mirror's share.
 pub fn start(
     proxy: &Proxy,
@@ -136,5 +146,30 @@ impl CopyReceiver {
             Some(queued) => queued.map(|(frame, _)| Ok(frame)),
             None => Some(Err(Error::InvalidBody)),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn copy_that_falls_behind_fails_and_frees_its_memory() {
+        let frame = Frame::data(Bytes::from_static(b"ab"));
+        for (max_bytes, n_frames) in [(5, 2), (MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES)] {
+            let bytes = Quota::new(max_bytes);
+            let (sender, mut receiver) = queue(&bytes);
+            for _ in 0..n_frames {
+                assert!(sender.send(&frame));
+            }
+            assert!(!sender.send(&frame));
+            drop(sender);
+            for _ in 0..n_frames {
+                assert!(poll_fn(|cx| receiver.poll_frame(cx)).await.unwrap().is_ok());
+            }
+            let end = poll_fn(|cx| receiver.poll_frame(cx)).await;
+            assert_eq!(end.unwrap().err(), Some(Error::InvalidBody));
+            assert_eq!(bytes.used(), 0);
+        }
     }
 }

@@ -47,9 +47,15 @@ const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The quota that all UDP ports of a proxy share.
 pub struct UdpSessions(Arc<Quota>);
 
+impl UdpSessions {
+    pub fn new(capacity: u64) -> Self {
+        Self(Quota::new(capacity))
+    }
+}
+
 impl Default for UdpSessions {
     fn default() -> Self {
-        Self(Quota::new(MAX_UDP_SESSIONS))
+        Self::new(MAX_UDP_SESSIONS)
     }
 }
 

@@ -215,3 +215,18 @@ async fn header_filters_do_not_change_the_framing() {
         }
     }
 }
+
+#[tokio::test]
+async fn request_is_served_without_its_mirror_while_too_many_copies_are_under_way() {
+    let (mirror_pod, copy) = listen().await;
+    let gateway = Gateway::start(&[("web", pod().await), ("copy", copy)]).await;
+    let mut rule = gateway.rule(ListenerProtocol::Http, "");
+    let mirror = Mirror { backend: backend("copy"), numerator: 1, denominator: 1 };
+    rule.filters = vec![Filter { mirror: Some(mirror), ..Filter::default() }];
+    gateway.set_rule(rule);
+    let all_copies = gateway.proxy.0.mirrors.exhaust();
+    assert_eq!(send(gateway.address, request("GET", "a.io", "/skipped"), "").await.0, 200);
+    drop(all_copies);
+    assert_eq!(send(gateway.address, request("GET", "a.io", "/copied"), "").await.0, 200);
+    assert!(raw::accept(&mirror_pod).await.1.starts_with("GET /copied "));
+}

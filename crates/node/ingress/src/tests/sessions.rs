@@ -71,15 +71,14 @@ async fn server_name_selects_passthrough_or_termination() {
     assert!(tls(gateway.address, "other.io", &proxy_root).await.is_err());
 }
 
-#[tokio::test(start_paused = true)]
-async fn udp_replies_come_from_the_address_that_the_client_used_until_the_session_is_idle() {
-    let _frozen = raw::freeze_clock();
+/// Serves a UDPRoute at all loopback addresses. Returns the socket of its pod, and its port.
+async fn udp_site(proxy: Proxy) -> (UdpSocket, u16) {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
     socket.bind_device(Some(b"lo".as_slice())).unwrap();
     socket.bind(&SocketAddr::from(([0, 0, 0, 0], 0)).into()).unwrap();
     let socket = std::net::UdpSocket::from(socket);
     let port = socket.local_addr().unwrap().port();
-    let (proxy, pod) = (Proxy::default(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let pod = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut endpoints = Endpoints::new(vec![pod.local_addr().unwrap()], false);
     endpoints.is_udp = true;
     let mut backends = Backends::default();
@@ -89,10 +88,17 @@ async fn udp_replies_come_from_the_address_that_the_client_used_until_the_sessio
     let listeners = vec![Listener::new(frontend, Host::Any)];
     let rule = Rule { listeners, backends: vec![backend("dns")], ..Rule::default() };
     proxy.set_routes(Table::new([("d/UDPRoute/r", &Routes::new(String::new(), vec![rule]))]));
-    let mut lines = access_log(&proxy);
     let never = Box::pin(std::future::pending());
     spawn(TaskKind::Listener, serve_udp(proxy, socket, never).unwrap());
+    (pod, port)
+}
 
+#[tokio::test(start_paused = true)]
+async fn udp_replies_come_from_the_address_that_the_client_used_until_the_session_is_idle() {
+    let _frozen = raw::freeze_clock();
+    let proxy = Proxy::default();
+    let mut lines = access_log(&proxy);
+    let (pod, port) = udp_site(proxy).await;
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let gateway = SocketAddr::from(([127, 0, 0, 7], port));
     let (mut buffer, mut sources) = ([0; 16], Vec::new());
@@ -111,4 +117,38 @@ async fn udp_replies_come_from_the_address_that_the_client_used_until_the_sessio
         json!([line["protocol"], line["bytes"], line["bytesReceived"]]),
         json!(["UDP", 4, 10])
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_client_gets_only_its_share_of_the_udp_sessions() {
+    let _frozen = raw::freeze_clock();
+    let proxy = Proxy(Arc::new(Shared { udp_sessions: UdpSessions::new(8), ..Shared::default() }));
+    let mut lines = access_log(&proxy);
+    let (pod, port) = udp_site(proxy).await;
+    let gateway = SocketAddr::from(([127, 0, 0, 1], port));
+    let receive = async || {
+        let mut buffer = [0];
+        pod.recv_from(&mut buffer).await.unwrap();
+        buffer[0]
+    };
+    let mut admitted = Vec::new();
+    for idx in 0..6_u8 {
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        client.send_to(&[idx], gateway).await.unwrap();
+        assert_eq!(receive().await, idx);
+        admitted.push(client);
+    }
+    let refused = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    refused.send_to(&[6], gateway).await.unwrap();
+    let other = UdpSocket::bind("127.0.0.2:0").await.unwrap();
+    for client in [&other, &admitted[0]] {
+        client.send_to(&[7], gateway).await.unwrap();
+        assert_eq!(receive().await, 7);
+    }
+    tokio::time::advance(Duration::from_secs(31)).await;
+    for _ in 0..7 {
+        assert_eq!(next_line(&mut lines).await["protocol"], "UDP");
+    }
+    refused.send_to(&[8], gateway).await.unwrap();
+    assert_eq!(receive().await, 8, "sessions that end make room");
 }

@@ -1,8 +1,10 @@
 //! The graceful end of a port.
 
+use kontiki_routes::ListenerProtocol;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::gateway::Gateway;
 use super::http2_streams::{connect_h2c, read_body};
 use super::raw::{self, OK};
 use super::*;
@@ -11,6 +13,7 @@ const GET: &str = "GET / HTTP/1.1|host: web.io||";
 
 /// A port that serves `web.io`.
 struct OpenPort {
+    proxy: Proxy,
     address: SocketAddr,
     stop: oneshot::Sender<oneshot::Sender<()>>,
     served: JoinHandle<()>,
@@ -23,6 +26,7 @@ impl OpenPort {
         let (stop, stopping) = oneshot::channel::<oneshot::Sender<()>>();
         let shutdown = async move { drop(stopping.await) };
         Self {
+            proxy: proxy.clone(),
             address,
             stop,
             served: spawn(TaskKind::Listener, serve(proxy, listener, 80, shutdown)),
@@ -97,5 +101,27 @@ async fn http2_client_is_sent_away_and_gets_its_response() {
     assert!(error.is_go_away(), "{error}");
     raw::write(&mut pod, OK).await;
     assert_eq!(read_body(response.await.unwrap().into_body()).await, b"ok");
+    served.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_for_tcp_sessions() {
+    let _frozen = raw::freeze_clock();
+    let (pod, address) = listen().await;
+    let port = OpenPort::new(address).await;
+    let gateway = Gateway { proxy: port.proxy.clone(), address: port.address };
+    gateway.set_rule(gateway.rule(ListenerProtocol::Tcp, ""));
+    let mut client = raw::open(port.address, "early").await;
+    let (mut server, _) = pod.accept().await.unwrap();
+    assert_eq!(raw::read_until(&mut server, "early").await, "early");
+
+    let served = port.shut_down().await;
+    tokio::time::advance(Duration::from_secs(600)).await;
+    raw::write(&mut client, "query").await;
+    assert_eq!(raw::read_until(&mut server, "query").await, "query");
+    raw::write(&mut server, "result").await;
+    assert_eq!(raw::read_until(&mut client, "result").await, "result");
+    assert!(!served.is_finished());
+    drop((client, server));
     served.await.unwrap();
 }
