@@ -13,6 +13,7 @@ use kontiki_routes::gateway::{Address, Gateway, GatewayAddresses};
 use kontiki_state::Snapshot;
 
 use crate::cluster_settings;
+use crate::settings::is_shared_address;
 
 /// Where a Gateway of the built-in controller is served. Its status and the nodes' routes both
 /// follow from this.
@@ -41,7 +42,7 @@ pub fn gateway_addresses(snapshot: &Snapshot, gateway: &Gateway) -> GatewayAddre
     } else {
         of_pool.iter().any(|address| !is_exclusive(pool, *address))
     };
-    if is_shared { GatewayAddresses::Shared } else { assigned(gateway, pool, &of_pool) }
+    if is_shared { GatewayAddresses::Shared } else { assigned(snapshot, gateway, pool, &of_pool) }
 }
 
 /// Whether an address is in the pool, and the pool has others of its family. Otherwise everything
@@ -73,10 +74,18 @@ fn requested(addresses: &[Address]) -> Result<BTreeSet<IpAddr>, GatewayAddresses
 }
 
 /// The pool's addresses in a Gateway's status, which must include those that it has `requested`.
-fn assigned(gateway: &Gateway, pool: &AddressPool, requested: &[IpAddr]) -> GatewayAddresses {
+/// After a pool has grown from one address, the status still lists that of the Ingresses.
+fn assigned(
+    snapshot: &Snapshot,
+    gateway: &Gateway,
+    pool: &AddressPool,
+    requested: &[IpAddr],
+) -> GatewayAddresses {
     let in_status =
         gateway.status.addresses.iter().filter_map(|it| it.value.parse::<IpAddr>().ok());
-    let own: BTreeSet<IpAddr> = in_status.filter(|address| is_exclusive(pool, *address)).collect();
+    let own: BTreeSet<IpAddr> = in_status
+        .filter(|address| is_exclusive(pool, *address) && !is_shared_address(snapshot, *address))
+        .collect();
     match requested.iter().find(|address| !own.contains(*address)) {
         Some(address) => GatewayAddresses::NotAssigned(format!(
             "it has not been given {address} yet; check that no other object has that address"

@@ -179,6 +179,10 @@ impl ObjectResolver for GatewayResolver<'_> {
 
     fn addresses(&self, gateway: &Gateway) -> GatewayAddresses {
         self.record_settings();
+        if !gateway.status.addresses.is_empty() {
+            let record = crate::pool_addresses_key();
+            self.find(CONFIG_MAPS, &record.namespace, &record.name);
+        }
         if !gateway.spec.addresses.is_empty() {
             self.record_collection(NODES);
         }

@@ -1,6 +1,8 @@
 //! Reads the cluster-wide settings from a snapshot.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -8,6 +10,7 @@ use kontiki_apimachinery::cluster_settings::{ClusterSettings, NAME, NAMESPACE};
 use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_routes::ReservedHosts;
 use kontiki_state::{Key, Object, Snapshot};
+use serde::Deserialize;
 
 const POOL_ADDRESSES: &str = "kontiki-pool-addresses";
 /// The only entry of the ConfigMap at [`pool_addresses_key`].
@@ -58,4 +61,24 @@ pub fn pool_addresses_key() -> Key {
 /// Whether a key is [`pool_addresses_key`].
 pub fn is_pool_addresses(key: &Key) -> bool {
     key.resource == *CONFIG_MAPS && &*key.namespace == NAMESPACE && &*key.name == POOL_ADDRESSES
+}
+
+/// The part of the allocator's record that queries need.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PoolRecord {
+    shared: BTreeSet<IpAddr>,
+}
+
+/// Whether the allocator has given an address to the Ingresses. A damaged record counts as empty.
+pub(crate) fn is_shared_address(snapshot: &Snapshot, address: IpAddr) -> bool {
+    let Some(object) = snapshot.get(&pool_addresses_key()) else {
+        return false;
+    };
+    let Ok(record) = object.project(|object: &Object| {
+        let value = object.value();
+        let json = value["data"][POOL_ADDRESSES_FIELD].as_str().unwrap_or_default();
+        Ok::<_, Infallible>(serde_json::from_str::<PoolRecord>(json).unwrap_or_default())
+    });
+    record.shared.contains(&address)
 }

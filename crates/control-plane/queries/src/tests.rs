@@ -136,6 +136,24 @@ fn addresses_follow_the_pool_the_spec_and_the_status() {
 }
 
 #[test]
+fn gateway_does_not_own_the_address_of_the_ingresses() {
+    let cluster = Cluster::new();
+    cluster.set("address-pool", "198.51.100.0/29");
+    let listeners = json!([{"name": "a", "protocol": "HTTP", "port": 80}]);
+    let spec = json!({"gatewayClassName": "kontiki", "listeners": listeners});
+    let mut gateway = object("Gateway", "d/gate", spec);
+    gateway["status"] = json!({"addresses": [{"value": "198.51.100.4"}]});
+    cluster.put(GATEWAYS, "d/gate", gateway);
+    let mut index = GatewayIndex::default();
+    for (record, n_own) in [(r#"{"shared":["198.51.100.4"]}"#, 0), ("{}", 1)] {
+        let config_map = json!({"data": {POOL_ADDRESSES_FIELD: record}});
+        cluster.put(CONFIG_MAPS, "kube-system/kontiki-pool-addresses", config_map);
+        assert!(index.update(&cluster.snapshot()));
+        assert_eq!(index.gateways().parents().next().unwrap().own_addresses().len(), n_own);
+    }
+}
+
+#[test]
 fn gateways_get_no_port_that_is_used_at_the_nodes_addresses() {
     let cluster = Cluster::new();
     cluster.set("address-pool", "198.51.100.0/30");
