@@ -1,5 +1,5 @@
 //! Resident memory and CPU time of each process of an idle cluster. Workloads that already run on
-//! it are included.
+//! it are included. An agent's figures include those of its traffic process.
 
 use std::time::Duration;
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -21,6 +22,8 @@ const STIME_IDX: usize = 12;
 /// The servers count as quiet if together they use less than a quarter of a core for this long.
 const QUIET_WINDOW: Duration = Duration::from_millis(400);
 const QUIET_TIMEOUT: Duration = Duration::from_secs(180);
+/// The process name of a node's traffic process.
+const TRAFFIC: &str = "kontiki-traffic";
 /// The name of this process in reports.
 pub const CLIENT: &str = "client";
 
@@ -128,11 +131,14 @@ impl Processes {
     }
 
     pub fn meter(&self) -> Meter<'_> {
+        let traffic = traffic_processes();
         let sample = |(_, id): (String, i32)| {
             // Writing 5 resets the peak resident size (proc(5)). Without permission, only growth
             // beyond the old peak shows.
-            let _ = fs::write(format!("/proc/{id}/clear_refs"), "5");
-            Some((id, Usage::read(id)?))
+            for member in traffic_of(id, &traffic).chain([id]) {
+                let _ = fs::write(format!("/proc/{member}/clear_refs"), "5");
+            }
+            Some((id, Usage::read_with(id, &traffic)?))
         };
         Meter {
             processes: self,
@@ -161,9 +167,9 @@ impl Meter<'_> {
     /// The usage of each process per operation. A process that started during the run is counted
     /// from its start.
     pub fn finish(self, n_operations: usize) -> Results {
-        let elapsed = self.started.elapsed();
+        let (elapsed, traffic) = (self.started.elapsed(), traffic_processes());
         let row = |(name, id): (String, i32)| {
-            let (none, now) = (Usage::default(), Usage::read(id)?);
+            let (none, now) = (Usage::default(), Usage::read_with(id, &traffic)?);
             let earlier = self.before.get(&id).unwrap_or(&none);
             Some((name, now.since(earlier, elapsed, n_operations)))
         };
@@ -182,6 +188,16 @@ impl Usage {
         })
     }
 
+    /// The usage of a process, together with that of its own among the `traffic` processes.
+    fn read_with(id: i32, traffic: &[i32]) -> Option<Self> {
+        let add = |sum: Self, other: Self| Self {
+            cpu: sum.cpu + other.cpu,
+            resident_bytes: sum.resident_bytes + other.resident_bytes,
+            peak_bytes: sum.peak_bytes + other.peak_bytes,
+        };
+        Some(traffic_of(id, traffic).filter_map(Self::read).fold(Self::read(id)?, add))
+    }
+
     fn since(&self, earlier: &Self, elapsed: Duration, n_operations: usize) -> Row {
         let cpu_s = self.cpu.saturating_sub(earlier.cpu).as_secs_f64();
         let n_operations = n_operations.max(1) as f64;
@@ -195,6 +211,33 @@ impl Usage {
             ("bytesPerOperation", grown / n_operations),
         ]
     }
+}
+
+/// The ids of all traffic processes on this machine.
+fn traffic_processes() -> Vec<i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let name = |id: &i32| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
+    ids.filter(|id| name(id).trim_end() == TRAFFIC).collect()
+}
+
+/// Those of `traffic` that belong to an agent: its children, and those that an earlier agent has
+/// started, which write to the same log file.
+fn traffic_of(agent: i32, traffic: &[i32]) -> impl Iterator<Item = i32> {
+    let log = |id: i32| {
+        let file = fs::metadata(format!("/proc/{id}/fd/2")).ok()?;
+        file.is_file().then(|| (file.dev(), file.ino()))
+    };
+    let command = fs::read_to_string(format!("/proc/{agent}/cmdline")).unwrap_or_default();
+    let agents_log = log(agent).filter(|_| command.split('\0').any(|word| word == "agent"));
+    traffic.iter().copied().filter(move |id| {
+        parent(*id) == Some(agent) || agents_log.is_some_and(|it| log(*id) == Some(it))
+    })
+}
+
+fn parent(id: i32) -> Option<i32> {
+    let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
 }
 
 fn ticks(stat: &str) -> Option<u32> {
@@ -227,6 +270,13 @@ mod tests {
         let row = now.since(&earlier, Duration::from_secs(1), 10);
         let values: Vec<f64> = row.into_iter().map(|(_, value)| value).collect();
         assert_eq!(values, [50.0, 50.0, 4000.0, 4000.0, -100.0]);
+    }
+
+    #[test]
+    fn traffic_process_belongs_to_its_parent() {
+        let (own, parent) = (nix::unistd::getpid().as_raw(), nix::unistd::getppid().as_raw());
+        assert_eq!(Vec::from_iter(traffic_of(parent, &[own])), [own]);
+        assert_eq!(traffic_of(i32::MAX, &[own]).count(), 0);
     }
 
     #[test]
