@@ -18,6 +18,7 @@ use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::resources;
 use kontiki_network::linux::probe::{self, Prober};
 use kontiki_network::{Cidr, Path};
+use kontiki_traffic::parse_settings;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
@@ -113,6 +114,7 @@ impl NetworkProbe {
         let targets: Vec<_> = targets.map(|(peer, ip, _)| (peer.pod_cidr, *ip)).collect();
         let faults = prober.probe(&targets).await?;
         let results = sample.peers.into_iter().zip(faults);
+        history.n_extra_rounds = extra_rounds(cache);
         history.record(results.map(|((peer, _, path), fault)| {
             (peer.name, fault.map(|fault| Failure { fault, path }))
         }));
@@ -138,6 +140,14 @@ impl NetworkProbe {
         }
         self.reachability.send_replace(Some(new));
     }
+}
+
+/// The rounds by which the setting `node-monitor-grace-period` exceeds its default.
+fn extra_rounds(cache: &ObjectCache) -> u32 {
+    let settings = parse_settings(cache.list_json(resources::NODE_SETTINGS).values().next());
+    let default = parse_settings(None).node_monitor_grace_period;
+    let extra = settings.node_monitor_grace_period.saturating_sub(default);
+    u32::try_from(extra.as_secs().div_ceil(PERIOD.as_secs())).unwrap_or(u32::MAX)
 }
 
 /// An older agent may have given the address of the probes to a pod that still runs.

@@ -7,9 +7,9 @@ use kontiki_network::linux::probe::Fault;
 
 /// A path is broken after this many failed rounds in a row, if the peer has shown that it is up.
 const FAILED_ROUNDS: u32 = 3;
-/// The number of failed rounds in a row if the peer may be down. They last longer than the 40 s
-/// after which the control plane marks a silent peer as not ready, which ends the probes to that
-/// peer.
+/// The number of failed rounds in a row if the peer may be down. They last longer than the default
+/// grace period, after which the control plane marks a silent peer as not ready, which ends the
+/// probes to that peer.
 const SILENT_ROUNDS: u32 = 7;
 /// A broken path counts as working after this many good rounds in a row, so that a lossy path does
 /// not update the Node all the time.
@@ -50,10 +50,12 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn rounds_to_confirm(&self) -> u32 {
+    fn rounds_to_confirm(&self, n_extra_rounds: u32) -> u32 {
         match self.fault {
             Fault::Mtu { .. } | Fault::LocalForwarding => FAILED_ROUNDS,
-            Fault::RemoteForwarding | Fault::Detour { .. } | Fault::Blocked { .. } => SILENT_ROUNDS,
+            Fault::RemoteForwarding | Fault::Detour { .. } | Fault::Blocked { .. } => {
+                SILENT_ROUNDS.saturating_add(n_extra_rounds)
+            }
         }
     }
 
@@ -116,7 +118,11 @@ impl Failure {
 
 /// The recent results of the peers whose probes have failed, by name.
 #[derive(Debug, Default)]
-pub struct History(BTreeMap<String, Streak>);
+pub struct History {
+    streaks: BTreeMap<String, Streak>,
+    /// The rounds by which the cluster's grace period exceeds the default.
+    pub n_extra_rounds: u32,
+}
 
 #[derive(Debug, Default)]
 struct Streak {
@@ -129,14 +135,14 @@ struct Streak {
 }
 
 impl Streak {
-    fn fail(&mut self, failure: &Failure) {
+    fn fail(&mut self, failure: &Failure, n_extra_rounds: u32) {
         let (reason, cause) = failure.explain();
         let (last, n_same) = self.last_reason;
         let n_same = if last == reason { n_same } else { 0 }.saturating_add(1);
         (self.n_failed, self.n_good) = (self.n_failed.saturating_add(1), 0);
         self.last_reason = (reason, n_same);
         let is_due = match &self.confirmed {
-            None => self.n_failed >= failure.rounds_to_confirm(),
+            None => self.n_failed >= failure.rounds_to_confirm(n_extra_rounds),
             // Packet loss makes individual diagnoses differ, which is not worth an update of the
             // Node.
             Some((confirmed, _)) => *confirmed != reason && n_same >= FAILED_ROUNDS,
@@ -150,28 +156,28 @@ impl Streak {
 impl History {
     /// Takes the results of a round. Peers that it does not include are forgotten.
     pub fn record(&mut self, results: impl IntoIterator<Item = (String, Option<Failure>)>) {
-        let mut before = std::mem::take(&mut self.0);
+        let mut before = std::mem::take(&mut self.streaks);
         for (name, failure) in results {
             let mut streak = before.remove(&name).unwrap_or_default();
             match &failure {
-                Some(failure) => streak.fail(failure),
+                Some(failure) => streak.fail(failure, self.n_extra_rounds),
                 None => streak.n_good += 1,
             }
             if failure.is_some() || (streak.confirmed.is_some() && streak.n_good < GOOD_ROUNDS) {
-                self.0.insert(name, streak);
+                self.streaks.insert(name, streak);
             }
         }
     }
 
     /// Forgets the failures that have not lasted long enough to count.
     pub fn forget_suspicions(&mut self) {
-        self.0.retain(|_, streak| streak.confirmed.is_some());
+        self.streaks.retain(|_, streak| streak.confirmed.is_some());
     }
 
     /// The condition, given the `problems` that the network has found on this node.
     pub fn verdict(&self, problems: &[String]) -> Reachability {
         let mut by_cause: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-        for (name, streak) in &self.0 {
+        for (name, streak) in &self.streaks {
             if let Some(cause) = &streak.confirmed {
                 by_cause.entry(cause).or_default().push(name);
             }
@@ -228,6 +234,13 @@ mod tests {
             rounds(&mut history, 1, None);
             silence(&mut history);
         }
+    }
+
+    #[test]
+    fn longer_grace_period_delays_the_alarm() {
+        let mut history = History { n_extra_rounds: 5, ..History::default() };
+        assert_eq!(rounds(&mut history, SILENT_ROUNDS + 4, Some(BLOCKED)), Reachability::healthy());
+        assert_eq!(rounds(&mut history, 1, Some(BLOCKED)).is_reachable, Some(false));
     }
 
     #[test]
