@@ -245,6 +245,7 @@ impl NetworkSyncer {
         if let Some(configured) = &self.configured {
             let NetworkManager { traffic, node, .. } = &*self.network;
             current.extend(traffic.address_warnings(&node.name, configured));
+            current.extend(traffic.port_warnings(&node.name));
         }
         let before = std::mem::take(&mut self.reported);
         for warning in current {
@@ -344,12 +345,14 @@ impl NetworkSyncer {
             return Ok(());
         }
         let is_first = self.configured.is_none();
+        let mut is_applied = false;
         let configuration = async {
             // The first configuration replaces the previous agent's rule for DNS. Later ones go on
             // without a new address, because they also connect the other nodes.
             let dns = network.start_dns(&desired).await;
             if dns.is_ok() || !is_first {
                 network.pod_network.configure(desired.clone()).await?;
+                is_applied = true;
             }
             dns
         };
@@ -358,8 +361,11 @@ impl NetworkSyncer {
         if outcome.is_ok() || is_first {
             self.network.set_error(outcome.as_ref().err());
         }
+        // `check` restores this network, so it must be the kernel's even if DNS has failed.
+        if is_applied {
+            self.configured = Some(desired);
+        }
         outcome?;
-        self.configured = Some(desired);
         self.network.traffic.set_has_rules();
         Ok(())
     }

@@ -147,6 +147,7 @@ pub async fn run(
         }
         runner.deps.tokens.disconnected();
         runner.deps.api_client.disconnected();
+        runner.deps.traffic.session_ended();
         sleep(runner.backoff.next_delay(&SystemRandom)).await;
     }
 }
@@ -373,6 +374,7 @@ impl SessionRunner<'_> {
     /// After a complete assignment, stops the containers that do not belong on this node.
     fn after_complete(&mut self) {
         self.stall.complete_assignment_arrived();
+        self.deps.traffic.complete_assignment_arrived();
         let pods = Arc::clone(&self.pods);
         drop(spawn(TaskKind::Agent, async move {
             if let Err(error) = pods.sweep().await {

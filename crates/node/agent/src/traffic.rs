@@ -5,6 +5,7 @@ mod addresses;
 mod services;
 mod source;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,9 +13,12 @@ use std::time::Duration;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::linux::marker::has_table;
 use kontiki_network::{NodeNetwork, Warning, resolv_conf};
-use kontiki_traffic::{DnsConfig, IngressStatus, Launcher, Options, Report, Supervisor};
+use kontiki_traffic::{
+    DnsConfig, IngressPorts, IngressStatus, Launcher, Options, PortStatus, Protocol, Report,
+    STALE_AFTER, SocketKey, Supervisor,
+};
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 pub use self::source::AssignedState;
 use crate::cache::ObjectCache;
@@ -27,6 +31,8 @@ use crate::task::AbortOnDrop;
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the configuration of the network waits for the DNS server.
 const DNS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most ports that the node's condition lists, and the most that get a warning.
+const MAX_REPORTED_PORTS: usize = 16;
 
 /// Connects the supervisor of the process with the rest of the agent.
 pub struct Traffic {
@@ -109,6 +115,40 @@ impl Traffic {
         self.changed.notify_one();
     }
 
+    /// Starts the time after which the node leaves the pool's addresses to nodes with a session.
+    pub fn session_ended(&self) {
+        let mut addresses = self.state.addresses.lock();
+        if addresses.session_lost_at.is_none() {
+            addresses.session_lost_at = Some(Instant::now());
+            let changed = Arc::clone(&self.changed);
+            drop(spawn(TaskKind::Network, async move {
+                sleep(STALE_AFTER).await;
+                changed.notify_one();
+            }));
+        }
+    }
+
+    pub fn complete_assignment_arrived(&self) {
+        self.state.addresses.lock().session_lost_at = None;
+        self.changed.notify_one();
+    }
+
+    /// The Gateways' ports that an otherwise working proxy cannot open.
+    pub fn port_warnings(&self, node_name: &str) -> Vec<Warning> {
+        if !self.ingress_condition().is_some_and(|it| it.is_true) {
+            return Vec::new();
+        }
+        let warning = |message| Warning {
+            api_version: "v1",
+            kind: "Node",
+            name: node_name.to_owned(),
+            reason: "GatewayPortNotOpen",
+            message,
+        };
+        let report = self.report.borrow();
+        report.ingress.iter().flat_map(|it| port_failures(&it.ports)).map(warning).collect()
+    }
+
     /// Why addresses of the pool are not held.
     pub fn address_warnings(&self, node_name: &str, network: &NodeNetwork) -> Vec<Warning> {
         let problems = self.report.borrow().address_problems.clone();
@@ -149,7 +189,7 @@ impl Traffic {
     /// `None` if this node has no proxy.
     pub fn ingress_condition(&self) -> Option<IngressCondition> {
         let (options, _) = self.started.get()?;
-        options.ingress.is_some().then(|| ingress_condition(&self.report.borrow()))
+        options.ingress.as_ref().map(|it| ingress_condition(&self.report.borrow(), it.ports))
     }
 
     /// The metrics of the process. Those of a thread are among the agent's own.
@@ -159,7 +199,9 @@ impl Traffic {
     }
 }
 
-fn ingress_condition(report: &Report) -> IngressCondition {
+/// Only the ports of Ingresses decide, because a false condition takes the node out of their
+/// statuses, and a Gateway's port may be in use on every machine.
+fn ingress_condition(report: &Report, node: IngressPorts) -> IngressCondition {
     let down = |reason: &'static str, message: &str| IngressCondition {
         is_true: false,
         reason,
@@ -176,45 +218,87 @@ fn ingress_condition(report: &Report) -> IngressCondition {
     if ports.is_empty() {
         return down("NothingToServe", "there are no Ingresses or routes");
     }
-    let failures: Vec<String> = ports
+    let open = || ports.iter().filter(|it| it.error.is_none()).map(|it| it.socket);
+    let of_ingresses = [node.http, node.https].map(|it| SocketKey::wildcard(Protocol::Tcp, it));
+    // An open socket is also listed as failed if a Gateway asks for its number.
+    let taken: Vec<String> = ports
         .iter()
+        .filter(|it| of_ingresses.contains(&it.socket) && open().all(|key| key != it.socket))
         .filter_map(|it| Some(format!("port {}: {}", it.socket.address.port(), it.error.as_ref()?)))
         .collect();
-    if !failures.is_empty() {
-        return down("PortTaken", &failures.join("; "));
+    if !taken.is_empty() {
+        return down("PortTaken", &taken.join("; "));
     }
-    let numbers: Vec<String> =
-        ports.iter().map(|it| it.socket.address.port().to_string()).collect();
-    let message = format!("listening on ports {}", numbers.join(" and "));
-    IngressCondition { is_true: true, reason: "Listening", message }
+    let numbers: BTreeSet<u16> = open().map(|key| key.address.port()).collect();
+    let parts: Vec<String> =
+        [describe_open(&numbers)].into_iter().chain(port_failures(ports)).collect();
+    IngressCondition { is_true: true, reason: "Listening", message: parts.join("; ") }
+}
+
+fn describe_open(numbers: &BTreeSet<u16>) -> String {
+    let texts: Vec<String> = numbers.iter().map(u16::to_string).collect();
+    match &texts[..] {
+        [] => "listening on no port".to_owned(),
+        [only] => format!("listening on port {only}"),
+        all if all.len() > MAX_REPORTED_PORTS => format!("listening on {} ports", all.len()),
+        [others @ .., last] => format!("listening on ports {} and {last}", others.join(", ")),
+    }
+}
+
+fn port_failures(ports: &[PortStatus]) -> Vec<String> {
+    let describe = |status: &PortStatus| {
+        let (SocketKey { protocol, address }, error) = (status.socket, status.error.as_ref()?);
+        let protocol = if protocol == Protocol::Tcp { "TCP" } else { "UDP" };
+        let (ip, port) = (address.ip(), address.port());
+        let place = if ip.is_unspecified() { "all addresses".to_owned() } else { ip.to_string() };
+        Some(format!("cannot listen on {protocol} port {port} at {place}: {error}"))
+    };
+    ports.iter().filter_map(describe).take(MAX_REPORTED_PORTS).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_traffic::{PortStatus, Protocol, SocketKey};
-
     use super::*;
 
     #[test]
-    fn condition_is_true_only_while_a_process_has_all_ports() {
-        let with_ports = |error: Option<&str>| {
-            let ports = [(80, None), (443, error)].map(|(port, error)| PortStatus {
-                socket: SocketKey::wildcard(Protocol::Tcp, port),
-                error: error.map(str::to_owned),
+    fn condition_is_true_only_while_a_process_has_the_ports_of_ingresses() {
+        let with_failure = |failed: Option<(Protocol, &str)>, open: &[u16]| {
+            let open = open.iter().map(|port| PortStatus {
+                socket: SocketKey::wildcard(Protocol::Tcp, *port),
+                error: None,
             });
-            let status = IngressStatus { is_disabled: false, ports: ports.into() };
+            let failed = failed.map(|(protocol, address)| PortStatus {
+                socket: SocketKey { protocol, address: address.parse().unwrap() },
+                error: Some("in use".to_owned()),
+            });
+            let status = IngressStatus { is_disabled: false, ports: open.chain(failed).collect() };
             Report { ingress: Some(status), ..Report::default() }
         };
         let idle = Report { ingress: Some(IngressStatus::default()), ..Report::default() };
-        let failing = Report { error: Some("it exits".into()), ..with_ports(None) };
+        let failing = Report { error: Some("it exits".into()), ..with_failure(None, &[80, 443]) };
         for (report, reason, message) in [
-            (with_ports(None), "Listening", "listening on ports 80 and 443"),
-            (with_ports(Some("in use")), "PortTaken", "port 443: in use"),
+            (with_failure(None, &[80, 443]), "Listening", "listening on ports 80 and 443"),
+            (
+                with_failure(Some((Protocol::Tcp, "[::]:443")), &[80]),
+                "PortTaken",
+                "port 443: in use",
+            ),
+            (
+                with_failure(Some((Protocol::Udp, "[::]:443")), &[80]),
+                "Listening",
+                "listening on port 80; cannot listen on UDP port 443 at all addresses: in use",
+            ),
+            (
+                with_failure(Some((Protocol::Tcp, "192.0.2.1:80")), &[]),
+                "Listening",
+                "listening on no port; cannot listen on TCP port 80 at 192.0.2.1: in use",
+            ),
             (idle, "NothingToServe", "there are no Ingresses or routes"),
             (failing, "ProxyNotRunning", "it exits"),
         ] {
             let (is_true, message) = (reason == "Listening", message.to_owned());
-            assert_eq!(ingress_condition(&report), IngressCondition { is_true, reason, message });
+            let found = ingress_condition(&report, IngressPorts { http: 80, https: 443 });
+            assert_eq!(found, IngressCondition { is_true, reason, message });
         }
     }
 }

@@ -17,7 +17,8 @@ use kontiki_network::linux::virtual_ip::HardwareAddress;
 use tokio::time::Instant;
 
 use self::address::{Address, Sender};
-use crate::message::{Claim, Message, Standing};
+use crate::Wanted;
+use crate::message::{Claim, Handicap, Message, Standing};
 
 /// How often [`Election::poll`] is to be called.
 pub const TICK: Duration = Duration::from_millis(50);
@@ -63,7 +64,7 @@ pub struct Election {
     resumed_until: Instant,
     isolated_until: Instant,
     sent_at: Option<Instant>,
-    sent_claims: Vec<(IpAddr, Claim)>,
+    sent_claims: Vec<(IpAddr, Claim, Handicap)>,
     /// When to send a message out of turn, and for which node.
     reply: Option<(Instant, u64)>,
     /// The first and the last of each node's consecutive requests for a reply.
@@ -106,11 +107,12 @@ impl Election {
 
     /// Sets the wanted addresses, and whether this node is eligible for each. The caller removes
     /// from the kernel those that are no longer wanted.
-    pub fn set_wanted(&mut self, wanted: &BTreeMap<IpAddr, bool>, now: Instant) {
+    pub fn set_wanted(&mut self, wanted: &BTreeMap<IpAddr, Wanted>, now: Instant) {
         self.addresses.retain(|ip, _| wanted.contains_key(ip));
-        for (&ip, &is_eligible) in wanted {
+        for (&ip, &Wanted { is_eligible, is_stale, is_degraded }) in wanted {
             let address = self.addresses.entry(ip).or_insert_with(|| Address::new(ip, now));
             address.is_eligible = is_eligible;
+            address.handicap = Handicap { is_stale, is_degraded };
         }
     }
 
@@ -180,11 +182,11 @@ impl Election {
             is_deaf: self.has_asked_in_vain(message.node, is_asking, now),
         };
         let standing = self.standing(now);
-        for &(ip, claim) in &message.claims {
+        for &(ip, claim, handicap) in &message.claims {
             let Some(address) = self.addresses.get_mut(&ip) else {
                 continue;
             };
-            if address.receive(claim, &sender, (self.own, standing), now) {
+            if address.receive(claim, handicap, &sender, (self.own, standing), now) {
                 self.reply = Some((now, message.node));
             } else if wants_reply && self.reply.is_none() {
                 self.reply = Some((now + backoff(score(self.own.node, ip)), message.node));
@@ -212,8 +214,11 @@ impl Election {
         for address in self.addresses.values_mut() {
             address.poll(self.own.node, now, &mut output);
         }
-        let claims: Vec<_> =
-            self.addresses.iter().filter_map(|(ip, it)| Some((*ip, it.claim()?))).collect();
+        let claims: Vec<_> = self
+            .addresses
+            .iter()
+            .filter_map(|(ip, it)| Some((*ip, it.claim()?, it.handicap)))
+            .collect();
         let is_due =
             claims != self.sent_claims || self.sent_at.is_none_or(|at| now >= at + INTERVAL);
         if (is_due && !claims.is_empty()) || self.reply.is_some_and(|(at, _)| now >= at) {

@@ -37,6 +37,12 @@ pub struct Config {
 pub struct Wanted {
     /// Whether this node can serve the address's traffic.
     pub is_eligible: bool,
+    /// Whether the node's state may be outdated. It then holds the address only while no eligible
+    /// node has a current one.
+    pub is_stale: bool,
+    /// Whether the node can serve only a part of the traffic. It then leaves the address to a node
+    /// that can serve all of it, unless that one is stale.
+    pub is_degraded: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 //! "KTK" version:1 cluster:8 node:8 standing:1 wants_reply:1 count:1 (claim:1 length:1 address)*
 //! ```
 //!
+//! The upper half of a claim's byte has the sender's [`Handicap`] for that address.
 //! Bytes after the last address are ignored, so a later release can append fields.
 
 use std::net::IpAddr;
@@ -13,6 +14,9 @@ use sha2::{Digest as _, Sha256};
 const PREFIX: &[u8] = b"KTK\x01";
 /// With this many IPv6 addresses, a message fits the smallest MTU that IPv6 allows.
 const MAX_CLAIMS: usize = 64;
+const CLAIM_MASK: u8 = 0x0f;
+const DEGRADED: u8 = 0x10;
+const STALE: u8 = 0x20;
 
 /// The id of a cluster or a node in messages.
 pub fn id(name: &str) -> u64 {
@@ -43,6 +47,25 @@ pub enum Claim {
     Yielded = 4,
 }
 
+/// Why a node is a poor holder of an address. The node with the smaller one is preferred.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Handicap {
+    pub is_stale: bool,
+    pub is_degraded: bool,
+}
+
+impl Handicap {
+    pub const NONE: Self = Self { is_stale: false, is_degraded: false };
+
+    fn bits(self) -> u8 {
+        (u8::from(self.is_stale) * STALE) | (u8::from(self.is_degraded) * DEGRADED)
+    }
+
+    fn from_bits(bits: u8) -> Self {
+        Self { is_stale: bits & STALE != 0, is_degraded: bits & DEGRADED != 0 }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     pub cluster: u64,
@@ -50,22 +73,22 @@ pub struct Message {
     pub standing: Standing,
     /// The sender has not heard another machine for a while.
     pub wants_reply: bool,
-    pub claims: Vec<(IpAddr, Claim)>,
+    pub claims: Vec<(IpAddr, Claim, Handicap)>,
 }
 
 impl Message {
     /// Returns one or more payloads, each of which is a message by itself.
     pub fn encode(&self) -> Vec<Vec<u8>> {
-        let encode = |claims: &[(IpAddr, Claim)]| {
+        let encode = |claims: &[(IpAddr, Claim, Handicap)]| {
             let flags = [self.standing as u8, self.wants_reply.into(), claims.len() as u8];
             let mut bytes =
                 [PREFIX, &self.cluster.to_be_bytes(), &self.node.to_be_bytes(), &flags].concat();
-            for (address, claim) in claims {
+            for (address, claim, handicap) in claims {
                 let octets = match address {
                     IpAddr::V4(ip) => &ip.octets()[..],
                     IpAddr::V6(ip) => &ip.octets()[..],
                 };
-                bytes.extend([*claim as u8, octets.len() as u8]);
+                bytes.extend([*claim as u8 | handicap.bits(), octets.len() as u8]);
                 bytes.extend(octets);
             }
             bytes
@@ -84,14 +107,15 @@ impl Message {
         let (&[standing, wants_reply, count], mut rest) = rest.split_first_chunk()?;
         let mut claims = Vec::new();
         for _ in 0..count {
-            let (&[claim, length], tail) = rest.split_first_chunk()?;
+            let (&[bits, length], tail) = rest.split_first_chunk()?;
             let (octets, tail) = tail.split_at_checked(length.into())?;
             let address = match <[u8; 4]>::try_from(octets) {
                 Ok(octets) => IpAddr::from(octets),
                 Err(_) => IpAddr::from(<[u8; 16]>::try_from(octets).ok()?),
             };
-            let claim = *[Bid, LocalBid, Holding, Leaving, Yielded].get(usize::from(claim))?;
-            claims.push((address, claim));
+            let claim =
+                *[Bid, LocalBid, Holding, Leaving, Yielded].get(usize::from(bits & CLAIM_MASK))?;
+            claims.push((address, claim, Handicap::from_bits(bits)));
             rest = tail;
         }
         Some(Self {
@@ -108,14 +132,15 @@ impl Message {
 mod tests {
     use super::*;
 
-    fn message(claims: Vec<(IpAddr, Claim)>) -> Message {
+    fn message(claims: Vec<(IpAddr, Claim, Handicap)>) -> Message {
         Message { cluster: 1, node: 2, standing: Standing::Connected, wants_reply: true, claims }
     }
 
     #[test]
     fn format_is_stable_and_damaged_messages_are_refused() {
-        let bytes = b"KTK\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\x02\x01\x01\x03\x04\x0a\0\0\x09";
-        let message = message(vec![([10, 0, 0, 9].into(), Claim::Leaving)]);
+        let bytes = b"KTK\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\x02\x01\x01\x23\x04\x0a\0\0\x09";
+        let stale = Handicap { is_stale: true, is_degraded: false };
+        let message = message(vec![([10, 0, 0, 9].into(), Claim::Leaving, stale)]);
         assert_eq!(message.encode(), [bytes]);
         assert_eq!(Message::decode(&[&bytes[..], &[0; 20]].concat()), Some(message));
         for length in 0..bytes.len() {
@@ -132,7 +157,8 @@ mod tests {
 
     #[test]
     fn many_addresses_are_split_into_small_messages() {
-        let claims: Vec<_> = (0..200).map(|n| (IpAddr::from([n; 16]), Claim::Holding)).collect();
+        let claims: Vec<_> =
+            (0..200).map(|n| (IpAddr::from([n; 16]), Claim::Holding, Handicap::NONE)).collect();
         let parts = message(claims.clone()).encode();
         assert!(parts.iter().all(|part| part.len() <= 1280));
         let decoded = parts.iter().flat_map(|part| Message::decode(part).unwrap().claims);

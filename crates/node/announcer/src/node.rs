@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::election::{Election, HANDOVER_TIME, Identity, LIFETIME, Output, TICK};
 use crate::message::{Message, id};
-use crate::{Config, MAX_ADDRESSES, Status};
+use crate::{Config, MAX_ADDRESSES, Status, Wanted};
 
 /// How often links are inspected and addresses renewed.
 const REFRESH_PERIOD: Duration = Duration::from_secs(1);
@@ -168,7 +168,7 @@ impl Node {
     fn refresh(&mut self, interfaces: &Interfaces, leases: &Leases, now: Instant) {
         self.unusable.clear();
         self.failures.retain(|_, (_, at)| now - *at < FAILURE_BACKOFF);
-        let mut wanted = BTreeMap::<u32, BTreeMap<IpAddr, bool>>::new();
+        let mut wanted = BTreeMap::<u32, BTreeMap<IpAddr, Wanted>>::new();
         for (n, (&ip, address)) in self.config.addresses.iter().enumerate() {
             let located = if n >= MAX_ADDRESSES {
                 Err(format!("a node handles at most {MAX_ADDRESSES} addresses"))
@@ -184,7 +184,7 @@ impl Node {
             match opened {
                 Ok(index) => {
                     let is_eligible = address.is_eligible && !self.failures.contains_key(&ip);
-                    wanted.entry(index).or_default().insert(ip, is_eligible);
+                    wanted.entry(index).or_default().insert(ip, Wanted { is_eligible, ..*address });
                 }
                 Err(reason) => drop(self.unusable.insert(ip, reason)),
             }

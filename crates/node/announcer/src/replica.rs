@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::election::{HANDOVER_TIME, INTERVAL, TICK};
-use crate::message::{Claim, Message, Standing, id};
+use crate::message::{Claim, Handicap, Message, Standing, id};
 
 /// How long a node is remembered. Its kernel answers for a few seconds after its last claim.
 const MEMORY: Duration = Duration::from_secs(12);
@@ -52,7 +52,7 @@ impl State {
                 return;
             };
             self.heard_at = Some(now);
-            if message.claims.contains(&(self.ip, Claim::Holding))
+            if message.claims.iter().any(|it| (it.0, it.1) == (self.ip, Claim::Holding))
                 && (self.holders.len() < MAX_HOLDERS || self.holders.contains_key(&from))
             {
                 self.holders.insert(from, now);
@@ -80,7 +80,7 @@ impl State {
             node: 0,
             standing: Standing::Replica,
             wants_reply: !self.has_heard_within(MEMORY / 2),
-            claims: vec![(self.ip, claim)],
+            claims: vec![(self.ip, claim, Handicap::NONE)],
         };
         if let Err(error) = message.encode().iter().try_for_each(|it| self.broadcasts.send(it)) {
             tracing::debug!(%error, "failed to tell nodes about the virtual IP");

@@ -110,7 +110,10 @@ fn config(node: &str, addresses: &[IpAddr], is_eligible: bool) -> Config {
     Config {
         cluster_id: "a-cluster".into(),
         node_name: node.into(),
-        addresses: addresses.iter().map(|ip| (*ip, Wanted { is_eligible })).collect(),
+        addresses: addresses
+            .iter()
+            .map(|ip| (*ip, Wanted { is_eligible, ..Wanted::default() }))
+            .collect(),
     }
 }
 

@@ -3,14 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use kontiki_announcer::{Announcer, Config, Wanted};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::protocol::PortStatus;
 use crate::socket::Protocol;
 use crate::{IngressPorts, Options};
 
+/// A node's state is stale after this long without an agent, or without the agent's session.
+pub const STALE_AFTER: Duration = Duration::from_secs(30);
 /// The ports at which clients expect the proxy.
 const STANDARD_PORTS: IngressPorts = IngressPorts { http: 80, https: 443 };
 
@@ -21,6 +25,8 @@ pub struct PoolAddresses {
     /// The id with its generation.
     pub cluster_id: String,
     pub addresses: BTreeMap<IpAddr, PoolAddress>,
+    /// Whether the agent has had no session for [`STALE_AFTER`].
+    pub is_stale: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,31 +35,68 @@ pub struct PoolAddress {
     /// Whether the node may hold the address, as far as the agent can tell.
     pub is_eligible: bool,
     pub needs_proxy: bool,
+    /// Whether a label keeps the proxy's traffic away from the node.
+    pub is_proxy_excluded: bool,
+    /// Whether it is the address of the Ingresses.
+    pub is_shared: bool,
+    /// If so, a node without the proxy is better than no holder.
+    pub has_services: bool,
 }
 
 /// Dropping it leaves the addresses to the next process of this node.
 #[derive(Default)]
 pub(crate) struct AddressHolder {
     wanted: PoolAddresses,
-    /// The proxy's ports in the announcer's config. `None` if that is outdated.
-    ports: Option<Vec<PortStatus>>,
+    feed: Feed,
+    /// The proxy's ports and the staleness in the announcer's config. `None` if that is outdated.
+    inputs: Option<(Vec<PortStatus>, bool)>,
     /// Starts with the first address.
     announcer: Option<Announcer>,
 }
 
+/// Whether an agent keeps the state current. One that has connected but has no assignment does not.
+#[derive(Clone, Copy, Default)]
+enum Feed {
+    /// The saved state is of unknown age.
+    #[default]
+    NotYet,
+    Live,
+    LostAt(Instant),
+}
+
 impl AddressHolder {
     pub fn set(&mut self, wanted: PoolAddresses) {
-        (self.wanted, self.ports) = (wanted, None);
+        (self.wanted, self.inputs) = (wanted, None);
+    }
+
+    pub fn note_update(&mut self) {
+        self.feed = Feed::Live;
+    }
+
+    pub fn note_agent_gone(&mut self) {
+        if matches!(self.feed, Feed::Live) {
+            self.feed = Feed::LostAt(Instant::now());
+        }
+    }
+
+    fn is_stale(&self, now: Instant) -> bool {
+        self.wanted.is_stale
+            || match self.feed {
+                Feed::NotYet => true,
+                Feed::Live => false,
+                Feed::LostAt(at) => now - at >= STALE_AFTER,
+            }
     }
 
     /// Call this only once the proxy has tried to open its ports. Otherwise a new process would
     /// hand the addresses of its predecessor to another node.
     pub fn reconcile(&mut self, options: &Options, ports: &[PortStatus]) {
-        if self.ports.as_deref() == Some(ports) {
+        let is_stale = self.is_stale(Instant::now());
+        if self.inputs.as_ref().is_some_and(|it| it.0 == ports && it.1 == is_stale) {
             return;
         }
-        self.ports = Some(ports.to_vec());
-        let config = config(&self.wanted, options, ports);
+        self.inputs = Some((ports.to_vec(), is_stale));
+        let config = config(&self.wanted, options, ports, is_stale);
         match &self.announcer {
             Some(announcer) => announcer.update(config),
             None if config.addresses.is_empty() => {}
@@ -74,11 +117,21 @@ impl AddressHolder {
     }
 }
 
-fn config(wanted: &PoolAddresses, options: &Options, ports: &[PortStatus]) -> Config {
-    let has_standard_ports = options.ingress.as_ref().is_some_and(|it| it.ports == STANDARD_PORTS);
+fn config(
+    wanted: &PoolAddresses,
+    options: &Options,
+    ports: &[PortStatus],
+    is_stale: bool,
+) -> Config {
+    let serves_shared = options.ingress.as_ref().is_some_and(|it| serves_shared(it.ports, ports));
     let addresses = wanted.addresses.iter().map(|(ip, address)| {
-        let is_served = !address.needs_proxy || (has_standard_ports && listens_at(*ip, ports));
-        (*ip, Wanted { is_eligible: address.is_eligible && is_served })
+        let has_proxy = || {
+            !address.is_proxy_excluded
+                && if address.is_shared { serves_shared } else { serves_own(*ip, ports) }
+        };
+        let is_degraded = address.needs_proxy && !has_proxy();
+        let is_eligible = address.is_eligible && (address.has_services || !is_degraded);
+        (*ip, Wanted { is_eligible, is_stale, is_degraded })
     });
     let known = Some(&wanted.cluster_id).filter(|id| !id.is_empty());
     Config {
@@ -88,19 +141,32 @@ fn config(wanted: &PoolAddresses, options: &Options, ports: &[PortStatus]) -> Co
     }
 }
 
-/// Whether the proxy serves an address. A listener's other port may be in use on every machine,
-/// which must not take the whole address away.
-fn listens_at(ip: IpAddr, ports: &[PortStatus]) -> bool {
-    let is_there = |port: &&PortStatus| {
-        let bound = port.socket.address.ip();
-        bound.is_unspecified() || bound == ip
+fn is_tcp_at(status: &PortStatus, port: u16) -> bool {
+    status.socket.protocol == Protocol::Tcp && status.socket.address.port() == port
+}
+
+/// Whether the proxy serves the Ingresses' address, with HTTP and HTTPS where clients expect them.
+/// Any other port may be in use on every machine, which must not take the whole address away.
+fn serves_shared(node: IngressPorts, ports: &[PortStatus]) -> bool {
+    let wildcards = || ports.iter().filter(|it| it.socket.address.ip().is_unspecified());
+    let is_in_place = |bound: u16, standard: u16| {
+        let mut there = wildcards().filter(|it| is_tcp_at(it, bound));
+        there.all(|it| it.error.is_none() && bound == standard)
     };
-    let is_standard = |port: &PortStatus| {
-        let numbers = [STANDARD_PORTS.http, STANDARD_PORTS.https];
-        port.socket.protocol == Protocol::Tcp && numbers.contains(&port.socket.address.port())
-    };
-    let there = || ports.iter().filter(is_there);
-    there().any(|it| it.error.is_none()) && there().all(|it| it.error.is_none() || !is_standard(it))
+    wildcards().any(|it| it.error.is_none())
+        && is_in_place(node.http, STANDARD_PORTS.http)
+        && is_in_place(node.https, STANDARD_PORTS.https)
+}
+
+/// Whether the proxy serves a Gateway's own address. Failures at all addresses do not count,
+/// because the proxy then tries the address alone if the Gateway has that port.
+fn serves_own(ip: IpAddr, ports: &[PortStatus]) -> bool {
+    let is_own = |it: &PortStatus| it.socket.address.ip() == ip;
+    let is_there = |it: &PortStatus| is_own(it) || it.socket.address.ip().is_unspecified();
+    let is_standard =
+        |it: &PortStatus| is_tcp_at(it, STANDARD_PORTS.http) || is_tcp_at(it, STANDARD_PORTS.https);
+    ports.iter().any(|it| is_there(it) && it.error.is_none())
+        && !ports.iter().any(|it| is_own(it) && is_standard(it) && it.error.is_some())
 }
 
 #[cfg(test)]
@@ -109,29 +175,64 @@ mod tests {
     use crate::SocketKey;
     use crate::tests::TestNode;
 
+    /// What a node with an `http` port wants for 192.0.2.1. A `!` marks a socket that has failed.
+    fn wanted(address: PoolAddress, http: u16, sockets: &str) -> Wanted {
+        let ip = IpAddr::from([192, 0, 2, 1]);
+        let addresses = [(ip, address)].into();
+        let wanted = PoolAddresses { cluster_id: "c+2".into(), addresses, is_stale: false };
+        let mut options = TestNode::new("n1").options.clone();
+        options.ingress.as_mut().unwrap().ports.http = http;
+        let status = |text: &str| PortStatus {
+            socket: SocketKey {
+                protocol: Protocol::Tcp,
+                address: text.trim_start_matches('!').parse().unwrap(),
+            },
+            error: text.starts_with('!').then(|| "in use".to_owned()),
+        };
+        let ports = Vec::from_iter(sockets.split_whitespace().map(status));
+        let config = config(&wanted, &options, &ports, false);
+        assert_eq!(config.cluster_id, "c+2");
+        config.addresses[&ip]
+    }
+
     #[test]
     fn address_of_the_proxy_needs_its_standard_ports() {
-        let addresses = [(1, true, true), (2, true, false), (3, false, false)].map(
-            |(host, is_eligible, needs_proxy)| {
-                (IpAddr::from([192, 0, 2, host]), PoolAddress { is_eligible, needs_proxy })
-            },
-        );
-        let wanted = PoolAddresses { cluster_id: "c+2".into(), addresses: addresses.into() };
-        let eligible = |http: u16, ports: &[(u16, bool)]| {
-            let node = TestNode::new("n1");
-            let mut options = node.options.clone();
-            options.ingress.as_mut().unwrap().ports.http = http;
-            let status = |&(port, is_open): &(u16, bool)| PortStatus {
-                socket: SocketKey::wildcard(Protocol::Tcp, port),
-                error: (!is_open).then(|| "in use".to_owned()),
-            };
-            let config = config(&wanted, &options, &Vec::from_iter(ports.iter().map(status)));
-            assert_eq!(config.cluster_id, "c+2");
-            Vec::from_iter(config.addresses.values().map(|it| it.is_eligible))
-        };
-        assert_eq!(eligible(80, &[(80, true), (443, true), (5432, false)]), [true, true, false]);
-        assert_eq!(eligible(80, &[(80, true), (443, false)]), [false, true, false]);
-        assert_eq!(eligible(8080, &[(8080, true), (443, true)]), [false, true, false]);
-        assert_eq!(eligible(80, &[]), [false, true, false]);
+        let plain = PoolAddress { is_eligible: true, ..PoolAddress::default() };
+        for (is_shared, http, sockets, is_served) in [
+            (true, 80, "[::]:80 [::]:443 ![::]:5432", true),
+            (true, 80, "[::]:80 ![::]:443", false),
+            (true, 8080, "[::]:8080 [::]:443", false),
+            (true, 8080, "[::]:8443", true),
+            (true, 80, "", false),
+            (false, 80, "[::]:80 [::]:443", true),
+            (false, 80, "![::]:80 192.0.2.1:80", true),
+            (false, 80, "![::]:80 192.0.2.1:8443", true),
+            (false, 8080, "[::]:8080 192.0.2.1:80", true),
+            (false, 80, "![::]:80 [::]:443 !192.0.2.1:80", false),
+            (false, 80, "192.0.2.2:80", false),
+        ] {
+            let address = PoolAddress { needs_proxy: true, is_shared, ..plain };
+            assert_eq!(wanted(address, http, sockets).is_eligible, is_served, "{sockets}");
+            let mixed = wanted(PoolAddress { has_services: true, ..address }, http, sockets);
+            assert_eq!((mixed.is_eligible, mixed.is_degraded), (true, !is_served), "{sockets}");
+            let excluded = PoolAddress { is_proxy_excluded: true, ..address };
+            assert!(!wanted(excluded, http, sockets).is_eligible);
+            assert!(wanted(plain, http, sockets).is_eligible);
+            assert!(!wanted(PoolAddress::default(), http, sockets).is_eligible);
+        }
+    }
+
+    #[test]
+    fn state_is_stale_without_updates_from_an_agent_that_has_a_session() {
+        let later = || Instant::now() + STALE_AFTER;
+        let (start, mut holder) = (Instant::now(), AddressHolder::default());
+        assert!(holder.is_stale(start));
+        holder.note_update();
+        assert!(!holder.is_stale(later()));
+        holder.note_agent_gone();
+        assert!(!holder.is_stale(start) && holder.is_stale(later()));
+        holder.note_update();
+        holder.set(PoolAddresses { is_stale: true, ..PoolAddresses::default() });
+        assert!(holder.is_stale(start));
     }
 }

@@ -33,7 +33,7 @@ mod supervisor;
 mod tests;
 
 pub use access_log::{ACCESS_LOG_DIR, AccessLog};
-pub use addresses::{PoolAddress, PoolAddresses};
+pub use addresses::{PoolAddress, PoolAddresses, STALE_AFTER};
 pub use dns::DnsConfig;
 pub use options::{IngressConfig, IngressPorts, Options};
 pub use process::{detach, serve};

@@ -177,10 +177,14 @@ impl Process {
             }
             Event::Disconnected => {
                 self.n_agents -= 1;
+                if self.n_agents == 0 {
+                    self.addresses.note_agent_gone();
+                }
                 self.agents_changed_at = Instant::now();
             }
             Event::Update { changes, id } => {
                 self.applied = id.or(self.applied);
+                self.addresses.note_update();
                 self.apply(Update { is_complete: id.is_some(), changes });
             }
             Event::Drain => return Some(End::Replaced),

@@ -10,9 +10,10 @@ use kontiki_base::resources::NODE_SETTINGS;
 use kontiki_network::linux::virtual_ip::{Interfaces, Unusable};
 use kontiki_network::{NodeNetwork, ServiceName, Warning};
 use kontiki_routes::NODE_LABEL;
-use kontiki_traffic::{Name, PoolAddress, PoolAddresses, parse_settings};
+use kontiki_traffic::{Name, PoolAddress, PoolAddresses, STALE_AFTER, parse_settings};
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::cache::{ObjectCache, parse};
 
@@ -26,6 +27,8 @@ const NOT_HELD: &str = "AddressNotHeld";
 struct Record {
     cluster_id: String,
     addresses: BTreeMap<IpAddr, Entry>,
+    /// The addresses of the Ingresses.
+    shared: BTreeSet<IpAddr>,
 }
 
 #[derive(Default, Deserialize)]
@@ -48,9 +51,11 @@ impl Entry {
 pub struct Addresses {
     /// Whether the kernel has the node's rules for Services.
     pub has_rules: bool,
+    /// When a session has ended, until the next complete assignment.
+    pub session_lost_at: Option<Instant>,
     record: Record,
-    /// The settings, the node and `has_rules` at the last update.
-    inputs: (Option<Bytes>, Option<Bytes>, bool),
+    /// The settings, the node, `has_rules` and whether the state was stale at the last update.
+    inputs: (Option<Bytes>, Option<Bytes>, bool, bool),
 }
 
 impl Addresses {
@@ -62,7 +67,8 @@ impl Addresses {
         is_complete: bool,
     ) -> Option<PoolAddresses> {
         let (node_name, node) = cache.list_json(OWN_NODE_RESOURCE).into_iter().next().unzip();
-        let inputs = (cache.json(NODE_SETTINGS, "", NAME), node, self.has_rules);
+        let is_stale = self.session_lost_at.is_some_and(|at| at.elapsed() >= STALE_AFTER);
+        let inputs = (cache.json(NODE_SETTINGS, "", NAME), node, self.has_rules, is_stale);
         let had_addresses = !self.record.addresses.is_empty();
         if inputs.0 != self.inputs.0 {
             self.record = read_record(inputs.0.as_ref());
@@ -78,16 +84,26 @@ impl Addresses {
         let node: Value = self.inputs.1.as_ref().and_then(parse).unwrap_or_default();
         let labels = &node["metadata"]["labels"];
         let takes_traffic = self.has_rules && labels.get(EXCLUDED).is_none();
-        let allows_proxy = labels[NODE_LABEL] != "false";
+        let is_proxy_excluded = labels[NODE_LABEL] == "false";
         let local = self.record.addresses.values().filter_map(Entry::local_service);
         let served_here = served_here(cache, local, node_name);
         let addresses = self.record.addresses.iter().map(|(ip, entry)| {
-            let is_eligible = takes_traffic
-                && (allows_proxy || !entry.needs_proxy)
-                && entry.local_service().is_none_or(|it| served_here.contains(it));
-            (*ip, PoolAddress { is_eligible, needs_proxy: entry.needs_proxy })
+            let is_eligible =
+                takes_traffic && entry.local_service().is_none_or(|it| served_here.contains(it));
+            let address = PoolAddress {
+                is_eligible,
+                needs_proxy: entry.needs_proxy,
+                is_proxy_excluded,
+                is_shared: self.record.shared.contains(ip),
+                has_services: entry.service.is_some(),
+            };
+            (*ip, address)
         });
-        PoolAddresses { cluster_id: self.record.cluster_id.clone(), addresses: addresses.collect() }
+        PoolAddresses {
+            cluster_id: self.record.cluster_id.clone(),
+            addresses: addresses.collect(),
+            is_stale: self.inputs.3,
+        }
     }
 
     /// The warnings for the announcer's `problems`, about each address's Service or else the node.
@@ -179,8 +195,8 @@ mod tests {
     use super::*;
     use crate::testing::change;
 
-    #[test]
-    fn node_is_eligible_with_its_rules_its_labels_and_a_local_endpoint() {
+    #[tokio::test(start_paused = true)]
+    async fn node_is_eligible_with_its_rules_its_labels_and_a_local_endpoint() {
         let settings = json!({"data": {"address-pool": "192.0.2.1-192.0.2.3"}, "pool": {"addresses": {
             "192.0.2.1": {"needsProxy": true},
             "192.0.2.2": {"service": ["d", "db"]},
@@ -209,7 +225,7 @@ mod tests {
             (false, slice("n1"), [false; 3]),
             (true, slice("n2"), [true, true, false]),
             (true, slice("n1"), [true; 3]),
-            (true, node(json!({NODE_LABEL: "false"})), [false, true, true]),
+            (true, node(json!({NODE_LABEL: "false"})), [true; 3]),
             (true, node(json!({EXCLUDED: ""})), [false; 3]),
         ] {
             addresses.has_rules = has_rules;
@@ -217,7 +233,14 @@ mod tests {
             let found = addresses.update(&cache, &changed, false).unwrap().addresses;
             assert_eq!(Vec::from_iter(found.values().map(|it| it.is_eligible)), expected);
         }
+        addresses.session_lost_at = Some(Instant::now());
         assert_eq!(addresses.update(&cache, &BTreeSet::new(), false), None);
+        tokio::time::advance(STALE_AFTER).await;
+        assert!(addresses.update(&cache, &BTreeSet::new(), false).unwrap().is_stale);
+        addresses.session_lost_at = None;
+        cache.apply(false, vec![node(json!({NODE_LABEL: "false"}))]);
+        let found = addresses.update(&cache, &BTreeSet::new(), false).unwrap();
+        assert!(!found.is_stale && found.addresses.values().all(|it| it.is_proxy_excluded));
         cache.apply(true, Vec::new());
         assert_eq!(addresses.update(&cache, &changed, false), Some(PoolAddresses::default()));
     }

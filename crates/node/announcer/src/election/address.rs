@@ -11,15 +11,19 @@
 //! A bid never beats a holder, so an address stays where it is when a node returns. A bidder also
 //! waits while the last holder's kernel answers its probes. So a machine that is gone is replaced
 //! quickly, while a process that is starved or restarted has the address's whole lifetime.
+//!
+//! The exception is a holder with a handicap. A better node disregards its claims after a while,
+//! and bids as for a vacant address. The holder only gives way once that node has the address.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use kontiki_network::linux::virtual_ip::HardwareAddress;
 use tokio::time::Instant;
 
-use super::{HANDOVER_TIME, INTERVAL, Identity, LIFETIME, Output, TIMEOUT, backoff, score};
-use crate::message::{Claim, Standing};
+use super::{HANDOVER_TIME, INTERVAL, Identity, LIFETIME, Output, TICK, TIMEOUT, backoff, score};
+use crate::message::{Claim, Handicap, Standing};
 
 /// How long a bid for an address that the cluster has just held must stand, and its probes' period.
 const SHORT_BID: (Duration, Duration) = (Duration::from_millis(250), Duration::from_millis(100));
@@ -30,6 +34,13 @@ const MEMORY: Duration = Duration::from_secs(10);
 /// An address counts as used for this long after a foreign machine has last answered. That is
 /// longer than a failover, so that a copy of a cluster does not get in between.
 const FOREIGN_TIME: Duration = Duration::from_secs(5);
+/// How long a holder must be stale while this node is not, before this node replaces it. Nodes lose
+/// and regain the control plane at different times: agents retry at intervals of up to 10 s.
+const STALE_PATIENCE: Duration = Duration::from_secs(15);
+/// The same for a degraded holder, which may get its routes a little later than this node.
+const DEGRADED_PATIENCE: Duration = Duration::from_secs(2);
+/// A node with a handicap bids this much later, so that it hears the last bid of those without.
+const HANDICAP_DELAY: Duration = TICK.saturating_mul(3);
 /// The pauses between the announcements of a new holder. The last one repeats.
 const ANNOUNCEMENT_PAUSES_MS: [u64; 7] = [200, 300, 500, 1000, 1000, 2000, 30_000];
 
@@ -58,6 +69,7 @@ struct OtherHolder {
     hardware_address: HardwareAddress,
     node: u64,
     is_local: bool,
+    /// Also set for a holder that this node is about to replace.
     is_leaving: bool,
     heard_at: Instant,
 }
@@ -65,6 +77,9 @@ struct OtherHolder {
 pub struct Address {
     ip: IpAddr,
     pub is_eligible: bool,
+    pub handicap: Handicap,
+    /// Since when the holder has been worse than this node.
+    worse_holder_since: Option<Instant>,
     state: State,
     /// When the claims of others lapse.
     vacant_at: Instant,
@@ -82,6 +97,8 @@ impl Address {
         Self {
             ip,
             is_eligible: false,
+            handicap: Handicap::NONE,
+            worse_holder_since: None,
             state: State::Standby,
             vacant_at: now,
             other: None,
@@ -130,7 +147,7 @@ impl Address {
     /// Distrusts what the node knew before it was paused for `gap`.
     pub fn resume(&mut self, gap: Duration, now: Instant) {
         self.vacant_at = self.vacant_at.max(now + INTERVAL);
-        self.rivalry = None;
+        (self.rivalry, self.worse_holder_since) = (None, None);
         match &mut self.state {
             State::Bidding { .. } => self.state = State::Standby,
             State::Holding { .. } if gap > LIFETIME => self.give_up(true, now),
@@ -157,6 +174,7 @@ impl Address {
     pub fn receive(
         &mut self,
         claim: Claim,
+        handicap: Handicap,
         sender: &Sender,
         own: (Identity, Standing),
         now: Instant,
@@ -166,13 +184,15 @@ impl Address {
                 return matches!(self.state, State::Holding { .. });
             }
             Claim::Bid | Claim::LocalBid => {
-                let theirs = (claim == Claim::LocalBid, self.rank(sender.identity));
-                let is_better = theirs > (self.was_local(), self.rank(own.0));
+                let theirs =
+                    (Reverse(handicap), claim == Claim::LocalBid, self.rank(sender.identity));
+                let is_better =
+                    theirs > (Reverse(self.handicap), self.was_local(), self.rank(own.0));
                 if is_better && !sender.is_deaf {
                     self.stand_by(now + TIMEOUT);
                 }
             }
-            Claim::Holding => self.receive_holding(sender, own, now),
+            Claim::Holding => self.receive_holding(handicap, sender, own, now),
             Claim::Leaving if self.is_held() => self.announce_again(now),
             Claim::Leaving => {
                 // Only the first such claim of the last holder ends the wait, not those that
@@ -187,14 +207,25 @@ impl Address {
         false
     }
 
-    fn receive_holding(&mut self, sender: &Sender, own: (Identity, Standing), now: Instant) {
+    fn receive_holding(
+        &mut self,
+        handicap: Handicap,
+        sender: &Sender,
+        own: (Identity, Standing),
+        now: Instant,
+    ) {
         if sender.is_deaf {
             self.foreign = None;
             return self.announce_again(now);
         }
-        self.remember(sender, false, now);
+        let replaces = self.should_replace(handicap, now);
+        self.remember(sender, replaces, now);
+        if replaces {
+            return;
+        }
         if matches!(self.state, State::Holding { .. }) {
-            if (own.1, self.rank(own.0)) > (sender.standing, self.rank(sender.identity)) {
+            let theirs = (Reverse(handicap), sender.standing, self.rank(sender.identity));
+            if (Reverse(self.handicap), own.1, self.rank(own.0)) > theirs {
                 if sender.is_asking || !self.has_lasting_rival(now) {
                     return self.announce_again(now);
                 }
@@ -207,6 +238,18 @@ impl Address {
             self.give_up(!sender.is_local, now);
         }
         self.stand_by(now + TIMEOUT);
+    }
+
+    /// Whether the holder has been worse than this node for long enough. A stale node replaces
+    /// nobody, so nothing moves while the control plane is away.
+    fn should_replace(&mut self, holder: Handicap, now: Instant) -> bool {
+        let is_better = self.is_eligible && !self.handicap.is_stale && self.handicap < holder;
+        if !is_better || self.is_held() {
+            self.worse_holder_since = None;
+            return false;
+        }
+        let patience = if holder.is_stale { STALE_PATIENCE } else { DEGRADED_PATIENCE };
+        now - *self.worse_holder_since.get_or_insert(now) >= patience
     }
 
     /// A rival that hears others and still does not give way shows that this node cannot send.
@@ -252,7 +295,11 @@ impl Address {
     pub fn poll(&mut self, node: u64, now: Instant, output: &mut Output) {
         self.other.take_if(|other| now - other.heard_at > MEMORY);
         let (bid_time, probe_period) = if self.other.is_some() { SHORT_BID } else { LONG_BID };
-        let delay = if self.was_local() { Duration::ZERO } else { backoff(score(node, self.ip)) };
+        let mut delay =
+            if self.was_local() { Duration::ZERO } else { backoff(score(node, self.ip)) };
+        if self.handicap != Handicap::NONE {
+            delay += HANDICAP_DELAY;
+        }
         match self.state {
             State::Standby if self.is_eligible && now >= self.vacant_at + delay => {
                 self.state = State::Bidding { quiet_since: now, probe_at: now };

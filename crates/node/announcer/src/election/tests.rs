@@ -6,6 +6,8 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 const FOREIGN: HardwareAddress = HardwareAddress([6; 6]);
+const STALE: Wanted = Wanted { is_eligible: true, is_stale: true, is_degraded: false };
+const DEGRADED: Wanted = Wanted { is_eligible: true, is_stale: false, is_degraded: true };
 
 struct Machine {
     own: Identity,
@@ -74,7 +76,11 @@ impl Link {
     }
 
     fn set_eligible(&mut self, n: usize, is_eligible: bool) {
-        let wanted = self.ips.iter().map(|ip| (*ip, is_eligible)).collect();
+        self.set(n, Wanted { is_eligible, ..Wanted::default() });
+    }
+
+    fn set(&mut self, n: usize, wanted: Wanted) {
+        let wanted = self.ips.iter().map(|ip| (*ip, wanted)).collect();
         self.machines[n].election.set_wanted(&wanted, self.now);
     }
 
@@ -308,7 +314,8 @@ fn flood_of_strangers_takes_bounded_memory() {
     let (mut link, first) = Link::settled(1, 1);
     let election = &mut link.machines[first].election;
     for node in 0..5000 {
-        let claims = vec![(IpAddr::from((node as u32).to_be_bytes()), Claim::Holding)];
+        let claims =
+            vec![(IpAddr::from((node as u32).to_be_bytes()), Claim::Holding, Handicap::NONE)];
         let standing = Standing::Connected;
         let message = Message { cluster: 1, node, standing, wants_reply: true, claims };
         election.receive(FOREIGN, &message, link.now);
@@ -316,4 +323,48 @@ fn flood_of_strangers_takes_bounded_memory() {
     assert_eq!((election.addresses.len(), election.askers.len()), (1, MAX_ASKERS));
     assert_eq!(link.run(2 * SECOND), [first].into());
     assert!(link.machines[first].election.askers.is_empty());
+}
+
+#[test]
+fn holder_with_a_handicap_gives_way_to_a_better_node_without_a_gap() {
+    for (worse, better) in [(STALE, None), (DEGRADED, None), (STALE, Some(DEGRADED))] {
+        let (mut link, first) = Link::settled(3, 1);
+        let second = (first + 1) % 3;
+        (0..3).for_each(|n| link.set(n, worse));
+        link.set(second, better.unwrap_or(Wanted { is_stale: false, ..STALE }));
+        for _ in 0..400 {
+            link.tick();
+            assert!(link.holders(link.ips[0]).contains(&link.client[&link.ips[0]]));
+        }
+        assert_eq!(link.holder(), second);
+        link.set_eligible(first, true);
+        assert!(better.is_some() || link.run(30 * SECOND) == [second].into());
+    }
+}
+
+#[test]
+fn outage_of_the_control_plane_moves_nothing_and_failover_still_works() {
+    let (mut link, first) = Link::settled(3, 1);
+    link.set(first, STALE);
+    assert_eq!(link.run(10 * SECOND), [first].into());
+    (0..3).for_each(|n| link.set(n, STALE));
+    assert_eq!(link.run(60 * SECOND), [first].into());
+    (link.machines[first].runs, link.machines[first].kernel) = (false, BTreeMap::new());
+    link.run(SECOND * 5 / 2);
+    let second = link.holder();
+    link.set_eligible(3 - first - second, true);
+    assert_eq!(link.run(10 * SECOND), [second].into());
+    link.set_eligible(second, true);
+    assert_eq!(link.run(30 * SECOND), [second].into());
+}
+
+#[test]
+fn vacant_addresses_go_to_the_node_that_is_not_stale() {
+    let mut link = Link::new(20, 30);
+    (2..20).for_each(|n| link.set(n, STALE));
+    link.run(8 * SECOND);
+    (link.machines[0].runs, link.machines[0].kernel) = (false, BTreeMap::new());
+    link.run(SECOND * 5 / 2);
+    link.holder();
+    assert!(link.client.values().all(|holder| *holder == 1), "{:?}", link.client);
 }
