@@ -82,7 +82,8 @@ fn with_addresses(settings: &Bytes, addresses: &Object) -> Bytes {
 }
 
 fn is_for_nodes(key: &str) -> bool {
-    matches!(key, "access-log" | "address-pool" | "disable") || key.starts_with("dns-")
+    matches!(key, "access-log" | "address-pool" | "disable" | "node-monitor-grace-period")
+        || key.starts_with("dns-")
 }
 
 #[cfg(test)]
