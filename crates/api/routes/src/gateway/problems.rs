@@ -155,7 +155,23 @@ fn ignored_in_rule((idx, rule): (usize, &RouteRule)) -> Vec<Problem> {
             format!("the filter RequestRedirect in {field} is not supported and is ignored");
         problems.push(Problem::ignored(message));
     }
+    problems.extend(framing_header(rule).map(|name| {
+        let field = field("filters");
+        Problem::ignored(format!("{field}: the proxy sets {name} itself, so its change is ignored"))
+    }));
     problems
+}
+
+/// A header that delimits a message's body, if one of the rule's filters changes it.
+fn framing_header(rule: &RouteRule) -> Option<&'static str> {
+    let mut changed = rule
+        .all_filters()
+        .flat_map(|it| [&it.common.request_header_modifier, &it.common.response_header_modifier])
+        .flatten()
+        .flat_map(|it| it.set.iter().chain(&it.add).map(|header| &header.name).chain(&it.remove));
+    changed.find_map(|name| {
+        ["Content-Length", "Transfer-Encoding"].into_iter().find(|it| it.eq_ignore_ascii_case(name))
+    })
 }
 
 pub(super) fn of_policy(

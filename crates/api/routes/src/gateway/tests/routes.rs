@@ -65,6 +65,18 @@ fn listeners_of_a_set_are_not_those_of_its_gateway() {
 }
 
 #[test]
+fn filter_that_changes_the_framing_is_reported() {
+    let change = json!({"set": [{"name": "content-length", "value": "10"}]});
+    let filter = json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": change});
+    let route = with_rule("HTTPRoute", json!({"filters": [filter]}));
+    let messages: Vec<&str> = route.problems.iter().map(|it| it.message.as_str()).collect();
+    assert_eq!(
+        messages,
+        ["spec.rules[0].filters: the proxy sets Content-Length itself, so its change is ignored"]
+    );
+}
+
+#[test]
 fn route_with_an_unknown_filter_keeps_its_requests_and_fails_them() {
     let route = with_rule(
         "HTTPRoute",
