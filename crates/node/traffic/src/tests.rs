@@ -162,6 +162,10 @@ async fn set_up() {
     spawn(TaskKind::Listener, async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             spawn(TaskKind::Connection, async move {
+                // The proxy probes a removed endpoint with a connection that carries no request.
+                if stream.peek(&mut [0]).await.unwrap_or(0) == 0 {
+                    return;
+                }
                 read_head(&mut stream).await;
                 let head = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
                 stream.write_all(head.as_bytes()).await.unwrap();

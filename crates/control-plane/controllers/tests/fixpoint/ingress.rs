@@ -109,6 +109,10 @@ fn load_balancers_and_ingresses_do_not_share_ports() {
     world.edit("services", "default", "first", |service| {
         service["status"]["loadBalancer"] = json!({"ingress": [{"ip": "192.0.2.1"}]});
     });
+    // Without its managers, the status does not count as another controller's.
+    world.edit("services", "default", "first", |service| {
+        service["metadata"]["managedFields"] = json!([{}]);
+    });
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     let spec = json!({"ingressClassName": "kontiki", "defaultBackend": backend});
     let ingress = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec});

@@ -114,7 +114,13 @@ mod tests {
 
         let record = json!({"data": {POOL_ADDRESSES_FIELD: r#"{"clusterId":"c"}"#}});
         cluster.put("configmaps", NAMESPACE, &pool_addresses_key().name, record);
-        assert_eq!(settings(&first.assignment().await).unwrap()["pool"]["clusterId"], "c");
+        // The second node's arrival may be assigned first.
+        let changed = loop {
+            if let Some(changed) = settings(&first.assignment().await) {
+                break changed;
+            }
+        };
+        assert_eq!(changed["pool"]["clusterId"], "c");
 
         cluster.delete("configmaps", NAMESPACE, NAME);
         first.expect(&["-settings.kontiki/kontiki-settings"]).await;
