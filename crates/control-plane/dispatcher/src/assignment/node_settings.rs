@@ -74,7 +74,7 @@ fn with_addresses(settings: &Bytes, addresses: &Object) -> Bytes {
     if cached.0 != *settings {
         let stored = addresses.value();
         let record = stored["data"][POOL_ADDRESSES_FIELD].as_str().unwrap_or_default();
-        let mut combined: Value = serde_json::from_slice(settings).unwrap_or_default();
+        let mut combined: Value = kontiki_base::json::from_slice(settings).unwrap_or_default();
         combined["pool"] = serde_json::from_str(record).unwrap_or_default();
         *cached = (settings.clone(), combined.to_string().into());
     }

@@ -351,7 +351,7 @@ pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
                     && label_selector::matches(&policy.pods, pod.metadata.labels.as_ref())
             })
             .map(|(uid, _, ports)| ((*uid).clone(), ports.clone()));
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&json).ok()?;
+        let fields: BTreeMap<String, Box<RawValue>> = kontiki_base::json::from_slice(&json).ok()?;
         let field = |name: &str| fields.get(name).map(|it| it.get());
         let proxy_rules = field(PROXY_RULES_FIELD).and_then(|it| serde_json::from_str(it).ok());
         Some(Isolation {
