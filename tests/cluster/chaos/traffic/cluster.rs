@@ -219,7 +219,7 @@ impl Cluster {
 
     /// Alternates between the binary under test and a copy, which an agent takes for another build.
     pub fn switch_agent_binary(&mut self) {
-        let copy = self.replicas.dir().join("kontiki");
+        let copy = self.replicas.dir().join("kontiki-copy");
         if !copy.exists() {
             // By another process: a file cannot be run while a child has inherited its writer.
             run_checked(Command::new("cp").arg(kontiki_binary()).arg(&copy));
