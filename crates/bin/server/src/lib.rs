@@ -16,6 +16,7 @@ mod identity;
 mod listen;
 mod local_requests;
 mod manifests;
+mod outages;
 mod process;
 mod promotion;
 mod readiness;
@@ -51,6 +52,7 @@ use kontiki_io::files;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_rest::{BuildInfo, ListenerState, OpenConnections, RestOptions, Routers, tls};
 use kontiki_state::resource_set::ResourceSet;
+use outages::Outages;
 use runtime::DedicatedRuntime;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -155,10 +157,18 @@ impl Replica {
         authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
         let volumes = backup::VolumeBackups::new(backups.as_ref(), &config.name, &api, &consensus);
         let rest = rest(&config, build, &consensus, &contact, &api, &volumes);
+        let outages = Outages::start(SystemClock::shared(), contact.clone());
         let control = DedicatedRuntime::control()?;
         let manager = control.run(|| {
-            let options =
-                manager_options(&config, &consensus, &dispatcher, &api, &rest, &authorities);
+            let options = manager_options(
+                &config,
+                &consensus,
+                &dispatcher,
+                &api,
+                &rest,
+                &authorities,
+                outages,
+            );
             options.map(|options| kontiki_controller_manager::start(consensus.clone(), options))
         })?;
         let joins = authority::JoinService::new(&config, &consensus, &api, authorities.clone())?;
@@ -409,6 +419,7 @@ fn manager_options(
     api: &ApiServer,
     rest: &Router,
     authorities: &Arc<Authorities>,
+    outages: Arc<Outages>,
 ) -> Result<kontiki_controller_manager::Options> {
     let (consensus, dispatcher) = (consensus.clone(), dispatcher.clone());
     let authorities = authorities.clone();
@@ -448,7 +459,10 @@ fn manager_options(
             }
         }),
         verdicts: dispatcher.neighbour_verdicts(),
-        heartbeats: Arc::new(move |node| dispatcher.last_heartbeat_unix_ms(node)),
+        // A node gets a full grace period after an outage, as after a change of leader.
+        heartbeats: Arc::new(move |node| {
+            dispatcher.last_heartbeat_unix_ms(node).max(Some(outages.last_unix_ms()))
+        }),
         admission: Arc::new(api.clone()),
         service_ranges: api.options().service_ranges.clone(),
         profiles: profiles.map(scheduling::profile).collect::<Result<_>>()?,
