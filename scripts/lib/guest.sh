@@ -112,6 +112,11 @@ load_busybox() {
     rm -r "$root"
 }
 
+kontiki_processes() {
+    pgrep --list-full --exact kontiki || true
+    pgrep --list-full --exact kontiki-traffic || true
+}
+
 # What Kontiki could leave behind, as sorted lines. It leaves out what Docker, apt, systemd and the checks write by themselves, the
 # caches of commands, and the files of firewalld, which keeps backups of them.
 machine_state() {
@@ -122,7 +127,7 @@ machine_state() {
     done
     {
         find /etc /opt /root /usr /var -xdev "${pruned[@]}" -print
-        find /run /sys/fs/cgroup /var/lib/systemd \( -name '*kontiki*' -o -name '*kubepods*' \) -print -prune
+        find /dev/shm /run /sys/fs/cgroup /var/lib/systemd \( -name '*kontiki*' -o -name '*kubepods*' \) -print -prune
         ip -o link | cut -d ' ' -f 2 | sed 's/^/link /'
         { ip route show table all && ip rule; } | sed -n 's/ *linkdown//; s/ expires [0-9]*sec//; /fe80::/!s/^/route /p'
         ip netns list
@@ -134,7 +139,7 @@ machine_state() {
         systemctl list-units --all --plain --no-legend '*kontiki*' 'kubepods*'
         docker ps --all --format 'container {{.Names}}'
         docker images --format 'image {{.Repository}}' | grep -v kontiki-sample
-        pgrep --list-full --exact kontiki || true
+        kontiki_processes
     } | sort
 }
 
@@ -316,6 +321,112 @@ check_top() {
     delete_pods busy
 }
 
+# A web server on node 1, behind a Service and an Ingress. All three are named `site`.
+start_site() {
+    exists deployments/site || kubectl create -f - >/dev/null <<YAML
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: site}
+spec:
+  selector: {matchLabels: {app: site}}
+  template:
+    metadata: {labels: {app: site}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: node-1}
+      terminationGracePeriodSeconds: 1
+      containers: [{name: main, image: '$IMAGE', command: [sh, -c, 'mkdir /www; echo site >/www/index.html; exec httpd -f -h /www']}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: site}
+spec: {selector: {app: site}, ports: [{port: 80}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: site}
+spec: {rules: [{host: site.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: site, port: {number: 80}}}}]}}]}
+YAML
+    await "the Ingress answers" site request_site site.test
+}
+
+# request_site HOST
+request_site() {
+    curl --silent --show-error --fail --max-time 30 -H "Host: $1" "http://$NODE_1"
+}
+
+# The id and the cgroup of each of node 1's traffic processes.
+traffic_processes() {
+    local pid
+    for pid in $(pgrep --exact --ns 1 --nslist net kontiki-traffic); do
+        echo "$pid $(cat "/proc/$pid/cgroup")"
+    done
+}
+
+ONE_PROCESS_IN_A_SCOPE='+([0-9]) 0::/system.slice/kontiki-traffic-+([0-9a-f]).scope'
+
+# repeat COMMAND...: prints "ok" for each success and the output of each failure, until /srv/stop exists.
+repeat() {
+    local output
+    until [ -e /srv/stop ]; do
+        if output=$("$@" 2>&1); then echo ok; else echo "$(date +%T) failed: $output"; fi
+        sleep 1
+    done
+}
+
+# Repeats a request to the Ingress, and a DNS query in the web server's pod. Neither client retries.
+start_clients() {
+    local name pid
+    name=$(field 'pods?labelSelector=app=site&fieldSelector=status.phase=Running' '.items[0].metadata.name')
+    pid=$(docker inspect -f '{{.State.Pid}}' "$(container_of "$name")")
+    rm -f /srv/stop
+    repeat request_site site.test >/srv/requests 2>&1 &
+    repeat nsenter --target "$pid" --net --mount nslookup -type=a -retry=1 -timeout=30 site.default.svc.cluster.local >/srv/queries 2>&1 &
+}
+
+# expect_traffic_goes_on WHEN PROCESS: both clients make five more attempts, none has ever failed, and the process is the same.
+expect_traffic_goes_on() {
+    local file
+    for file in /srv/{requests,queries}; do
+        await "$file grows" '?*' sed -n "$(($(wc -l <"$file") + 5))p" "$file" >/dev/null
+    done
+    expect "$1, no request or query has failed" '' grep -vx ok /srv/{requests,queries}
+    expect "$1, the traffic process is the same" "$2" traffic_processes
+}
+
+# Waits until the agent passes changes on to the traffic process, by giving the Ingress another host.
+await_agent() {
+    local host=$SRANDOM.test
+    api /apis/networking.k8s.io/v1/namespaces/default/ingresses/site -X PATCH -H 'Content-Type: application/json-patch+json' --data-binary \
+        '[{"op": "copy", "from": "/spec/rules/0", "path": "/spec/rules/1"}, {"op": "replace", "path": "/spec/rules/1/host", "value": "'"$host"'"}]' \
+        >/dev/null
+    await "a new host is served" site request_site "$host"
+}
+
+check_traffic() {
+    local process agent
+    # Whatever fails, the clients end, and the next check finds a running agent.
+    trap 'touch /srv/stop; systemctl start kontiki@agent' EXIT
+    start_site
+    await "the traffic process has a scope of its own" "$ONE_PROCESS_IN_A_SCOPE" traffic_processes
+    process=$(traffic_processes)
+    start_clients
+    expect_traffic_goes_on "at first" "$process"
+    systemctl restart kontiki@agent
+    await_agent
+    expect_traffic_goes_on "after a restart" "$process"
+    systemctl stop kontiki@agent
+    expect_traffic_goes_on "without an agent" "$process"
+    systemctl start kontiki@agent
+    await_agent
+    agent=$(systemctl show --value --property MainPID kontiki@agent)
+    systemctl kill --signal KILL kontiki@agent
+    await "systemd replaces the killed agent" "!(0|$agent)" systemctl show --value --property MainPID kontiki@agent
+    await_agent
+    expect_traffic_goes_on "after SIGKILL" "$process"
+    touch /srv/stop
+    echo "$(wc -l </srv/requests) requests, $(wc -l </srv/queries) queries"
+}
+
 await_firewall_paths() {
     await_traffic
     await "a NodePort answers another machine" web-1 on_node_2 timeout 20 busybox wget -q -O - "http://$NODE_1:30001"
@@ -388,6 +499,7 @@ before_reboot() {
     await "a pod has failed" 'Failed 3 0' field pods/failed "$ENDED"
     await "a pod runs" ran cat /srv/graceful
     await "a Deployment is available" 1 field deployments/lasting .status.availableReplicas
+    start_site
     # With the agent held back after the boot, the pods' statuses can only be those that it reported while shutting down.
     systemctl --quiet disable kontiki@agent
 }
@@ -414,6 +526,8 @@ after_reboot() {
     await "a new pod runs" 'Succeeded 0 0' field pods/fresh "$ENDED"
     await "the Deployment's pod runs again" '[2-9]' running_containers lasting
     await "the Deployment is available" 1 field deployments/lasting .status.availableReplicas
+    await "the Ingress answers again" site request_site site.test
+    expect "the traffic process has a scope again" "$ONE_PROCESS_IN_A_SCOPE" traffic_processes
     start_web_servers
     await_firewall_paths
     expect "the pod that succeeded keeps its result" 'Succeeded 0 0' field pods/done "$ENDED"
@@ -444,7 +558,10 @@ check_uninstall() {
     await_ready pods/doomed
     remove_additions
     expect "uninstall asks first" '*DELETE THE CLUSTER*nothing was changed*' kontiki uninstall
+    expect "a traffic process runs" '*kontiki traffic *' kontiki_processes
     env -u KUBECONFIG kontiki uninstall --yes
+    # Removing the package would stop a traffic process too.
+    expect "uninstall ends all processes" '' kontiki_processes
     apt-get --quiet --quiet --yes purge kontiki >/dev/null
     machine_state >state-after
     expect "the machine is as it was before the installation" '' diff state-before state-after
