@@ -402,10 +402,21 @@ await_agent() {
     await "a new host is served" site request_site "$host"
 }
 
+# set_cluster_settings JSON: replaces the settings of the last call.
+set_cluster_settings() {
+    expect "the cluster's settings are $1" '*"uid"*' \
+        api '/api/v1/namespaces/kube-system/configmaps/kontiki-settings?fieldManager=guest&force=true' \
+        -X PATCH -H 'Content-Type: application/apply-patch+yaml' \
+        --data-binary "{apiVersion: v1, kind: ConfigMap, metadata: {name: kontiki-settings}, data: $1}"
+}
+
 check_traffic() {
     local process agent
     # Whatever fails, the clients end, and the next check finds a running agent.
     trap 'touch /srv/stop; systemctl start kontiki@agent' EXIT
+    # An emulated agent can take longer than the default 40 s to stop and start. With no other node to vouch for it, its pods would be
+    # marked as not ready.
+    set_cluster_settings '{"node-monitor-grace-period": "5m"}'
     start_site
     await "the traffic process has a scope of its own" "$ONE_PROCESS_IN_A_SCOPE" traffic_processes
     process=$(traffic_processes)
@@ -418,6 +429,7 @@ check_traffic() {
     expect_traffic_goes_on "without an agent" "$process"
     systemctl start kontiki@agent
     await_agent
+    expect_traffic_goes_on "after a start" "$process"
     agent=$(systemctl show --value --property MainPID kontiki@agent)
     systemctl kill --signal KILL kontiki@agent
     await "systemd replaces the killed agent" "!(0|$agent)" systemctl show --value --property MainPID kontiki@agent
@@ -425,6 +437,7 @@ check_traffic() {
     expect_traffic_goes_on "after SIGKILL" "$process"
     touch /srv/stop
     echo "$(wc -l </srv/requests) requests, $(wc -l </srv/queries) queries"
+    set_cluster_settings '{}'
 }
 
 await_firewall_paths() {
