@@ -226,6 +226,25 @@ need_promtool() {
     export KONTIKI_PROMTOOL=$folder/promtool
 }
 
+# nginx, with which a test compares the proxy; KONTIKI_NGINX may name one. It is taken out of Debian's package, because that
+# package starts a server on port 80, which the tests of Ingresses need.
+need_nginx() {
+    [ -n "${KONTIKI_NGINX:-}" ] && return
+    local folder
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/nginx
+    if [ ! -e "$folder/complete" ]; then
+        say "installing nginx"
+        rm -rf "$folder"
+        mkdir -p "$folder"
+        [ "$(id -u)" != 0 ] || apt-get update -qq
+        (cd "$folder" && apt-get download -qq -o APT::Sandbox::User=root nginx)
+        dpkg-deb --fsys-tarfile "$folder"/nginx_*.deb | tar -x -C "$folder" --strip-components 3 ./usr/sbin/nginx
+        rm "$folder"/nginx_*.deb
+        touch "$folder/complete"
+    fi
+    export KONTIKI_NGINX=$folder/nginx
+}
+
 # PostgreSQL's programs, of which a test builds an image. Installing them creates no database and starts no server.
 need_postgresql() {
     ! compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || return 0

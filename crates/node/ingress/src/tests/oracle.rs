@@ -9,7 +9,10 @@ use tokio::process::{Child, Command};
 use super::annotations::Site;
 use super::*;
 
-const NGINX: &str = "/usr/sbin/nginx";
+/// `scripts/test` names an nginx that is not installed, so that no server takes port 80.
+fn nginx_path() -> String {
+    std::env::var("KONTIKI_NGINX").unwrap_or_else(|_| "/usr/sbin/nginx".to_owned())
+}
 
 /// The settings of ingress-nginx that a pod can observe. nginx listens on a Unix socket, so the
 /// client's address and the port are fixed.
@@ -88,12 +91,12 @@ async fn start_nginx(directory: &Path, pod: SocketAddr) -> Child {
     let config =
         CONFIG.replace("POD", &pod.to_string()).replace("DIR", directory.to_str().unwrap());
     std::fs::write(directory.join("nginx.conf"), config).unwrap();
-    let mut nginx = Command::new(NGINX)
+    let mut nginx = Command::new(nginx_path())
         .args(["-e", "stderr", "-c"])
         .arg(directory.join("nginx.conf"))
         .kill_on_drop(true)
         .spawn()
-        .expect("this test needs nginx, from Debian's package nginx-light");
+        .expect("this test needs nginx; install it, or name its binary in KONTIKI_NGINX");
     while UnixStream::connect(directory.join("socket")).await.is_err() {
         assert_eq!(nginx.try_wait().unwrap(), None, "nginx has exited");
         tokio::time::sleep(Duration::from_millis(10)).await;
