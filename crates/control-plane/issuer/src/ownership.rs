@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kontiki_routes::{Host, HostMap};
+use kontiki_routes::{Host, HostMap, ReservedHosts};
 use kontiki_state::Revision;
 
 /// The revision at which a namespace created its first object for a host, and that namespace.
@@ -25,17 +25,14 @@ pub enum Refusal {
 
 pub struct HostOwners<'a> {
     reservations: &'a BTreeMap<String, Vec<String>>,
-    reserved: HostMap<&'a [String]>,
+    reserved: ReservedHosts,
     claims: HostMap<Claim>,
     hosts: BTreeSet<(Claim, Host)>,
 }
 
 impl<'a> HostOwners<'a> {
     pub fn new(reservations: &'a BTreeMap<String, Vec<String>>) -> Self {
-        let mut reserved = HostMap::default();
-        for (host, namespaces) in reservations {
-            reserved.entry(&Host::from_gateway(host), || namespaces.as_slice());
-        }
+        let reserved = ReservedHosts::new(reservations);
         Self { reservations, reserved, claims: HostMap::default(), hosts: BTreeSet::new() }
     }
 
@@ -60,8 +57,8 @@ impl<'a> HostOwners<'a> {
         {
             return Err(Refusal::Reserved);
         }
-        if let Some(namespaces) = self.reserved.find(name).next() {
-            return if is_listed(namespaces) { Ok(()) } else { Err(Refusal::Reserved) };
+        if self.reserved.is_reserved(name) {
+            return self.reserved.allows(&host, namespace).then_some(()).ok_or(Refusal::Reserved);
         }
         let is_taken = if is_wildcard {
             let is_own = |(claim, it): &(Claim, Host)| &*claim.1 == namespace && it.covers(name);
