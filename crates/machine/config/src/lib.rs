@@ -2,6 +2,7 @@
 //! are errors, and command-line flags of the same name take precedence. `docs/configuration.md` is
 //! the reference.
 
+mod agent;
 mod backup;
 mod brief;
 mod duration;
@@ -13,8 +14,8 @@ mod scheduling;
 mod shared_address;
 mod watch_history;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,10 +24,11 @@ pub use gateway::GatewayConfig;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::resource_pattern::ResourcePattern;
 use kontiki_base::resources::CORE_RESOURCES;
-use kontiki_io::files::{self, DEFAULT_DOCKER_HOST};
+use kontiki_io::files;
 pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
+pub use self::agent::AgentConfig;
 pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
@@ -172,93 +174,6 @@ pub struct JoinConfig {
     pub token_file: Option<PathBuf>,
 }
 
-/// The configuration of `kontiki agent`, one node.
-#[derive(Debug, Clone, Deserialize, Serialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-pub struct AgentConfig {
-    /// Defaults to the host name.
-    pub node_name: String,
-    /// `host:port` of replicas' APIs. Other replicas are discovered.
-    pub servers: Vec<String>,
-    /// Directory for keys and pod files.
-    pub data_dir: PathBuf,
-    /// Docker Engine's socket.
-    pub docker_host: String,
-    /// Seconds without progress after which an image pull is cancelled; defaults to 60.
-    pub image_pull_progress_timeout: Option<std::num::NonZeroU32>,
-    /// A kubelet's `CredentialProviderConfig`, or a directory of them.
-    pub image_credential_provider_config: Option<PathBuf>,
-    /// Directory of the credential provider plugins.
-    pub image_credential_provider_bin_dir: Option<PathBuf>,
-    /// The address at which other nodes reach this one; detected by default.
-    pub node_address: Option<Ipv4Addr>,
-    /// The same for IPv6, in dual-stack clusters.
-    pub node_ipv6_address: Option<Ipv6Addr>,
-    /// The interface whose addresses the node uses and follows; that of the default route by
-    /// default.
-    pub node_interface: Option<String>,
-    /// Labels of the node, `key=value`.
-    pub labels: Vec<String>,
-    /// Join with a token, unless the node already has a certificate.
-    pub join: Option<JoinConfig>,
-    /// Resources that are not available to pods: `cpu`, `memory`, `ephemeral-storage` (kubelet's
-    /// `systemReserved`).
-    pub system_reserved: BTreeMap<String, String>,
-    /// Eviction thresholds for `memory.available` and `nodefs.available`, as a quantity or a
-    /// percentage (kubelet's `evictionHard`).
-    pub eviction_hard: BTreeMap<String, String>,
-    /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches
-    /// any suffix.
-    pub allowed_unsafe_sysctls: Vec<String>,
-    /// The file with the resolvers and search domains for pods; detected by default. The empty path
-    /// means none.
-    pub resolv_conf: Option<PathBuf>,
-    /// The soft and hard limit of open files in containers; 0 leaves it to the container engine.
-    /// Defaults to 1,048,576, or less if the machine does not allow that.
-    pub container_open_files: Option<u64>,
-    /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the
-    /// container engine. The agent's systemd unit must stop before the engine's
-    /// (`After=docker.service`).
-    pub shutdown_grace_period: u64,
-    /// Directory of static pod manifests; defaults to `static-pods` in the data directory.
-    pub static_pod_path: Option<PathBuf>,
-    /// How pods reach those on other machines: `vxlan` (the default), `routes` or `wireguard`.
-    pub pod_network: Option<String>,
-    /// The MTU of pods. By default it follows the machine's links, less what a tunnel takes.
-    pub mtu: Option<u32>,
-    /// Directory of CNI configuration. If set, CNI plugins connect pods instead of the built-in
-    /// bridge and routes.
-    pub cni_config_dir: Option<PathBuf>,
-    /// Directory of the CNI plugin binaries.
-    pub cni_bin_dir: PathBuf,
-    /// Whether NodePorts, and the ports of Services of type LoadBalancer, are also open at
-    /// 127.0.0.1, for TCP. If so, anyone who can create Services can take ports there that no
-    /// program uses.
-    pub localhost_ports: bool,
-    /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open
-    /// while there are routes to serve. If this or `ingress-https-port` is 0, the node serves
-    /// neither.
-    pub ingress_http_port: u16,
-    /// The same for HTTPS listeners (port 443).
-    pub ingress_https_port: u16,
-    /// Addresses or CIDRs of load balancers and proxies in front of these ports, whose
-    /// `X-Forwarded-*` headers are trusted.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub ingress_trusted_proxies: Vec<String>,
-    /// A PEM certificate chain for hosts that have no certificate. Changes are picked up while the
-    /// agent runs.
-    pub ingress_default_cert_file: Option<PathBuf>,
-    /// Its private key.
-    pub ingress_default_key_file: Option<PathBuf>,
-    /// Run this many simulated nodes instead of a real one.
-    pub hollow: u32,
-    /// Average milliseconds that a simulated container takes to start or stop; defaults to 125.
-    pub hollow_start_ms: Option<u64>,
-    /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
-    pub remote_upgrade: Option<bool>,
-    pub log: String,
-}
-
 impl Default for ServerConfig {
     fn default() -> Self {
         Self {
@@ -303,46 +218,6 @@ impl Default for ServerConfig {
             log: "info".into(),
             backup: None,
             scheduler_profiles: Vec::new(),
-        }
-    }
-}
-
-impl Default for AgentConfig {
-    fn default() -> Self {
-        Self {
-            node_name: String::new(),
-            servers: Vec::new(),
-            data_dir: PathBuf::from("/var/lib/kontiki/agent"),
-            docker_host: DEFAULT_DOCKER_HOST.into(),
-            image_pull_progress_timeout: None,
-            image_credential_provider_config: None,
-            image_credential_provider_bin_dir: None,
-            node_address: None,
-            node_ipv6_address: None,
-            node_interface: None,
-            labels: Vec::new(),
-            join: None,
-            system_reserved: BTreeMap::new(),
-            eviction_hard: BTreeMap::new(),
-            allowed_unsafe_sysctls: Vec::new(),
-            resolv_conf: None,
-            container_open_files: None,
-            shutdown_grace_period: 30,
-            static_pod_path: None,
-            pod_network: None,
-            mtu: None,
-            cni_config_dir: None,
-            cni_bin_dir: PathBuf::from("/opt/cni/bin"),
-            localhost_ports: false,
-            ingress_http_port: 80,
-            ingress_https_port: 443,
-            ingress_trusted_proxies: Vec::new(),
-            ingress_default_cert_file: None,
-            ingress_default_key_file: None,
-            hollow: 0,
-            hollow_start_ms: None,
-            remote_upgrade: None,
-            log: "info".into(),
         }
     }
 }

@@ -3,12 +3,14 @@
 //!
 //! This crate knows containers, images and labels. Pods are the agent's concern.
 
+mod capabilities;
 pub mod compose;
 pub mod docker;
 pub mod fake;
 pub mod images;
 pub mod labels;
 pub mod node_container;
+mod sandbox;
 mod streams;
 mod types;
 
@@ -16,9 +18,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+pub use capabilities::Capabilities;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-pub use streams::{AttachSpec, ExecSpec, Input, Output, Size, Streams};
+pub use sandbox::{IdRange, PortMapping, SandboxNetwork, SandboxSpec};
+pub use streams::{AttachSpec, ExecSpec, Input, Output, Resize, Session, Size, Streams};
 pub use types::{
     Container, ContainerResources, ContainerSpec, ContainerState, Credentials, Device, Disk, Event,
     EventKind, ExecResult, Fill, Image, ImageMount, Info, LogOptions, Mount, Namespace,
@@ -49,7 +53,18 @@ pub type Archive = BoxStream<'static, std::io::Result<Bytes>>;
 
 /// A container engine. Every call is idempotent or fails with `Conflict` or `NotFound`, so it is
 /// safe to retry.
+///
+/// `list`, `inspect`, `remove`, `stats` and `events` cover sandboxes too, whose label
+/// [`labels::CONTAINER`] is [`labels::PAUSE`].
 pub trait Runtime: Send + Sync + 'static {
+    fn capabilities(&self) -> Capabilities;
+    /// Creates and starts a sandbox, and returns its id. One that fails to start is removed.
+    fn run_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BoxFuture<'a, Result<String>>;
+    /// Ends a sandbox, and disconnects it if the runtime has connected it; one that has ended or is
+    /// absent is not an error.
+    fn stop_sandbox<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;
+    /// The network of a running sandbox; `None` unless the runtime has connected it.
+    fn sandbox_network<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<SandboxNetwork>>>;
     fn info(&self) -> BoxFuture<'_, Result<Info>>;
     /// Containers that carry all of `labels`, whatever their state.
     fn list(&self, labels: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>>;
@@ -86,17 +101,15 @@ pub trait Runtime: Send + Sync + 'static {
     fn probe<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
         self.exec(id, argv)
     }
-    /// Creates an exec instance in a running container, and returns its id.
-    fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>>;
-    /// Starts an exec instance, and returns its streams.
-    fn exec_start<'a>(&'a self, exec: &'a str, tty: bool) -> BoxFuture<'a, Result<Streams>>;
-    fn exec_resize<'a>(&'a self, exec: &'a str, size: Size) -> BoxFuture<'a, Result<()>>;
-    /// The exit code of a command; none while it runs.
-    fn exec_code<'a>(&'a self, exec: &'a str) -> BoxFuture<'a, Result<Option<i32>>>;
+    /// Starts a command with streams in a running container.
+    fn exec_session<'a>(
+        &'a self,
+        id: &'a str,
+        spec: &'a ExecSpec,
+    ) -> BoxFuture<'a, Result<Session>>;
     /// Attaches to the streams of a running container's main process. Earlier output is not
     /// repeated.
-    fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Streams>>;
-    fn resize<'a>(&'a self, id: &'a str, size: Size) -> BoxFuture<'a, Result<()>>;
+    fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Session>>;
     /// The resource usage of a running container.
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>>;
     fn disk<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Disk>>;

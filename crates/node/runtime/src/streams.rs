@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::io::AsyncWrite;
 
@@ -46,6 +47,18 @@ pub type Input = Box<dyn AsyncWrite + Send + Unpin>;
 pub struct Streams {
     pub input: Input,
     pub output: BoxStream<'static, Result<Output>>,
+}
+
+/// Changes the size of a process's terminal.
+pub type Resize = Box<dyn Fn(Size) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
+/// A command that runs in a container, or an attachment to a container's main process.
+pub struct Session {
+    pub streams: Streams,
+    pub resize: Resize,
+    /// The command's exit code, which is only known once `streams.output` has ended; 0 for an
+    /// attachment.
+    pub exit_code: BoxFuture<'static, Result<i32>>,
 }
 
 impl fmt::Debug for Streams {

@@ -97,6 +97,8 @@ pub struct Device {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContainerSpec {
     pub name: String,
+    /// The id of its sandbox. Only Docker runs containers without one.
+    pub sandbox: String,
     pub image: String,
     pub labels: BTreeMap<String, String>,
     /// Replaces the image's entry point.
@@ -251,6 +253,8 @@ pub struct Info {
     /// The names of the OCI runtimes. The empty name stands for the default one.
     pub runtimes: BTreeSet<String>,
     pub recursive_read_only: BTreeSet<String>,
+    /// The OCI runtimes that can give a sandbox a user namespace.
+    pub user_namespaces: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -1,0 +1,30 @@
+//! The differences between runtimes that their callers must know.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capabilities {
+    /// The scheme of container ids in a pod's status: `docker` or `containerd`.
+    pub name: &'static str,
+    /// Whether the runtime runs the CNI plugins as part of `run_sandbox` and `stop_sandbox`.
+    /// Otherwise a sandbox starts with only a loopback interface, and the caller connects it.
+    pub connects_sandboxes: bool,
+    /// Whether logs are written to `/var/log/pods` in CRI's format. Otherwise the caller links the
+    /// runtime's own files there.
+    pub writes_pod_logs: bool,
+    /// Lower memory limits are raised to this.
+    pub min_memory_bytes: i64,
+}
+
+impl Capabilities {
+    pub const DOCKER: Self = Self {
+        name: "docker",
+        connects_sandboxes: false,
+        writes_pod_logs: false,
+        min_memory_bytes: 6 << 20,
+    };
+    pub const CONTAINERD: Self = Self {
+        name: "containerd",
+        connects_sandboxes: true,
+        writes_pod_logs: true,
+        min_memory_bytes: 0,
+    };
+}

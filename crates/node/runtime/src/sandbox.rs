@@ -1,0 +1,66 @@
+//! Sandboxes, which hold the namespaces that the containers of a pod share.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use crate::Namespace;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SandboxSpec {
+    /// Unique on the machine: running it twice is a conflict, not a second sandbox.
+    pub name: String,
+    /// They name the pod and the attempt (see [`crate::labels`]).
+    pub labels: BTreeMap<String, String>,
+    /// The pod's annotations, for CNI plugins and OCI runtimes.
+    pub annotations: BTreeMap<String, String>,
+    /// The OCI runtime; empty for the default one.
+    pub handler: String,
+    /// A path with the `cgroupfs` driver, a slice with the `systemd` driver; empty for the
+    /// runtime's default.
+    pub cgroup_parent: String,
+    /// `Private` or `Host`, like `ipc` and `pid`.
+    pub network: Namespace,
+    pub ipc: Namespace,
+    pub pid: Namespace,
+    /// Whether containers will join the private process namespace.
+    pub shares_pid: bool,
+    /// The machine's ids for the users and groups of a user namespace; `None` for the machine's
+    /// namespace. It applies to all containers and their mounts.
+    pub user_namespace: Option<IdRange>,
+    /// Host name, for a sandbox with a network of its own.
+    pub hostname: Option<String>,
+    /// For CNI plugins, if the runtime runs them.
+    pub host_ports: Vec<PortMapping>,
+    /// Whether any container will be privileged.
+    pub privileged: bool,
+    /// -1000 (never killed) to 1000.
+    pub oom_score_adj: i64,
+    /// Parts of the SELinux label, such as `level:s0:c1,c2`.
+    pub selinux: Vec<String>,
+    pub sysctls: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IdRange {
+    /// The machine's id for id 0 of the namespace.
+    pub first: u32,
+    pub length: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortMapping {
+    /// `TCP`, `UDP` or `SCTP`.
+    pub protocol: &'static str,
+    pub host_ip: Option<IpAddr>,
+    pub host_port: u16,
+    pub pod_port: u16,
+}
+
+/// The network of a sandbox that the runtime has connected.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SandboxNetwork {
+    /// The file of its network namespace.
+    pub namespace: PathBuf,
+    pub addresses: Vec<IpAddr>,
+}
