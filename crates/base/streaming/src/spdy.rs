@@ -1,12 +1,12 @@
-//! The server side of SPDY/3.1, as far as Kubernetes' clients use it (client-go through
-//! `moby/spdystream`). A client opens any number of streams over one connection. Each stream has
-//! headers and two directions, which are closed separately.
+//! SPDY/3.1, as far as Kubernetes uses it (through `moby/spdystream`). A client opens any number of
+//! streams over one connection. Each stream has headers and two directions, which are closed
+//! separately.
 //!
-//! The clients do not implement the protocol's flow control: they never send window updates, so a
-//! server that waited for them would stop after 64 KiB. Like upstream, ignore windows, and stop
+//! That library does not implement the protocol's flow control: it never sends window updates, so a
+//! peer that waited for them would stop after 64 KiB. Like upstream, ignore windows, and stop
 //! reading from the whole connection while a queue is full.
 //!
-//! Deliberately absent: the purpose of the streams (`remote_command`, `port_forward`).
+//! Deliberately absent: the purpose of the streams (`remote_command`, `port_forward`, `client`).
 
 mod dictionary;
 mod frame;

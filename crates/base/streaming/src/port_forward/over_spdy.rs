@@ -73,8 +73,8 @@ impl<D: Dial> Session<D> {
                     pair.error != Some(stream) && pair.data.is_none_or(|(data, _)| data != stream)
                 });
             }
-            Event::Ping(id) => self.sender.pong(id),
-            Event::GoAway => {}
+            Event::Ping(id) => self.sender.ping(id),
+            Event::Reply(_) | Event::GoAway => {}
         }
         Ok(())
     }

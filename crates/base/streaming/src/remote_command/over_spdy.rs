@@ -112,8 +112,8 @@ async fn from_client<R: AsyncRead + Unpin>(
             Event::Reset(stream) if is_stream(channel::STDIN, stream) => {
                 let _ = to_node.send(Frame::end(channel::STDIN)).await;
             }
-            Event::Ping(id) => sender.pong(id),
-            Event::Data { .. } | Event::Reset(_) | Event::GoAway => {}
+            Event::Ping(id) => sender.ping(id),
+            Event::Data { .. } | Event::Reply(_) | Event::Reset(_) | Event::GoAway => {}
         }
     }
 }

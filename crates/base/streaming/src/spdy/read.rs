@@ -1,4 +1,4 @@
-//! Reads a client's frames. Data is returned as it arrives; control frames are collected, because
+//! Reads the peer's frames. Data is returned as it arrives; control frames are collected, because
 //! they are small.
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -17,18 +17,20 @@ const SYN_STREAM_BYTES: usize = 10;
 pub enum Event {
     /// The client opens a stream.
     Open { stream: StreamId, headers: Headers },
+    /// The server accepts a stream.
+    Reply(StreamId),
     Data {
         stream: StreamId,
         /// May be empty.
         data: Bytes,
-        /// FIN: the client will not send more data on this stream.
+        /// FIN: the peer will not send more data on this stream.
         is_last: bool,
     },
-    /// The client aborts a stream.
+    /// The peer aborts a stream.
     Reset(StreamId),
     /// Has to be answered with the same ID.
     Ping(u32),
-    /// The client will not open any further streams.
+    /// The peer will not open any further streams.
     GoAway,
 }
 
@@ -128,7 +130,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 let stream = frame::stream(body)?;
                 self.decoder.decode(body.get(4..).unwrap_or_default())?;
                 if !is_fin {
-                    return Ok(None);
+                    return Ok((kind == kind::SYN_REPLY).then_some(Event::Reply(stream)));
                 }
                 Event::Data { stream, data: Bytes::new(), is_last: true }
             }
@@ -173,6 +175,7 @@ mod tests {
                 Event::Open { stream, headers } => {
                     events.push(format!("open {stream} {}={}", headers[0].0, headers[0].1))
                 }
+                Event::Reply(stream) => events.push(format!("reply {stream}")),
                 Event::Reset(stream) => events.push(format!("reset {stream}")),
                 Event::Ping(id) => events.push(format!("ping {id}")),
                 Event::GoAway => events.push("goaway".into()),

@@ -1,7 +1,7 @@
-//! Writes frames to a client. All tasks of a connection put their messages into one queue, and one
+//! Writes frames to the peer. All tasks of a connection put their messages into one queue, and one
 //! task writes them.
 //!
-//! Ping replies have their own queue, so that they do not wait behind data that the client does not
+//! Ping replies have their own queue, so that they do not wait behind data that the peer does not
 //! read.
 
 use bytes::{Buf as _, Bytes};
@@ -17,40 +17,50 @@ use crate::LINGER;
 
 #[derive(Debug)]
 enum Message {
+    Open(StreamId, Vec<(&'static str, String)>),
     Reply(StreamId),
     Data(StreamId, Bytes, bool),
     Reset(StreamId, u32),
     GoAway(StreamId),
 }
 
-/// The client has disconnected.
+/// The peer has disconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disconnected;
 
-/// The sending end of the queue. Sending waits while the client does not read.
+/// The sending end of the queue. Sending waits while the peer does not read.
 #[derive(Clone)]
 pub struct Sender {
     messages: mpsc::Sender<Message>,
-    pongs: mpsc::Sender<u32>,
+    pings: mpsc::Sender<u32>,
 }
 
 /// The receiving end of the queue.
 pub struct Queue {
     messages: mpsc::Receiver<Message>,
-    pongs: mpsc::Receiver<u32>,
+    pings: mpsc::Receiver<u32>,
 }
 
-/// Creates a queue for one client.
+/// Creates a queue for one connection.
 pub fn channel() -> (Sender, Queue) {
     let (messages, message_rx) = mpsc::channel(TUNNEL_CHUNKS);
-    let (pongs, pong_rx) = mpsc::channel(1);
-    let queue = Queue { messages: message_rx, pongs: pong_rx };
-    (Sender { messages, pongs }, queue)
+    let (pings, ping_rx) = mpsc::channel(1);
+    let queue = Queue { messages: message_rx, pings: ping_rx };
+    (Sender { messages, pings }, queue)
 }
 
 impl Sender {
     async fn send(&self, message: Message) -> Result<(), Disconnected> {
         self.messages.send(message).await.map_err(|_| Disconnected)
+    }
+
+    /// Opens a stream. The names of the headers must be in lower case.
+    pub async fn open(
+        &self,
+        stream: StreamId,
+        headers: Vec<(&'static str, String)>,
+    ) -> Result<(), Disconnected> {
+        self.send(Message::Open(stream, headers)).await
     }
 
     /// Accepts a stream.
@@ -78,10 +88,10 @@ impl Sender {
         self.send(Message::GoAway(last_stream)).await
     }
 
-    /// Replies to a ping, unless an earlier reply is still queued. One reply is enough to show that
-    /// the connection works.
-    pub fn pong(&self, id: u32) {
-        let _ = self.pongs.try_send(id);
+    /// Sends a ping, or the reply to one, unless an earlier one is still queued. One is enough to
+    /// show that the connection works.
+    pub fn ping(&self, id: u32) {
+        let _ = self.pings.try_send(id);
     }
 }
 
@@ -102,7 +112,7 @@ impl Queue {
     }
 
     /// Writes until all senders are dropped, then closes the connection.
-    async fn write_to<W: AsyncWrite + Unpin>(mut self, mut io: W) -> std::io::Result<()> {
+    pub async fn write_to<W: AsyncWrite + Unpin>(mut self, mut io: W) -> std::io::Result<()> {
         let mut encoder = Encoder::default();
         let mut frame = Vec::new();
         loop {
@@ -110,7 +120,7 @@ impl Queue {
             let mut data = Bytes::new();
             tokio::select! {
                 biased;
-                Some(id) = self.pongs.recv() => {
+                Some(id) = self.pings.recv() => {
                     frame = control(kind::PING, &id.to_be_bytes());
                 }
                 message = self.messages.recv() => match message {
@@ -129,6 +139,13 @@ impl Queue {
 /// written without copying it.
 fn encode_message(frame: &mut Vec<u8>, encoder: &mut Encoder, message: Message) -> Bytes {
     match message {
+        Message::Open(stream, headers) => {
+            let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
+            let block = encoder.encode(&headers);
+            // No parent stream, and the highest priority.
+            let body = [&stream.to_be_bytes()[..], &[0; 6], &block].concat();
+            *frame = control(kind::SYN_STREAM, &body);
+        }
         Message::Reply(stream) => {
             let block = encoder.encode(&[]);
             *frame = control(kind::SYN_REPLY, &[&stream.to_be_bytes()[..], &block].concat());
@@ -159,7 +176,7 @@ mod tests {
     async fn written_frames_round_trip_through_the_reader() {
         let (sender, queue) = channel();
         let mut written = Vec::new();
-        sender.pong(9);
+        sender.ping(9);
         sender.reply(1).await.unwrap();
         sender.data(1, Bytes::from_static(b"bytes")).await.unwrap();
         sender.finish(1).await.unwrap();
@@ -179,6 +196,7 @@ mod tests {
         };
         let expected = [
             Event::Ping(9),
+            Event::Reply(1),
             data(b"bytes", false),
             data(b"", true),
             Event::Reset(3),
