@@ -158,8 +158,8 @@ async fn upgrade_with(response: &str) -> (String, Result<Upgraded, String>) {
         request
     };
     let upgrading = upgrade(client, "node:10250", "/exec/a?b=c", REMOTE_COMMAND);
-    let (request, result) = tokio::join!(serving, upgrading);
-    (request, result.map_err(|status| status.message))
+    let (request, result) = tokio::join!(serving, spawn(TaskKind::Request, upgrading));
+    (request, result.unwrap().map_err(|status| status.message))
 }
 
 #[tokio::test]
