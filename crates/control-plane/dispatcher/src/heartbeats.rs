@@ -2,6 +2,7 @@
 //! the leader about once a second, as ages, so that clocks need not agree. Times are monotonic, so
 //! a change of the wall clock does not affect whether a node is considered alive.
 
+mod leases;
 mod neighbours;
 pub(crate) mod of_leader;
 
@@ -102,6 +103,7 @@ pub(crate) fn start(replica: &Arc<ReplicaState>) {
 async fn report_loop(weak: Weak<ReplicaState>) {
     let mut reported_to: Option<ReplicaId> = None;
     let mut leader_since_ms = None;
+    let mut seen_leases = leases::SeenLeases::default();
     loop {
         tokio::time::sleep(REPORT_PERIOD).await;
         let Some(replica) = weak.upgrade() else {
@@ -114,6 +116,12 @@ async fn report_loop(weak: Weak<ReplicaState>) {
             replica.heartbeats.neighbours.mark_all_unreported();
             reported_to = leader;
             leader_since_ms = (leader == Some(replica.peers.id())).then(|| replica.monotonic_ms());
+            seen_leases = leases::SeenLeases::default();
+        }
+        if leader_since_ms.is_some() {
+            for node in seen_leases.renewed(&replica.snapshot()) {
+                replica.heartbeats.record_at(&node, replica.monotonic_ms());
+            }
         }
         replica.heartbeats.neighbours.remove_expired(replica.monotonic_ms());
         neighbours::publish_verdicts(&replica, leader_since_ms);

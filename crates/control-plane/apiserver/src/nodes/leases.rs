@@ -18,8 +18,9 @@ use kontiki_state::{Header, Key, Object, Revision, Snapshot};
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::authz::node::node_of;
 use crate::request::selection::Selection;
-use crate::request::{ListOptions, Page, Target, WatchEvent};
+use crate::request::{Context, ListOptions, Page, Target, WatchEvent};
 use crate::server::ApiServer;
 use crate::verbs::list::history::View;
 use crate::verbs::watch::WatchStream;
@@ -113,9 +114,14 @@ impl ApiServer {
             .collect()
     }
 
-    /// The computed Lease that a get names, if any.
-    pub(crate) async fn node_lease(&self, target: &Target) -> Option<Arc<Object>> {
-        if !includes_node_leases(target) {
+    /// The computed Lease that a get names, if any. A node gets none: a kubelet only creates its
+    /// Lease if it finds none.
+    pub(crate) async fn node_lease(
+        &self,
+        context: &Context,
+        target: &Target,
+    ) -> Option<Arc<Object>> {
+        if !includes_node_leases(target) || node_of(&context.user).is_some() {
             return None;
         }
         let (_, lease) = self.node_leases(Some(&target.name)).await.pop_first()?;

@@ -30,7 +30,7 @@ impl ApiServer {
             ReadConsistency::AtLeast(revision) => self.wait_revision(revision).await?,
         }
         let object = match self.find(target) {
-            None => Box::pin(self.node_lease(target)).await,
+            None => Box::pin(self.node_lease(context, target)).await,
             stored => stored,
         };
         let object = object.ok_or_else(|| not_found(target))?;
