@@ -64,7 +64,10 @@ pub(super) fn decide(snapshot: &Snapshot, node: &str, attributes: &Attributes<'_
         ("", "secrets" | "configmaps") => request.read_referenced(),
         ("", "persistentvolumeclaims") if subresource == "status" => request.update_status(),
         ("", "persistentvolumeclaims" | "persistentvolumes") => request.get(),
-        ("storage.k8s.io", "volumeattachments") => request.get(),
+        ("storage.k8s.io", "volumeattachments") | ("resource.k8s.io", "resourceclaims") => {
+            request.get()
+        }
+        ("resource.k8s.io", "resourceslices") => request.resource_slices(attributes.node_name),
         ("", "serviceaccounts") => request.service_account(),
         ("coordination.k8s.io", "leases") => request.lease(),
         ("storage.k8s.io", "csinodes") => request.csi_node(),
@@ -170,6 +173,16 @@ impl NodeAttributes<'_> {
         }
     }
 
+    /// A kubelet deletes the slices of the drivers that have left its node.
+    fn resource_slices(&self, selected_node: Option<&str>) -> Decision {
+        match self.ask.verb {
+            "list" | "watch" | "deletecollection" if selected_node == Some(self.node) => ALLOW,
+            _ => no_opinion(
+                "can only list/watch/deletecollection resourceslices with spec.nodeName field selector",
+            ),
+        }
+    }
+
     fn node_object(&self) -> Decision {
         let (node, name) = (self.node, self.ask.name);
         match (self.ask.subresource, self.ask.verb) {
@@ -215,7 +228,7 @@ impl NodeAttributes<'_> {
 
     /// Allows the request if a pod of this node refers to the object.
     fn related(&self) -> Decision {
-        let RequestAttributes { resource, name, .. } = self.ask;
+        let RequestAttributes { group, resource, name, .. } = self.ask;
         if name.is_empty() {
             return no_opinion("No Object name found");
         }
@@ -224,7 +237,7 @@ impl NodeAttributes<'_> {
             "persistentvolumes" => self.mounts_volume(name),
             "volumeattachments" => self.attaches(name),
             _ => {
-                let id = ResourceId::new(resource);
+                let id = ResourceId::from_parts(group, resource);
                 self.pods().any(|pod| {
                     self.is_in_namespace(&pod) && PodReferences::cached(&pod).has(&id, name)
                 }) || (resource == "secrets" && self.volume_secret(name))
@@ -323,6 +336,14 @@ impl PodReferences {
         references.add(resources::SERVICE_ACCOUNTS, &spec["serviceAccountName"]);
         for secret in items(&spec["imagePullSecrets"]) {
             references.add(resources::SECRETS, &secret["name"]);
+        }
+        let status = &pod["status"];
+        for claim in items(&spec["resourceClaims"])
+            .iter()
+            .chain(items(&status["resourceClaimStatuses"]))
+            .chain([&status["extendedResourceClaimStatus"]])
+        {
+            references.add(resources::RESOURCE_CLAIMS, &claim["resourceClaimName"]);
         }
         items(&spec["volumes"]).iter().for_each(|volume| references.volume(volume, pod));
         for list in ["initContainers", "containers", "ephemeralContainers"] {

@@ -192,3 +192,37 @@ async fn node_gets_tokens_only_for_its_own_pods() {
     assert_eq!(request_token(&n1, "a2", pod("p2", &p2)).await, forbidden);
     assert_eq!(request_token(&admin(), "a2", pod("p1", &p1)).await, Some(Reason::BadRequest));
 }
+
+#[tokio::test]
+async fn kubelet_finds_no_lease_until_it_has_created_one() {
+    const LEASES: &str = "leases.coordination.k8s.io";
+    let (server, n1) = (setup().await, node("n1"));
+    let target = object(LEASES, "kube-node-lease", "n1");
+    assert_eq!(reason(get_as(&server, &admin(), &target).await), None);
+    assert_eq!(reason(get_as(&server, &n1, &target).await), Some(Reason::NotFound));
+    let lease = json!({"metadata": {"name": "n1"}});
+    create_as(&server, &n1, &collection(LEASES, "kube-node-lease"), lease).await.unwrap();
+    assert_eq!(reason(get_as(&server, &n1, &target).await), None);
+}
+
+#[tokio::test]
+async fn node_reads_only_its_own_resource_claims_and_slices() {
+    let (server, n1) = (setup().await, node("n1"));
+    let mut pod = pod("gpu");
+    pod["spec"]["nodeName"] = "n1".into();
+    pod["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "own"}]);
+    create(&server, "pods", "default", pod).await;
+    for (name, expected) in [("own", Reason::NotFound), ("other", Reason::Forbidden)] {
+        let target = object("resourceclaims.resource.k8s.io", "default", name);
+        assert_eq!(reason(get_as(&server, &n1, &target).await), Some(expected), "{name}");
+    }
+    let slices = collection("resourceslices.resource.k8s.io", "");
+    let forbidden = Some(Reason::Forbidden);
+    for (fields, expected) in
+        [("spec.nodeName=n1", None), ("spec.nodeName=n2", forbidden), ("", forbidden)]
+    {
+        let mut context = n1.clone();
+        let allowed = server.preauthorize(&mut context, "deletecollection", &slices, Some(fields));
+        assert_eq!(reason(allowed.await), expected, "{fields}");
+    }
+}
