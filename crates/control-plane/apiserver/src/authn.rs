@@ -74,8 +74,7 @@ impl ApiServer {
         }
         let from_token = || {
             let token = credentials.bearer?.trim();
-            let audiences = self.options().issuer.audiences();
-            self.user_of_token(token, audiences).map(|(user, _)| user)
+            self.user_of_token(token, &self.api_audiences()).map(|(user, _)| user)
         };
         let user = match from_cert {
             Some(Ok(user)) => user,

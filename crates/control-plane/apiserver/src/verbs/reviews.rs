@@ -65,7 +65,7 @@ impl ApiServer {
         let mut audiences: Vec<String> =
             requested.filter_map(Value::as_str).map(str::to_owned).collect();
         if audiences.is_empty() {
-            audiences = self.options().issuer.audiences().to_vec();
+            audiences = self.api_audiences();
         }
         let oidc = &self.options().oidc;
         oidc.refresh_keys_for(token, self.now_unix_ms()).await;

@@ -2,7 +2,7 @@
 //! objects.
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use kontiki_apiserver::authn::Credentials;
 use kontiki_apiserver::testing::{self, admin, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, DeleteOptions, User};
@@ -10,7 +10,7 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
-use super::{assert_contains, create_as, create_empty, remove};
+use super::{assert_contains, create_as, create_empty, merge, remove};
 
 async fn request(server: &ApiServer, spec: Value) -> Result<Value, Status> {
     let target = object("serviceaccounts", "default", "web").with(Subresource::Token);
@@ -129,4 +129,34 @@ async fn rejects_invalid_requests_and_foreign_audiences() {
     }
     let vault = token(&server, json!({"audiences": ["vault"]})).await;
     assert!(user(&server, &vault).is_none(), "it is not for this API");
+}
+
+#[tokio::test]
+async fn tokens_of_earlier_issuers_stay_valid() {
+    const BUILT_IN: &str = "https://kubernetes.default.svc.cluster.local";
+    let server = setup().await;
+    create_empty(&server, "namespaces", "", "kube-system").await;
+    create_empty(&server, "configmaps", "kube-system", "kontiki-settings").await;
+    let settings = object("configmaps", "kube-system", "kontiki-settings");
+    let mut tokens = vec![token(&server, json!({})).await];
+    for (issuer, configured_uri, jwks_uri) in [
+        ("https://a.example/", "", "https://a.example/openid/v1/jwks"),
+        ("https://b.example/x", "https://c.example/keys", "https://c.example/keys"),
+    ] {
+        let data =
+            json!({"service-account-issuer": issuer, "service-account-jwks-uri": configured_uri});
+        merge(&server, &settings, json!({"data": data})).await;
+        let discovery = server.openid_configuration();
+        assert_eq!(discovery["issuer"], issuer);
+        assert_eq!(discovery["jwks_uri"], jwks_uri);
+        let issued = token(&server, json!({})).await;
+        let payload = URL_SAFE_NO_PAD.decode(issued.split('.').nth(1).unwrap()).unwrap();
+        let claims: Value = serde_json::from_slice(&payload).unwrap();
+        assert_eq!(claims["iss"], issuer);
+        assert_eq!(claims["aud"], json!([issuer, BUILT_IN]));
+        tokens.push(issued);
+        assert!(tokens.iter().all(|token| user(&server, token).is_some()), "{issuer}");
+    }
+    let for_a_cloud = token(&server, json!({"audiences": ["sts.example"]})).await;
+    assert!(user(&server, &for_a_cloud).is_none());
 }

@@ -8,7 +8,7 @@ use kontiki_apiserver::ApiServer;
 
 use crate::encoding::respond::{self, Response};
 
-/// Upstream's `max-age`. Both documents only change when the signing key does.
+/// Upstream's `max-age`. Both documents only change with the signing key or the issuer.
 const CACHE: HeaderValue = HeaderValue::from_static("public, max-age=3600");
 
 /// `/openid/v1/jwks`.
@@ -18,7 +18,7 @@ pub fn jwks(api: &ApiServer) -> Response {
 
 /// `/.well-known/openid-configuration`.
 pub fn configuration(api: &ApiServer) -> Response {
-    document("application/json", api.options().issuer.configuration().to_string())
+    document("application/json", api.openid_configuration().to_string())
 }
 
 fn document(content_type: &'static str, text: String) -> Response {

@@ -32,7 +32,8 @@ impl ApiServer {
         let is_current = now <= claims.exp + LEEWAY_S && now >= claims.nbf - LEEWAY_S;
         let audiences: Vec<String> =
             requested.iter().filter(|audience| claims.aud.contains(audience)).cloned().collect();
-        if claims.iss != issuer.name() || !is_current || audiences.is_empty() {
+        // The signature proves the issuer, whatever its name was at the time.
+        if !is_current || audiences.is_empty() {
             return None;
         }
         let bound_objects = BoundObjects { snapshot: self.store().snapshot(), now_s: now };
@@ -51,7 +52,7 @@ impl ApiServer {
         user: User,
         requested: &[String],
     ) -> Option<(User, Vec<String>)> {
-        let own = self.options().issuer.audiences();
+        let own = self.api_audiences();
         let audiences: Vec<String> =
             requested.iter().filter(|audience| own.contains(audience)).cloned().collect();
         (!audiences.is_empty()).then_some((user, audiences))

@@ -2,14 +2,17 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_queries::cluster_settings;
 use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::jwt::Key;
+use crate::server::ApiServer;
 
-/// The issuer in tokens, and the audience of the API.
+/// The issuer in tokens unless the cluster's settings name another, and always an audience of the
+/// API.
 pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Where the public keys are served.
 const JWKS_PATH: &str = "/openid/v1/jwks";
@@ -22,7 +25,6 @@ pub struct KeyError;
 /// The issuer of ServiceAccounts' tokens.
 pub struct TokenIssuer {
     keys: RwLock<Keys>,
-    audiences: Vec<String>,
 }
 
 struct Keys {
@@ -59,17 +61,7 @@ impl TokenIssuer {
 
     fn new(key: Key) -> Self {
         let keys = Keys { signing: key, others: Vec::new() };
-        Self { keys: RwLock::new(keys), audiences: vec![ISSUER.to_owned()] }
-    }
-
-    /// The `iss` claim.
-    pub(crate) fn name(&self) -> &str {
-        ISSUER
-    }
-
-    /// The API's audiences, which are the default for new tokens.
-    pub(crate) fn audiences(&self) -> &[String] {
-        &self.audiences
+        Self { keys: RwLock::new(keys) }
     }
 
     pub(super) fn sign(&self, claims: &impl Serialize) -> Result<String, KeyError> {
@@ -93,13 +85,34 @@ impl TokenIssuer {
         let all = std::iter::once(&keys.signing).chain(&keys.others);
         json!({"keys": all.map(Key::jwk).collect::<Vec<_>>()})
     }
+}
 
-    /// The OpenID discovery document. `jwks_uri` is the in-cluster URL, whatever address the server
-    /// advertises.
-    pub fn configuration(&self) -> Value {
+impl ApiServer {
+    /// The `iss` claim of new tokens.
+    pub(crate) fn issuer_name(&self) -> String {
+        let settings = cluster_settings(&self.store().snapshot());
+        settings.service_account_issuer.as_deref().unwrap_or(ISSUER).to_owned()
+    }
+
+    /// The API's audiences, which are the default for new tokens. They always include the built-in
+    /// issuer, so a token stays valid when the setting changes.
+    pub(crate) fn api_audiences(&self) -> Vec<String> {
+        let mut audiences = vec![self.issuer_name(), ISSUER.to_owned()];
+        audiences.dedup();
+        audiences
+    }
+
+    /// The OpenID discovery document. By default, `jwks_uri` is below the issuer, whatever address
+    /// the server advertises.
+    pub fn openid_configuration(&self) -> Value {
+        let issuer = self.issuer_name();
+        let configured =
+            cluster_settings(&self.store().snapshot()).service_account_jwks_uri.clone();
+        let jwks_uri =
+            configured.unwrap_or_else(|| format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')));
         json!({
-            "issuer": ISSUER,
-            "jwks_uri": format!("{ISSUER}{JWKS_PATH}"),
+            "issuer": issuer,
+            "jwks_uri": jwks_uri,
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": ["ES256"],

@@ -66,7 +66,7 @@ impl ApiServer {
         let account = self.find_or_catch_up(context, &plain).await?;
         check_name(target, &request)?;
         let warnings = self.admit_action(context, target, &mut request, options).await?;
-        let spec = parse_spec(&request)?.with_defaults(self.options().issuer.audiences())?;
+        let spec = parse_spec(&request)?.with_defaults(&self.api_audiences())?;
         self.authorize_content(context, target, Operation::Create(&request))?;
         let (claims, expiration_s) = self.claims(context, target, &account, &spec).await?;
         let end_ms = u64::try_from(expiration_s).unwrap_or(0).saturating_mul(1000);
@@ -117,7 +117,7 @@ impl ApiServer {
         let expiration_s = now + requested.expiration_s();
         let is_projected = requested.expiration_s() == EXTENDED_S
             && bound.pod.is_some()
-            && requested.audiences == self.options().issuer.audiences();
+            && requested.audiences == self.api_audiences();
         let exp = if is_projected {
             bound.warnafter = Some(expiration_s);
             now + YEAR_S
@@ -128,7 +128,7 @@ impl ApiServer {
             aud: requested.audiences.clone(),
             exp,
             iat: now,
-            iss: self.options().issuer.name().to_owned(),
+            iss: self.issuer_name(),
             jti: self.options().random.uuid(),
             bound,
             nbf: now,
