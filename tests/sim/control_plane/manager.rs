@@ -48,6 +48,7 @@ pub async fn run(world: Arc<World>, id: Id) {
             admission: Arc::new(kontiki_registry::AdmitAll),
             service_ranges: Default::default(),
             profiles: Vec::new(),
+            last_outage: Arc::new(|| 0),
             api_client: Arc::new(|_| std::future::ready(Err("no API server".to_owned())).boxed()),
             local_certificates: false,
             only: Some(CONTROLLERS),

@@ -172,12 +172,13 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let clock = &self.options.clock;
         let (now_ms, leader_for) =
             (clock.unix_ms(), clock.monotonic().saturating_sub(self.leader_term.since));
+        let elected_ms = now_ms.saturating_sub(leader_for.as_millis() as u64);
         read(&View {
             snapshot,
             now_ms,
             heartbeats: &*self.options.heartbeats,
             verdicts: &self.verdicts,
-            leader_since_ms: now_ms.saturating_sub(leader_for.as_millis() as u64),
+            leader_since_ms: elected_ms.max((self.options.last_outage)()),
             settings: &settings,
             kinds: &self.kinds,
             responses: &self.api_requests.responses,

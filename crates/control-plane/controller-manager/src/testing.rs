@@ -33,6 +33,7 @@ pub fn options() -> Options {
         random: Arc::new(SeededRandom::new(5)),
         settings: Arc::new(Settings::default),
         heartbeats: Arc::new(|_| None),
+        last_outage: Arc::new(|| 0),
         verdicts: tokio::sync::watch::channel(Arc::default()).1,
         admission: Arc::new(kontiki_registry::AdmitAll),
         service_ranges: Default::default(),

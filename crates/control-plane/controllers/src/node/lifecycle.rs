@@ -12,25 +12,32 @@
 //!
 //! | verdict   | the node becomes Unknown | its pods           |
 //! |-----------|--------------------------|--------------------|
-//! | none      | after the grace period   | become not ready   |
+//! | none      | after the grace period   | become not ready * |
 //! | down      | at once                  | become not ready   |
 //! | answering | after the grace period   | stay as they are   |
+//!
+//! (*) Only if another node has been ready for a grace period. While all nodes are silent, no other
+//! pods can take the traffic, and marking them would only make requests fail when their node
+//! returns.
 
 mod taints;
 mod zones;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
+use kontiki_apimachinery::version::is_stock_kubelet;
 use kontiki_base::resources::{CONFIG_MAPS, NODES, PODS};
 use kontiki_queries::{NeighbourVerdict, cluster_settings, is_cluster_settings};
 use serde_json::json;
 pub(crate) use zones::Zones;
 
-use crate::framework::nodes::{DISCONNECTED, taints_of, takes_traffic};
+use crate::framework::nodes::{DISCONNECTED, ready_condition, taints_of, takes_traffic};
 use crate::framework::pods;
 use crate::framework::prelude::*;
 
 /// The namespace in the work keys of zones.
 const ZONE_KEY: &str = "zone";
+/// How far a kubelet's clock may be ahead, if the time in its status is to count as a heartbeat.
+const MAX_SKEW_MS: u64 = 10_000;
 /// The conditions that a node reports itself.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
@@ -94,8 +101,18 @@ impl Controller for NodeLifecycle {
             let message = format!("Node {} status is now: NodeNotReady", node.name());
             plan.event(&node, "NodeNotReady", message);
         }
-        if is_lost && verdict != Some(NeighbourVerdict::Answering) {
-            mark_pods_not_ready(view, &node, &mut plan);
+        match verdict {
+            Some(NeighbourVerdict::Down) => mark_pods_not_ready(view, &node, &mut plan),
+            None if is_lost => match zones::others_ready_since_ms(view, node.name()) {
+                Some(since_ms) if since_ms + grace_ms(view) <= view.now_ms => {
+                    mark_pods_not_ready(view, &node, &mut plan);
+                }
+                since_ms => {
+                    let due = since_ms.unwrap_or(view.now_ms) + grace_ms(view);
+                    plan.requeue_after_ms(due - view.now_ms);
+                }
+            },
+            Some(NeighbourVerdict::Answering) | None => {}
         }
         let taints = taints::desired(&node, conditions, view);
         // Skip the edit if possible: it decodes the whole node, and every node is reconciled once
@@ -124,7 +141,7 @@ fn all_if_settings(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 /// How long a node may miss heartbeats before it is marked `Unknown`.
-fn grace_ms(view: &View<'_>) -> u64 {
+pub(super) fn grace_ms(view: &View<'_>) -> u64 {
     cluster_settings(view.snapshot).node_monitor_grace_period.as_millis() as u64
 }
 
@@ -136,11 +153,21 @@ fn cause(node: &Node, verdict: Option<NeighbourVerdict>) -> Cause {
     }
 }
 
-/// A node gets a full grace period from its creation and from each change of leader.
+/// A node gets a full grace period from its creation, and from each change or outage of the leader.
 fn last_heartbeat_ms(view: &View<'_>, node: &Stored<Node>) -> u64 {
     let created = created_ms(&node.metadata);
     let last_heartbeat = (view.heartbeats)(node.name()).unwrap_or(0);
-    last_heartbeat.max(created).max(view.leader_since_ms)
+    let posted = kubelet_status_ms(node).filter(|at_ms| *at_ms <= view.now_ms + MAX_SKEW_MS);
+    last_heartbeat.max(created).max(view.leader_since_ms).max(posted.unwrap_or(0))
+}
+
+/// When a stock kubelet posted the node's status. A kubelet that returns may do so before it renews
+/// its Lease, and must not be marked `Unknown` again in between.
+fn kubelet_status_ms(node: &Node) -> Option<u64> {
+    let info = node.status.as_ref()?.node_info.as_ref()?;
+    let ready = ready_condition(node)
+        .filter(|ready| is_stock_kubelet(&info.kubelet_version) && ready.status != "Unknown")?;
+    ready.last_heartbeat_time.as_ref().map(unix_ms)
 }
 
 /// The status of a condition, empty when there is none.

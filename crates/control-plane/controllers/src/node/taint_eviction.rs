@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use kontiki_apimachinery::scheduling::tolerates;
 use kontiki_base::resources::{NODES, PODS};
 
+use super::lifecycle::grace_ms;
 use crate::framework::nodes::taints_of;
 use crate::framework::pods::{condition, header_node_name, is_finished};
 use crate::framework::prelude::*;
@@ -11,6 +12,9 @@ use crate::framework::prelude::*;
 /// How long pods tolerate a not-ready or unreachable node by default (admission's
 /// `DefaultTolerationSeconds`).
 const DEFAULT_SECONDS: i64 = 300;
+/// The taints that follow a node's `Ready` condition.
+const READINESS_TAINTS: [&str; 2] =
+    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
 pub struct TaintEviction;
 
@@ -36,7 +40,7 @@ impl Controller for TaintEviction {
         if taints.is_empty() || pod.metadata.deletion_timestamp.is_some() || is_finished(&pod) {
             return Ok(plan);
         }
-        match deadline_ms(&pod, &taints) {
+        match deadline_ms(&pod, &taints, view.leader_since_ms + grace_ms(view)) {
             None => {}
             Some(due) if due > view.now_ms => plan.requeue_after_ms(due - view.now_ms),
             Some(_) => evict(view, &pod, &mut plan),
@@ -68,7 +72,10 @@ fn if_tainted(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 /// When the pod must be evicted. `None` if it tolerates all taints forever.
-fn deadline_ms(pod: &Pod, taints: &[Taint]) -> Option<u64> {
+///
+/// A node cannot report its recovery while there is no leader, so the taints for its readiness
+/// evict nothing before `reported_ms`, when it has had the time to do so.
+fn deadline_ms(pod: &Pod, taints: &[Taint], reported_ms: u64) -> Option<u64> {
     let spec = pod.spec.as_ref();
     let tolerations = spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let bound = condition(pod, "PodScheduled").and_then(|it| it.last_transition_time.as_ref());
@@ -79,7 +86,9 @@ fn deadline_ms(pod: &Pod, taints: &[Taint]) -> Option<u64> {
             // The node controller adds a missing `timeAdded`, which triggers another reconcile.
             let since_ms = unix_ms(taint.time_added.as_ref()?).max(bound_ms);
             let tolerated_ms = u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
-            Some(since_ms.saturating_add(tolerated_ms))
+            let is_readiness = READINESS_TAINTS.contains(&taint.key.as_str());
+            let earliest_ms = if is_readiness { reported_ms } else { 0 };
+            Some(since_ms.saturating_add(tolerated_ms).max(earliest_ms))
         }
         Tolerated::No => Some(0),
     });
@@ -93,13 +102,12 @@ enum Tolerated {
 }
 
 fn seconds(tolerations: &[Toleration], taint: &Taint) -> Tolerated {
-    let default_tolerated = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
     match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
         Some(toleration) => match toleration.toleration_seconds {
             Some(seconds) => Tolerated::Seconds(seconds),
             None => Tolerated::Forever,
         },
-        None if default_tolerated.contains(&taint.key.as_str()) => {
+        None if READINESS_TAINTS.contains(&taint.key.as_str()) => {
             Tolerated::Seconds(DEFAULT_SECONDS)
         }
         None => Tolerated::No,
@@ -136,27 +144,33 @@ mod tests {
             serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
         };
         let key = "node.kubernetes.io/unreachable";
-        assert_eq!(deadline_ms(&pod(json!([])), &taints), Some(400_000), "five minutes by default");
+        assert_eq!(
+            deadline_ms(&pod(json!([])), &taints, 0),
+            Some(400_000),
+            "five minutes by default"
+        );
         let forever = json!([{"key": key, "operator": "Exists"}]);
-        assert_eq!(deadline_ms(&pod(forever), &taints), None);
+        assert_eq!(deadline_ms(&pod(forever), &taints, 0), None);
         let short = json!([{"key": key, "operator": "Exists", "tolerationSeconds": 10}]);
-        assert_eq!(deadline_ms(&pod(short.clone()), &taints), Some(110_000));
+        assert_eq!(deadline_ms(&pod(short.clone()), &taints, 0), Some(110_000));
+        let after_outage = deadline_ms(&pod(short.clone()), &taints, 900_000);
+        assert_eq!(after_outage, Some(900_000), "the node may have recovered without a leader");
         let mut late = pod(short.clone());
         let bound = json!({"conditions": [{"type": "PodScheduled", "status": "True",
             "lastTransitionTime": "1970-01-01T01:00:00Z"}]});
         late.status = serde_json::from_value(bound).unwrap();
         assert_eq!(
-            deadline_ms(&late, &taints),
+            deadline_ms(&late, &taints, 0),
             Some(3_610_000),
             "the pod was scheduled after the taint was added"
         );
         let mut undated = taints.clone();
         undated[0].time_added = None;
-        assert_eq!(deadline_ms(&pod(short), &undated), None);
+        assert_eq!(deadline_ms(&pod(short), &undated, 0), None);
         let other: Vec<Taint> =
             serde_json::from_value(json!([{"key": "maintenance", "effect": "NoExecute"}])).unwrap();
         assert_eq!(
-            deadline_ms(&pod(json!([])), &other),
+            deadline_ms(&pod(json!([])), &other, 0),
             Some(0),
             "an untolerated taint evicts at once"
         );

@@ -1,5 +1,6 @@
 //! Nodes without heartbeats: the neighbours' verdicts, the grace period, and `out-of-service`.
 
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_controllers::NeighbourVerdict;
 use serde_json::{Value, json};
 
@@ -82,6 +83,49 @@ fn disconnected_node_keeps_its_traffic_until_it_is_down() {
     assert_eq!(traffic(&world), (false, 1));
     world.advance(1_000);
     assert!(is_evicted(&world));
+}
+
+fn report_ready(world: &mut World, name: &str) {
+    let now = rfc3339(world.now_ms);
+    world.edit_and_settle("nodes", "", name, |node| {
+        node["status"]["conditions"] = json!([{"type": "Ready", "status": "True",
+            "lastHeartbeatTime": now, "lastTransitionTime": now}]);
+    });
+}
+
+#[test]
+fn pods_stay_ready_while_no_node_is_ready() {
+    let mut world = with_lost_node();
+    let is_pod_ready = |world: &World| {
+        world.list("pods", "default").remove(0)["status"]["conditions"][0]["status"] == "True"
+    };
+    world.edit_and_settle("nodes", "", "n2", |node| {
+        node["status"]["conditions"][0]["status"] = json!("False");
+    });
+    world.advance(100_000);
+    assert_eq!(ready_condition(&world)["status"], "Unknown");
+    assert!(is_pod_ready(&world));
+    report_ready(&mut world, "n2");
+    world.advance(39_000);
+    assert!(is_pod_ready(&world), "the other nodes get a grace period to return too");
+    world.advance(1_000);
+    assert!(!is_pod_ready(&world));
+}
+
+#[test]
+fn status_of_a_stock_kubelet_counts_as_a_heartbeat() {
+    let mut world = with_lost_node();
+    world.advance(40_000);
+    report_ready(&mut world, "n1");
+    assert_eq!(ready_condition(&world)["status"], "Unknown", "an agent needs its session");
+    world.edit_and_settle("nodes", "", "n1", |node| {
+        node["status"]["nodeInfo"] = json!({"kubeletVersion": "v1.34.0"});
+    });
+    report_ready(&mut world, "n1");
+    world.advance(39_000);
+    assert_eq!(ready_condition(&world)["status"], "True");
+    world.advance(1_000);
+    assert_eq!(ready_condition(&world)["status"], "Unknown");
 }
 
 #[test]

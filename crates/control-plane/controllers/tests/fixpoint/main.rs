@@ -342,6 +342,7 @@ fn unreachable_node_is_evicted_unless_all_nodes_are_down() {
 #[test]
 fn pods_are_marked_not_ready_only_without_heartbeats() {
     let mut world = with_deployment(1);
+    world.add_node("n2");
     let ready = |world: &World| {
         let pod = world.list("pods", "default").remove(0);
         pod["status"]["conditions"][0]["status"].clone()

@@ -1,6 +1,6 @@
 //! Limits the rate of evictions: in each zone, one node at a time gets its NoExecute taint.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
@@ -75,6 +75,8 @@ pub struct Zones {
     seen: Collection,
     /// Only zones with nodes.
     by_name: BTreeMap<String, Zone>,
+    /// The ready nodes of all zones, by the time at which they became ready.
+    ready: BTreeSet<(u64, Arc<str>)>,
 }
 
 #[derive(Default)]
@@ -102,12 +104,16 @@ impl Zones {
                 zone.num_nodes -= 1;
                 zone.num_ready -= usize::from(ready(&node) == "True");
                 zone.unhealthy.remove(node.name());
+                self.ready.remove(&(transition_ms(&node), Arc::clone(&node.object.key.name)));
             }
             if let Some(node) = new.and_then(|new| view.try_decode::<Node>(Arc::clone(new))) {
                 let zone = self.by_name.entry(name(labels(&node.object))).or_default();
                 let is_ready = ready(&node) == "True";
                 zone.num_nodes += 1;
                 zone.num_ready += usize::from(is_ready);
+                if is_ready {
+                    self.ready.insert((transition_ms(&node), Arc::clone(&node.object.key.name)));
+                }
                 if !is_ready || taints_of(&node).iter().any(taints::evicts) {
                     zone.unhealthy.insert(Arc::clone(&node.object.key.name), node);
                 }
@@ -116,6 +122,13 @@ impl Zones {
         self.by_name.retain(|_, zone| zone.num_nodes > 0);
         self.seen = current;
     }
+}
+
+/// Since when a node other than `name` has been ready. `None` if none is.
+pub fn others_ready_since_ms(view: &View<'_>, name: &str) -> Option<u64> {
+    let mut zones = view.indexes.zones.borrow_mut();
+    zones.catch_up(view);
+    zones.ready.iter().find(|(_, other)| **other != *name).map(|(since_ms, _)| *since_ms)
 }
 
 /// Taints at most one node of the zone.
