@@ -6,4 +6,5 @@ mod client;
 mod cluster_settings;
 mod headers;
 mod hostile;
+mod kubelet;
 mod server;

@@ -127,8 +127,8 @@ async fn own_node(server: &TestServer) -> Result<()> {
     Ok(())
 }
 
-/// The server never dials an address that a node reports: it reaches agents through the streams
-/// that they opened.
+/// The server never dials an address that an agent's node reports: it reaches agents through the
+/// streams that they opened.
 async fn addresses(server: &TestServer) -> Result<()> {
     populate(server).await?;
     let trap = TcpListener::bind("127.0.0.1:0").await?;

@@ -39,7 +39,7 @@ use directory::Addresses;
 use futures::future::LocalBoxFuture;
 pub use identity::next_cluster_id;
 use kontiki_apiserver::extensions::outbound::{Direct, OutboundOptions, ThroughNodes};
-use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
+use kontiki_apiserver::{ApiServer, KubeletOptions, Kubelets, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
@@ -144,16 +144,17 @@ impl Replica {
         authorities.set_addresses(Addresses::current(&config, &consensus));
         authorities.write_kubeconfig()?;
         let dispatcher = dispatcher(&config, &consensus)?;
+        let kubelets = kubelets(&config, &consensus, &dispatcher);
         let audit_log = AuditLog::start(&config)?;
         let api = ApiServer::new(
             consensus.clone(),
             kontiki_apiserver::Options {
                 components: Arc::new(components::ReplicaHealth::new(&consensus)),
                 auditor: audit_log.as_ref().map(|log| log.auditor.clone()),
-                ..api_options(&config, &authorities, &authentication, &dispatcher)?
+                ..api_options(&config, &authorities, &authentication, &dispatcher, &kubelets)?
             },
         );
-        renew::set_front_proxy_identity(&authorities, &api)?;
+        renew::set_client_identities(&authorities, &api, &kubelets)?;
         authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
         let volumes = backup::VolumeBackups::new(backups.as_ref(), &config.name, &api, &consensus);
         let rest = rest(&config, build, &consensus, &contact, &api, &volumes);
@@ -210,7 +211,7 @@ impl Replica {
             settings.clone().before(consensus.clone(), running)
         });
         let trimming = watch_history::trim(api.clone());
-        let renewal = renew::run(config, authorities, cert, consensus.clone(), api);
+        let renewal = renew::run(config, authorities, cert, consensus.clone(), api, kubelets);
         let mut housekeeping = vec![
             spawn(TaskKind::Housekeeping, format::run(consensus.clone())),
             spawn(TaskKind::Housekeeping, history::expire(consensus.clone())),
@@ -373,6 +374,7 @@ fn api_options(
     authorities: &Authorities,
     authentication: &Authentication,
     dispatcher: &Arc<Dispatcher>,
+    kubelets: &Arc<Kubelets>,
 ) -> Result<kontiki_apiserver::Options> {
     let services = config.service_network()?;
     Ok(kontiki_apiserver::Options {
@@ -382,12 +384,12 @@ fn api_options(
             TokenIssuer::from_pem(&authorities.current().token_key_pem)
                 .with_context(|| format!("failed to load {}", kontiki_pki::TOKEN_KEY))?,
         ),
-        node_tunnel: dispatcher.clone(),
+        node_tunnel: kubelets.clone(),
         liveness: dispatcher.clone(),
         outbound: OutboundOptions {
             allow_loopback: config.allow_loopback_extensions,
             dialer: match config.pod_relay {
-                Some(_) => Arc::new(ThroughNodes(dispatcher.clone())),
+                Some(_) => Arc::new(ThroughNodes(kubelets.clone())),
                 None => Arc::new(Direct),
             },
         },
@@ -410,6 +412,20 @@ fn dispatcher(config: &ServerConfig, consensus: &Consensus) -> Result<Arc<Dispat
             ..kontiki_dispatcher::Options::default()
         },
     ))
+}
+
+fn kubelets(
+    config: &ServerConfig,
+    consensus: &Consensus,
+    dispatcher: &Arc<Dispatcher>,
+) -> Arc<Kubelets> {
+    let listening =
+        [Some(config.listen), Some(config.peer_listen), config.shared_listen, config.pod_listen];
+    let options = KubeletOptions {
+        allow_loopback: config.allow_loopback_extensions,
+        own_ports: listening.into_iter().flatten().map(|address| address.port()).collect(),
+    };
+    Arc::new(Kubelets::new(dispatcher.clone(), consensus.store().clone(), options))
 }
 
 fn manager_options(
@@ -459,10 +475,8 @@ fn manager_options(
             }
         }),
         verdicts: dispatcher.neighbour_verdicts(),
-        // A node gets a full grace period after an outage, as after a change of leader.
-        heartbeats: Arc::new(move |node| {
-            dispatcher.last_heartbeat_unix_ms(node).max(Some(outages.last_unix_ms()))
-        }),
+        heartbeats: Arc::new(move |node| dispatcher.last_heartbeat_unix_ms(node)),
+        last_outage: Arc::new(move || outages.last_unix_ms()),
         admission: Arc::new(api.clone()),
         service_ranges: api.options().service_ranges.clone(),
         profiles: profiles.map(scheduling::profile).collect::<Result<_>>()?,

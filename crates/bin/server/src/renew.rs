@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::extensions::outbound::Identity;
+use kontiki_apiserver::{ApiServer, KUBELET_CLIENT, Kubelets};
 use kontiki_base::metrics::METRICS;
 use kontiki_config::ServerConfig;
 use kontiki_consensus::Consensus;
-use kontiki_pki::ClockSteps;
+use kontiki_pki::{CertKeyPair, ClockSteps, Subject};
 use kontiki_rest::tls::ServerCert;
 use kontiki_state::command::CONFIGURATION;
 use tokio::time::{sleep, timeout};
@@ -27,6 +27,7 @@ pub async fn run(
     cert: Arc<ServerCert>,
     consensus: Consensus,
     api: ApiServer,
+    kubelets: Arc<Kubelets>,
 ) {
     let (changed, _subscription) = crate::setting::watch(&consensus, CONFIGURATION);
     let mut clock_steps = ClockSteps::start();
@@ -34,7 +35,7 @@ pub async fn run(
         loop {
             // Renew right at startup too: a rotation step may have been interrupted, or taken while
             // this replica was down.
-            let renewed = renew(&config, &authorities, &cert, &consensus, &api);
+            let renewed = renew(&config, &authorities, &cert, &consensus, &api, &kubelets);
             if let Err(error) = renewed {
                 tracing::error!("failed to renew the certificates: {error:#}");
                 sleep(RETRY).await;
@@ -59,6 +60,7 @@ fn renew(
     cert: &ServerCert,
     consensus: &Consensus,
     api: &ApiServer,
+    kubelets: &Kubelets,
 ) -> Result<()> {
     authorities.follow(&consensus.store().snapshot())?;
     authorities.set_addresses(Addresses::current(config, consensus));
@@ -67,18 +69,27 @@ fn renew(
     cert.renew(&gateway.cert_pem, &gateway.key_pem)?;
     consensus.renew_peer_tls(&authorities.peer_tls(consensus.id())?)?;
     authorities.write_kubeconfig()?;
-    set_front_proxy_identity(authorities, api)?;
+    set_client_identities(authorities, api, kubelets)?;
     authorities.mark_in_use(&signers);
     let earliest = authorities.expiries().map(|(_, unix_s)| unix_s).min();
     METRICS.certificate_expires_seconds.set(earliest.unwrap_or(0).unsigned_abs());
     Ok(())
 }
 
-/// Sets the client certificate that the API server presents to aggregated API servers.
-pub fn set_front_proxy_identity(authorities: &Authorities, api: &ApiServer) -> Result<()> {
-    let pair = authorities.front_proxy_pair()?;
-    let identity = Identity::from_pem(pair.cert_pem.as_bytes(), pair.key_pem.as_bytes())
+/// Sets the client certificates that the API server presents to aggregated API servers and to
+/// kubelets. The latter is only kept in memory.
+pub fn set_client_identities(
+    authorities: &Authorities,
+    api: &ApiServer,
+    kubelets: &Kubelets,
+) -> Result<()> {
+    let load =
+        |pair: CertKeyPair| Identity::from_pem(pair.cert_pem.as_bytes(), pair.key_pem.as_bytes());
+    let front_proxy = load(authorities.front_proxy_pair()?)
         .context("failed to load the client certificate for aggregated API servers")?;
-    api.aggregation().set_identity(identity);
-    Ok(())
+    api.aggregation().set_identity(front_proxy);
+    let subject = Subject { name: KUBELET_CLIENT.to_owned(), client: true, ..Subject::default() };
+    let identity = load(authorities.current().api.issue(&subject)?)
+        .context("failed to load the client certificate for kubelets")?;
+    kubelets.set_identity(&identity).context("failed to use the client certificate for kubelets")
 }

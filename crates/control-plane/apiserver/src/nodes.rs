@@ -1,7 +1,8 @@
-//! What the API server gets from nodes: streams to their agents, heartbeat times and the Leases
-//! that show them, and resource metrics.
+//! What the API server gets from nodes: streams to their agents or kubelets, heartbeat times
+//! and the Leases that show them, and resource metrics.
 
 pub(crate) mod heartbeats;
+pub(crate) mod kubelets;
 pub(crate) mod leases;
 pub(crate) mod metrics;
 pub(crate) mod tunnel;

@@ -25,6 +25,7 @@ use x509_parser::prelude::X509Certificate;
 
 pub use self::connections::{OpenConnections, TrackedIo};
 use crate::authn::{ClientCert, user_of_cert};
+use crate::nodes::kubelets::KUBELET_CLIENT;
 use crate::request::User;
 use crate::server::ApiServer;
 
@@ -276,6 +277,11 @@ impl ApiServer {
     /// The user of a certificate that passes [`Self::check_certificate`].
     pub fn user_of_checked_cert(&self, cert: &ClientCert) -> Result<User, Status> {
         self.check_certificate(cert)?;
+        // A node decides where replicas present this certificate, so it must not open the API.
+        if cert.name() == Some(KUBELET_CLIENT) {
+            let message = format!("the certificate of {KUBELET_CLIENT:?} is only for kubelets");
+            return Err(Status::new(Reason::Unauthorized, message));
+        }
         user_of_cert(cert, self.now_unix_ms())
             .ok_or_else(|| Status::new(Reason::Unauthorized, "Unauthorized"))
     }

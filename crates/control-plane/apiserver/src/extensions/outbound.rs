@@ -33,7 +33,7 @@ pub(crate) mod tests;
 mod through_nodes;
 
 pub use dial::{Address, Dialer, Direct, Io};
-pub(crate) use guard::is_forbidden;
+pub(crate) use guard::{forbidden_reason, is_forbidden};
 pub use kontiki_outbound::{Error, Identity, Trust, http1_builder, read_body};
 pub(crate) use peer::parse_ca_bundle;
 pub use peer::{Destination, Peer};

@@ -17,12 +17,10 @@ use tokio_rustls::TlsConnector;
 
 use super::connect::{NodeStreamRequest, node_of};
 use crate::extensions::outbound::{Address, Io, choose_endpoint, is_forbidden, service_port_name};
+use crate::nodes::kubelets;
 use crate::nodes::tunnel::{NodeRequest, PodPort, TunnelIo};
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
-
-/// The kubelet's port. Agents do not listen on it, but clients use it to address them.
-const KUBELET_PORT: u16 = 10250;
 
 /// The destination of a proxied request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +116,7 @@ impl ApiServer {
                 }
             },
         };
-        // The tunnel to an agent is already encrypted.
+        // The connection to an agent or kubelet is already encrypted.
         let is_agent = matches!(&way, ProxyRoute::Node(to) if to.request == NodeRequest::Http);
         Ok(ProxyTarget { route: way, is_tls: named.is_tls && !is_agent })
     }
@@ -208,19 +206,16 @@ fn check(address: IpAddr) -> Result<(), Status> {
     Ok(())
 }
 
-/// The route to a port of a node. The kubelet's port leads to the agent, and others are dialed
-/// directly.
+/// The route to a port of a node. The port of the kubelet API leads to the agent or kubelet,
+/// and others are dialed directly.
 fn node_port(name: &str, node: &Node, port: u16) -> Result<ProxyRoute, Status> {
-    if port == KUBELET_PORT {
+    if port == kubelets::DEFAULT_PORT || Some(port) == kubelets::reported_port(node) {
         return Ok(ProxyRoute::Node(NodeStreamRequest {
             node: name.to_owned(),
             request: NodeRequest::Http,
         }));
     }
-    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    let internal = addresses
-        .filter(|address| address.type_ == "InternalIP")
-        .find_map(|address| address.address.parse::<IpAddr>().ok())
+    let internal = kubelets::address_of(node, "InternalIP")
         .ok_or_else(|| unavailable(format!("no preferred addresses found for node {name:?}")))?;
     check(internal)?;
     Ok(ProxyRoute::Direct(SocketAddr::new(internal, port)))

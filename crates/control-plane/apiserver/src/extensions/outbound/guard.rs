@@ -7,7 +7,7 @@ use std::net::IpAddr;
 const METADATA: &[&str] = &["fd00:ec2::254", "100.100.100.200", "192.0.0.192"];
 
 /// The reason why an address is forbidden, if it is.
-pub(super) fn forbidden_reason(ip: IpAddr, allow_loopback: bool) -> Option<&'static str> {
+pub(crate) fn forbidden_reason(ip: IpAddr, allow_loopback: bool) -> Option<&'static str> {
     let ip = ip.to_canonical();
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
