@@ -30,7 +30,7 @@ const MAX_STUB_SERVERS: usize = 8;
 type Parser = fn(&mut ClusterSettings, &str) -> Result<(), Error>;
 
 /// The keys of the ConfigMap.
-const KEYS: [(&str, Parser); 12] = [
+const KEYS: [(&str, Parser); 14] = [
     ("access-log", |it, text| set(&mut it.access_log, boolean(text))),
     ("acme-ca-bundle", |it, text| set(&mut it.acme_ca_bundle, ca_bundle(text).map(Some))),
     ("acme-email", |it, text| set(&mut it.acme_email, email(text).map(Some))),
@@ -49,6 +49,12 @@ const KEYS: [(&str, Parser); 12] = [
         set(&mut it.node_monitor_grace_period, grace_period(text))
     }),
     ("reserved-hosts", |it, text| set(&mut it.reserved_hosts, reserved_hosts(text))),
+    ("service-account-issuer", |it, text| {
+        set(&mut it.service_account_issuer, issuer_url(text).map(Some))
+    }),
+    ("service-account-jwks-uri", |it, text| {
+        set(&mut it.service_account_jwks_uri, https_url(text).map(Some))
+    }),
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,6 +79,10 @@ pub struct ClusterSettings {
     pub node_monitor_grace_period: Duration,
     pub default_not_ready_toleration_s: i64,
     pub default_unreachable_toleration_s: i64,
+    /// The `iss` claim of new ServiceAccount tokens.
+    pub service_account_issuer: Option<String>,
+    /// Where the discovery document says that the keys of those tokens are.
+    pub service_account_jwks_uri: Option<String>,
 }
 
 /// The built-in components that are turned off, so that add-ons can take their place.
@@ -120,6 +130,8 @@ impl Default for ClusterSettings {
             node_monitor_grace_period: Duration::from_secs(40),
             default_not_ready_toleration_s: 300,
             default_unreachable_toleration_s: 300,
+            service_account_issuer: None,
+            service_account_jwks_uri: None,
         }
     }
 }
@@ -189,16 +201,32 @@ fn grace_period(text: &str) -> Result<Duration, Error> {
         .ok_or_else(|| invalid(text, "a duration from 15s to 1h"))
 }
 
-fn issuer(text: &str) -> Result<Issuer, Error> {
+fn https_url(text: &str) -> Result<String, Error> {
+    const MAX_BYTES: usize = 2048;
     let is_url = text.strip_prefix("https://").is_some_and(|rest| {
         !rest.starts_with('/') && !rest.is_empty() && rest.bytes().all(|it| it.is_ascii_graphic())
     });
+    if !is_url || text.len() > MAX_BYTES {
+        return Err(invalid(text, "an https:// URL"));
+    }
+    Ok(text.to_owned())
+}
+
+/// OpenID discovery appends a path to the issuer.
+fn issuer_url(text: &str) -> Result<String, Error> {
+    if text.contains(['?', '#']) {
+        return Err(invalid(text, "an https:// URL without a query or a fragment"));
+    }
+    https_url(text)
+}
+
+fn issuer(text: &str) -> Result<Issuer, Error> {
     match text {
         "none" => Ok(Issuer::Disabled),
         "local" => Ok(Issuer::Local),
         "letsencrypt" => Ok(Issuer::Acme(LETS_ENCRYPT.to_owned())),
         "letsencrypt-staging" => Ok(Issuer::Acme(LETS_ENCRYPT_STAGING.to_owned())),
-        _ if is_url => Ok(Issuer::Acme(text.to_owned())),
+        _ if https_url(text).is_ok() => Ok(Issuer::Acme(text.to_owned())),
         _ => Err(invalid(
             text,
             "letsencrypt, letsencrypt-staging, local, none, or the https:// URL of an ACME directory",

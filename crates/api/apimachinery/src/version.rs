@@ -11,3 +11,8 @@ pub const PROBE_USER_AGENT: &str = "kube-probe/1.37";
 pub fn is_agent_of_1_35(kubelet_version: &str) -> bool {
     kubelet_version.starts_with("v1.35.0-kontiki.")
 }
+
+/// Whether a Node's `kubeletVersion` belongs to Kubernetes' own kubelet instead of an agent.
+pub fn is_stock_kubelet(kubelet_version: &str) -> bool {
+    !kubelet_version.is_empty() && !kubelet_version.contains("-kontiki")
+}

@@ -57,6 +57,8 @@ fn invalid_value_keeps_the_default_and_names_the_cause() {
         ("disable", "ingress traefik", "\"traefik\": expected load-balancer"),
         ("dns-hosts", "nas.home 10.0.0.1", "\"nas.home\": expected an IP address"),
         ("dns-stub-domains", "corp", "a domain and the addresses"),
+        ("service-account-issuer", "https://id.test/?a", "without a query"),
+        ("service-account-jwks-uri", "http://id.test/keys", "an https:// URL"),
         ("reserved-hosts", "shop.test Blue", "the name of a namespace"),
         ("node-monitor-grace-period", "5s", "from 15s to 1h"),
         ("default-unreachable-toleration-seconds", "-1", "a number of seconds"),

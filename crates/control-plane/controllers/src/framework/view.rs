@@ -69,7 +69,7 @@ pub struct View<'a> {
     pub heartbeats: &'a dyn Fn(&str) -> Option<u64>,
     /// What other nodes know about the nodes whose heartbeats are missing.
     pub verdicts: &'a NeighbourVerdicts,
-    /// When this replica became leader: nodes get a full grace period from then on.
+    /// Since when this replica has led without an outage: nodes get a full grace period from then.
     pub leader_since_ms: u64,
     pub settings: &'a Settings,
     /// The built-in kinds and those that the snapshot's CRDs define.
