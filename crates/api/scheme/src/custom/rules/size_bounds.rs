@@ -12,6 +12,8 @@ use crate::custom::structural::{META_FIELDS, Structural};
 const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 /// `""`, `[]`, `{}`.
 const EMPTY_BYTES: u64 = 2;
+/// The 253 characters of a name, counted like a `maxLength`.
+const NAME_BYTES: u64 = 253 * 4;
 const DURATION_BYTES: (u64, u64) = (3, 32);
 const DATE_BYTES: u64 = 12;
 const DATE_TIME_BYTES: (u64, u64) = (21, 32);
@@ -113,7 +115,24 @@ fn object(schema: &Structural, is_resource: bool) -> Measurement {
         fields.insert("kind".to_owned(), any());
         fields.insert("metadata".to_owned(), container(0, metadata).extent);
     }
+    if is_resource && let Some(metadata) = fields.get_mut("metadata") {
+        limit_names(metadata, schema.properties.get("metadata"));
+    }
     Measurement { min_bytes, ..container(0, ChildBounds::Fields(fields)) }
+}
+
+/// Limits `name` and `generateName` to the length of a name, or to the lower limit that the schema
+/// of `metadata` declares.
+fn limit_names(metadata: &mut SizeBounds, schema: Option<&Structural>) {
+    let ChildBounds::Fields(fields) = &mut metadata.children else {
+        return;
+    };
+    for name in METADATA_FIELDS {
+        let declared = schema.and_then(|schema| schema.properties.get(name));
+        if let Some(bounds) = fields.get_mut(name) {
+            bounds.max = declared.map_or(NAME_BYTES, |it| text(it).extent.max.min(NAME_BYTES));
+        }
+    }
 }
 
 /// `maxLength` counts characters, which take up to four bytes each.
@@ -165,5 +184,28 @@ mod tests {
         assert_eq!(max(map), 3_145_726 / 8);
         let item = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}}});
         assert_eq!(max(json!({"type": "array", "items": item})), 3_145_726 / 13);
+    }
+
+    #[test]
+    fn names_of_a_resource_are_bounded() {
+        fn field(bounds: &SizeBounds, name: &str) -> SizeBounds {
+            let ChildBounds::Fields(fields) = &bounds.children else {
+                panic!("the parent of {name} is not an object");
+            };
+            fields[name].clone()
+        }
+        let names = |properties: serde_json::Value, is_resource: bool| {
+            let schema = json!({"type": "object", "properties": properties});
+            let bounds = size_bounds(&Structural::from_json(&schema), is_resource);
+            METADATA_FIELDS.map(|name| field(&field(&bounds, "metadata"), name).max)
+        };
+        let string = json!({"type": "string"});
+        let metadata = json!({"type": "object", "properties": {
+            "name": {"type": "string", "maxLength": 10}, "generateName": string}});
+        assert_eq!(names(json!({}), true), [1012, 1012]);
+        assert_eq!(names(json!({"metadata": metadata}), true), [40, 1012]);
+        let declared = json!({"apiVersion": string, "kind": string, "metadata": metadata});
+        assert_eq!(names(declared.clone(), true), [40, 1012]);
+        assert_eq!(names(declared, false), [40, 3_145_726], "not the metadata of a resource");
     }
 }
