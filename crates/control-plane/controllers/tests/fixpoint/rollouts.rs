@@ -1,9 +1,59 @@
-//! Deployments after a completed rollout, and EndpointSlices when a Service's ports change.
+//! Deployments after a completed or stuck rollout, and EndpointSlices when ports change.
 
 use serde_json::{Value, json};
 
-use crate::with_node;
-use crate::world::{World, deployment};
+use crate::workloads::set_image;
+use crate::world::{World, deployment, template};
+use crate::{with_deployment, with_node};
+
+/// A Deployment of two replicas whose rolling update from `v1` to `broken` cannot finish.
+fn with_stuck_rollout() -> World {
+    let mut world = with_deployment(2);
+    world.kubelet = false;
+    set_image(&mut world, "deployments.apps", "web", "broken");
+    world.settle();
+    assert_eq!(active_sets(&world), [json!(["broken", 2]), json!(["v1", 1])]);
+    world
+}
+
+/// The image and the size of each ReplicaSet that has replicas.
+fn active_sets(world: &World) -> Vec<Value> {
+    let mut sets: Vec<Value> = world
+        .list("replicasets.apps", "default")
+        .iter()
+        .map(|set| &set["spec"])
+        .filter(|spec| spec["replicas"] != 0)
+        .map(|spec| json!([spec["template"]["spec"]["containers"][0]["image"], spec["replicas"]]))
+        .collect();
+    sets.sort_by_key(Value::to_string);
+    sets
+}
+
+#[test]
+fn stuck_rollout_continues_when_strategy_and_replicas_change_together() {
+    for (image, replicas) in [("v2", 3), ("v2", 1), ("v1", 3), ("broken", 3)] {
+        let mut world = with_stuck_rollout();
+        world.edit_and_settle("deployments.apps", "default", "web", |web| {
+            web["spec"]["strategy"] = json!({"type": "Recreate"});
+            web["spec"]["template"] = template("web", image);
+            web["spec"]["replicas"] = json!(replicas);
+        });
+        world.kubelet = true;
+        world.settle();
+        assert_eq!(active_sets(&world), [json!([image, replicas])]);
+    }
+}
+
+#[test]
+fn paused_recreate_deployment_scales_several_active_sets() {
+    let mut world = with_stuck_rollout();
+    world.edit_and_settle("deployments.apps", "default", "web", |web| {
+        web["spec"]["strategy"] = json!({"type": "Recreate"});
+        web["spec"]["paused"] = json!(true);
+        web["spec"]["replicas"] = json!(6);
+    });
+    assert_eq!(active_sets(&world), [json!(["broken", 4]), json!(["v1", 2])]);
+}
 
 #[test]
 fn unready_pod_after_a_rollout_causes_no_hot_loop() {

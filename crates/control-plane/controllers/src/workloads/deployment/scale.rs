@@ -5,9 +5,17 @@ use super::Reconciler;
 use super::replica_sets::WorkingSet;
 
 impl Reconciler<'_> {
-    /// Whether `spec.replicas` changed since the active sets were last scaled.
+    /// Whether a change of `spec.replicas` has to be applied before the rollout goes on. With
+    /// `Recreate`, several active sets are the remains of a rolling update. Scaling them would only
+    /// start pods that the rollout deletes next.
     pub fn is_scaling_event(&mut self) -> bool {
         self.sync_revision(false);
+        let num_active = self.sets().filter(|set| set.replicas() > 0).count();
+        self.has_changed_replicas() && !(self.recreate() && num_active > 1)
+    }
+
+    /// Whether `spec.replicas` changed since the active sets were last scaled.
+    fn has_changed_replicas(&self) -> bool {
         let replicas = self.replicas();
         self.sets().any(|set| {
             set.replicas() > 0
@@ -45,7 +53,9 @@ impl Reconciler<'_> {
                     self.scale_set(false, idx, 0);
                 }
             }
-            _ if !self.recreate() => self.scale_in_proportion(active, new_active),
+            _ if !self.recreate() || self.has_changed_replicas() => {
+                self.scale_in_proportion(active, new_active);
+            }
             _ => {}
         }
     }
