@@ -1,9 +1,10 @@
 //! Properties of pods that several controllers need: whether a pod is active, ready or available,
 //! and the order in which pods are deleted.
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kontiki_apimachinery::meta::annotation;
+use kontiki_apimachinery::pod::sidecars::is_sidecar;
 use kontiki_apimachinery::pod::{HasPhase, PodPhase, node_name};
 use kontiki_apimachinery::time::unix_ms;
 use kontiki_registry::pod_header::constraints_digest;
@@ -152,12 +153,10 @@ impl Readiness {
 }
 
 /// The time when a pod finished, as far as it is known (upstream's `getFinishedTime`): the end of
-/// its last container, or when it was no longer ready, or when it was deleted. For a pod that its
-/// node refused, it is the creation time.
+/// its last container or sidecar, or when it was no longer ready, or when it was deleted. For a pod
+/// that its node refused, it is the creation time.
 pub fn finished_ms(pod: &Pod) -> u64 {
-    let status = pod.status.as_ref();
-    let containers = status.and_then(|status| status.container_statuses.as_ref());
-    let ends = containers.into_iter().flatten().map(|container| {
+    let ends = regular_statuses(pod).chain(sidecar_statuses(pod)).map(|container| {
         container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(unix_ms)
     });
     let last_end = || ends.collect::<Option<Vec<u64>>>()?.into_iter().max();
@@ -175,10 +174,24 @@ pub fn finished_ms(pod: &Pod) -> u64 {
     finished.unwrap_or_else(created)
 }
 
-/// The highest restart count among the containers.
-fn restarts(pod: &Pod) -> i32 {
-    let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
-    statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
+fn regular_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten())
+}
+
+fn sidecar_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let statuses = pod.status.iter().flat_map(|it| it.init_container_statuses.iter().flatten());
+    statuses.filter(move |status| {
+        let mut inits = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+        inits.any(|container| container.name == status.name && is_sidecar(container))
+    })
+}
+
+/// The highest restart count among the regular containers and, to break ties, among the sidecars.
+fn restarts(pod: &Pod) -> (i32, i32) {
+    (
+        regular_statuses(pod).map(|status| status.restart_count).max().unwrap_or(0),
+        sidecar_statuses(pod).map(|status| status.restart_count).max().unwrap_or(0),
+    )
 }
 
 /// `controller.kubernetes.io/pod-deletion-cost`.
@@ -302,5 +315,40 @@ mod tests {
         assert_eq!(Readiness::of(&pod).available_in_ms(0, hour_before), Some(0));
         assert_eq!(Readiness::of(&pod).available_in_ms(5, since + 1000), Some(4000));
         assert_eq!(Readiness::of(&pod).available_in_ms(5, since + 6000), Some(0));
+    }
+
+    /// A pod whose init container, sidecar and regular container have these restart counts. The
+    /// sidecar has ended last, after 30 s.
+    fn pod_with_sidecar(uid: &str, [init, sidecar, regular]: [i32; 3]) -> Pod {
+        let status = |name: &str, restarts: i32, second: u8| {
+            let ended = format!("1970-01-01T00:00:{second}Z");
+            json!({"name": name, "image": "", "imageID": "", "ready": false,
+                "restartCount": restarts,
+                "state": {"terminated": {"exitCode": 1, "finishedAt": ended}}})
+        };
+        let pod = json!({
+            "metadata": {"uid": uid},
+            "spec": {
+                "initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}],
+                "containers": [{"name": "c"}],
+            },
+            "status": {
+                "initContainerStatuses": [status("i", init, 10), status("s", sidecar, 30)],
+                "containerStatuses": [status("c", regular, 20)],
+            },
+        });
+        serde_json::from_value(pod).unwrap()
+    }
+
+    #[test]
+    fn pod_finishes_with_its_last_sidecar() {
+        assert_eq!(finished_ms(&pod_with_sidecar("a", [0, 0, 0])), 30_000);
+    }
+
+    #[test]
+    fn restarts_of_sidecars_break_ties_in_the_order_of_deletion() {
+        let rank = |uid, restarts| deletion_rank(&pod_with_sidecar(uid, restarts), 0, 0);
+        assert!(rank("b", [0, 1, 0]) < rank("a", [5, 0, 0]));
+        assert!(rank("b", [0, 0, 1]) < rank("a", [0, 5, 0]));
     }
 }

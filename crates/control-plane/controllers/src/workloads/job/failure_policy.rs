@@ -55,7 +55,8 @@ fn matching_exit(
 ) -> Option<(String, i32)> {
     let status = pod.status.as_ref()?;
     let inits = status.init_container_statuses.iter().flatten();
-    let mut containers = inits.chain(status.container_statuses.iter().flatten());
+    // Regular containers come first, because sidecars often fail only as a result of being stopped.
+    let mut containers = status.container_statuses.iter().flatten().chain(inits);
     containers.find_map(|container| {
         let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
         let named = requirement.container_name.as_ref().is_none_or(|name| *name == container.name);
@@ -63,4 +64,31 @@ fn matching_exit(
         let matches = if requirement.operator == "In" { listed } else { !listed };
         (named && code != 0 && matches).then(|| (container.name.clone(), code))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn exit_of_a_regular_container_is_reported_before_that_of_a_sidecar() {
+        let exited = |name: &str, code: i32| {
+            json!([{"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0,
+                "state": {"terminated": {"exitCode": code}}}])
+        };
+        let requirement = PodFailurePolicyOnExitCodesRequirement {
+            container_name: None,
+            operator: "NotIn".into(),
+            values: vec![42],
+        };
+        for (code, expected) in [(1, ("main", 1)), (42, ("sidecar", 143))] {
+            let status = json!({"initContainerStatuses": exited("sidecar", 143),
+                "containerStatuses": exited("main", code)});
+            let pod: Pod = serde_json::from_value(json!({"status": status})).unwrap();
+            let (name, found) = matching_exit(&requirement, &pod).unwrap();
+            assert_eq!((name.as_str(), found), expected);
+        }
+    }
 }
