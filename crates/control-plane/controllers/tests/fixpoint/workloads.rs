@@ -226,6 +226,29 @@ fn on_delete_strategy_updates_only_deleted_pods() {
     world.delete_and_settle("pods", "default", "db-0");
     assert_eq!(pods(&world)["db-0"], "v2");
     assert_eq!(pods(&world)["db-1"], "v1");
+    let partly = status(&world, SETS, "db");
+    assert_ne!(partly["currentRevision"], partly["updateRevision"]);
+    world.delete_and_settle("pods", "default", "db-1");
+    let done = status(&world, SETS, "db");
+    assert_eq!(done["currentRevision"], done["updateRevision"]);
+}
+
+#[test]
+fn claim_of_another_controller_is_released() {
+    let mut world = with_node();
+    let mut set = stateful_set(1, "OrderedReady");
+    set["spec"]["persistentVolumeClaimRetentionPolicy"] =
+        json!({"whenScaled": "Retain", "whenDeleted": "Delete"});
+    world.create_and_settle(SETS, set);
+    let other = json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "db",
+        "uid": "other", "controller": true});
+    world.edit_and_settle(CLAIMS, "default", "data-db-0", |claim| {
+        let owners = claim["metadata"]["ownerReferences"].as_array_mut().unwrap();
+        owners[0]["controller"] = json!(false);
+        owners.push(other.clone());
+    });
+    let claim = world.get(CLAIMS, "default", "data-db-0").unwrap();
+    assert_eq!(claim["metadata"]["ownerReferences"], json!([other]));
 }
 
 #[test]

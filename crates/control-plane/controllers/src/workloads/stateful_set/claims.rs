@@ -179,10 +179,12 @@ impl Reconciler<'_> {
                 (belongs_to::<StatefulSet>(&claim, &set_uid), belongs_to::<Pod>(&claim, &pod_uid));
             let foreign = controller_of(claim.metadata())
                 .is_some_and(|owner| owner.uid != set_uid && owner.uid != pod_uid);
-            if foreign || (of_set == desired.set && of_pod == desired.pod) {
+            // A claim that another controller manages must not be deleted with the set or the pod.
+            let desired = (desired.set && !foreign, desired.pod && !foreign);
+            if (of_set, of_pod) == desired {
                 continue;
             }
-            let owner: Option<OwnerReference> = match (desired.set, desired.pod) {
+            let owner: Option<OwnerReference> = match desired {
                 (true, _) => Some(controller_ref(&self.set)),
                 (_, true) => Some(controller_ref(pod)),
                 _ => None,

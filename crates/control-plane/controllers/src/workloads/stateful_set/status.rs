@@ -58,7 +58,7 @@ impl Reconciler<'_> {
         let is_complete = all == self.replicas()
             && status.updated_replicas.unwrap_or(0) == all
             && status.ready_replicas.unwrap_or(0) == all;
-        if self.is_rolling_update() && is_complete {
+        if is_complete {
             status.current_replicas = status.updated_replicas;
             status.current_revision = status.update_revision.clone();
         }
