@@ -54,7 +54,7 @@ fn loaded(hpa: Value) -> (World, Rc<Load>) {
         let at = kontiki_apimachinery::time::rfc3339(now_ms + 3_600_000);
         let item = |name: &Value| {
             json!({"metadata": {"name": name}, "timestamp": at, "window": "10s",
-                "containers": [{"name": "c", "usage": {"cpu": value}}]})
+                "containers": [{"name": "c", "usage": {"cpu": value, "memory": "1500Ki"}}]})
         };
         match api_request.path.split('/').nth(2) {
             Some("metrics.k8s.io") => {
@@ -153,4 +153,13 @@ fn hpa_reports_a_missing_target() {
     });
     let failed = ("False".to_owned(), "FailedGetScale".to_owned());
     assert_eq!(condition(&world, "AbleToScale"), failed);
+}
+
+#[test]
+fn hpa_reports_memory_with_binary_suffixes() {
+    let memory = json!([{"type": "Resource", "resource": {"name": "memory",
+        "target": {"type": "AverageValue", "averageValue": "1500Ki"}}}]);
+    let (world, _) = loaded(autoscaler(memory, json!({})));
+    let status = world.get(HPAS, "default", "web").unwrap()["status"].take();
+    assert_eq!(status["currentMetrics"][0]["resource"]["current"]["averageValue"], "1500Ki");
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::selector::LabelSelector;
 
 use super::client::{MetricError, MetricsClient, milli};
@@ -304,7 +304,8 @@ impl<'a> Evaluator<'a> {
             let found = samples().and_then(|samples| self.by_average(samples, goal, resource));
             let (replicas, usage) =
                 found.map_err(|cause| cause.context(format!("failed to get {resource} usage")))?;
-            return Ok((replicas, format!("{resource} resource"), average_status(usage.average)));
+            let current = resource_status(resource, usage.average);
+            return Ok((replicas, format!("{resource} resource"), current));
         }
         let Some(percent) = target.average_utilization else {
             let cause = "invalid resource metric source: neither an average utilization target nor an \
@@ -322,7 +323,7 @@ impl<'a> Evaluator<'a> {
         let name = format!("{resource} {scope}resource utilization (percentage of request)");
         let current = MetricValueStatus {
             average_utilization: usage.utilization,
-            ..average_status(usage.average)
+            ..resource_status(resource, usage.average)
         };
         Ok((replicas, name, current))
     }
@@ -381,6 +382,18 @@ fn thousandths(quantity: &Option<ApiQuantity>) -> Option<i64> {
 
 fn to_quantity(thousandths: i64) -> ApiQuantity {
     ApiQuantity(Quantity::from_milli(thousandths).to_string())
+}
+
+/// Whole bytes of memory are reported with binary suffixes, as the metrics API reports them.
+fn resource_status(resource: &str, thousandths: i64) -> MetricValueStatus {
+    if resource != "memory" || thousandths % 1000 != 0 {
+        return average_status(thousandths);
+    }
+    let bytes = Quantity::from_units(thousandths / 1000, Format::BinarySi);
+    MetricValueStatus {
+        average_value: Some(ApiQuantity(bytes.to_string())),
+        ..MetricValueStatus::default()
+    }
 }
 
 fn average_status(thousandths: i64) -> MetricValueStatus {
