@@ -172,3 +172,26 @@ fn claims_and_volumes_in_use_are_protected() {
     assert_eq!(world.get(CLAIMS, "default", "data"), None);
     assert_eq!(world.get(VOLUMES, "", "small"), None);
 }
+
+#[test]
+fn later_default_class_is_assigned_unless_the_claim_asks_for_none() {
+    let mut world = World::with_controllers(&[
+        "system-namespaces-controller",
+        "namespace-controller",
+        "persistentvolume-controller",
+    ]);
+    world.settle();
+    let mut unset = claim("");
+    unset["metadata"]["name"] = json!("unset");
+    unset["spec"].as_object_mut().unwrap().remove("storageClassName");
+    world.create(CLAIMS, unset);
+    world.create_and_settle(CLAIMS, claim(""));
+    let class = |world: &World, name: &str| {
+        world.get(CLAIMS, "default", name).unwrap()["spec"]["storageClassName"].take()
+    };
+    assert_eq!(class(&world, "unset"), Value::Null);
+    let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+    let metadata = json!({"name": "fast", "annotations": annotations});
+    world.create_and_settle(CLASSES, json!({"metadata": metadata, "provisioner": "acme.com/disk"}));
+    assert_eq!([class(&world, "unset"), class(&world, "data")], ["fast", ""]);
+}

@@ -6,12 +6,13 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_apimachinery::volumes::{
-    NodeRef, SELECTED_NODE, claim_class_name, claim_volume_name, find_matching_volume,
-    is_reserved_for, mismatch_reason,
+    CLASS_ANNOTATION, NodeRef, SELECTED_NODE, claim_class_name, claim_volume_name,
+    find_matching_volume, is_reserved_for, mismatch_reason,
 };
 use kontiki_base::resources::{
     CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES,
 };
+use kontiki_kinds::storage::storage_class::default_among;
 use serde_json::{Value, json};
 
 use super::{BY_CONTROLLER, COMPLETED, annotate, csi, local_path, refusals};
@@ -194,6 +195,9 @@ impl Reconciler<'_> {
             self.bind(volume);
             return Ok(());
         }
+        if self.assign_default_class() {
+            return Ok(());
+        }
         self.set_phase("Pending");
         if waits {
             let message = "waiting for first consumer to be created before binding";
@@ -207,6 +211,24 @@ impl Reconciler<'_> {
             self.provision(class, node.as_ref())?;
         }
         Ok(())
+    }
+
+    /// Gives the default class to a claim that was created without a class while there was no
+    /// default. An empty name asks for no class, and is kept. Returns whether the claim changes.
+    fn assign_default_class(&mut self) -> bool {
+        let has_class = self.claim.spec.as_ref().is_some_and(|it| it.storage_class_name.is_some())
+            || annotation(&self.claim.metadata, CLASS_ANNOTATION).is_some();
+        if has_class {
+            return false;
+        }
+        let classes = self.view.snapshot.list(STORAGE_CLASSES, None, None);
+        let Some(class) = default_among(classes.map(|class| Arc::new(class.value()))) else {
+            return false;
+        };
+        self.plan.edit(&self.claim.object, |value| {
+            value["spec"]["storageClassName"] = class["metadata"]["name"].clone();
+        });
+        true
     }
 
     /// Binds a claim to the volume that it names, or keeps it pending.
