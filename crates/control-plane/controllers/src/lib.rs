@@ -28,7 +28,7 @@ pub use framework::api_request::{ApiRequest, ApiResponse, ApiResponses};
 pub use framework::indexes::Indexes;
 pub use framework::partial_pod::PartialPod;
 pub use framework::plan::{CreateReport, EventRecord, Plan, Propagation, Write};
-pub use framework::view::{Settings, Stored, View, typed, with_metadata};
+pub use framework::view::{OwnerId, Settings, Stored, View, typed, with_metadata};
 use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
 pub use kontiki_queries::{NeighbourVerdict, NeighbourVerdicts};
 use kontiki_state::{Event, Object};

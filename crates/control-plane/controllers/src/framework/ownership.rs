@@ -65,7 +65,7 @@ where
 {
     let is_owner_deleting = owner.metadata().deletion_timestamp.is_some();
     let mut claimed = Vec::new();
-    for object in controlled_objects::<T>(view, owner.uid())? {
+    for object in view.controlled_objects::<T>(owner.as_owner())? {
         if selects(selector, &object.header.labels) && named(&object.key.name) {
             claimed.push(object);
         } else if !is_owner_deleting {
@@ -90,24 +90,6 @@ where
         }
     }
     Ok(claimed)
-}
-
-/// Like `View::controlled`, but leaves the objects undecoded.
-pub fn controlled_objects<T: Resource>(
-    view: &View<'_>,
-    uid: &str,
-) -> Result<Vec<Arc<Object>>, Error> {
-    let resource = resource_of::<T>();
-    let is_ours = |metadata: &ObjectMeta| controller_of(metadata).is_some_and(|it| it.uid == uid);
-    let mut found = Vec::new();
-    for object in view.snapshot.by_owner(uid) {
-        if object.key.resource == resource
-            && (sole_controller(&object.header).is_some() || with_metadata(&object, is_ours)?)
-        {
-            found.push(object);
-        }
-    }
-    Ok(found)
 }
 
 /// Whether an object has no controller. It may have other owners.

@@ -11,6 +11,7 @@ use kontiki_apimachinery::time::{time, unix_ms};
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::Kinds;
 use kontiki_queries::NeighbourVerdicts;
+use kontiki_registry::pod_header::sole_controller;
 use kontiki_state::{Object, Snapshot};
 use serde::de::DeserializeOwned;
 
@@ -116,6 +117,39 @@ impl<T> Stored<T> {
     }
 }
 
+impl<T: Resource> Stored<T> {
+    pub fn as_owner(&self) -> OwnerId<'_> {
+        OwnerId { namespace: self.namespace(), kind: T::KIND, name: self.name(), uid: self.uid() }
+    }
+}
+
+/// Identifies a namespaced owner. Its UID is not enough: anybody can copy that into a reference
+/// which names another object, or which is in another namespace.
+#[derive(Debug, Clone, Copy)]
+pub struct OwnerId<'a> {
+    pub namespace: &'a str,
+    pub kind: &'a str,
+    pub name: &'a str,
+    pub uid: &'a str,
+}
+
+impl OwnerId<'_> {
+    /// Whether this owner is the controller of `object`.
+    pub fn controls(self, object: &Object) -> Result<bool, Error> {
+        if *object.key.namespace != *self.namespace {
+            return Ok(false);
+        }
+        let id = (self.kind, self.name, self.uid);
+        match sole_controller(&object.header) {
+            Some(owner) => Ok((owner.kind, owner.name, owner.uid) == id),
+            None => with_metadata(object, |metadata| {
+                controller_of(metadata)
+                    .is_some_and(|it| (it.kind.as_str(), it.name.as_str(), it.uid.as_str()) == id)
+            }),
+        }
+    }
+}
+
 pub fn resource_of<T: Resource>() -> ResourceId {
     ResourceId::from_parts(T::GROUP, T::URL_PATH_SEGMENT)
 }
@@ -187,21 +221,24 @@ impl View<'_> {
         found.ok()
     }
 
-    /// The objects of type `T` whose controller has this UID.
-    pub fn controlled<T>(&self, uid: &str) -> Result<Vec<Stored<T>>, Error>
+    /// The objects of type `T` whose controller is `owner`.
+    pub fn controlled<T>(&self, owner: OwnerId<'_>) -> Result<Vec<Stored<T>>, Error>
     where
         T: Resource + DeserializeOwned + Send + Sync + 'static,
-        T: k8s_openapi::Metadata<Ty = ObjectMeta>,
     {
+        self.controlled_objects::<T>(owner)?.into_iter().map(typed).collect()
+    }
+
+    /// Like `controlled`, but leaves the objects undecoded.
+    pub fn controlled_objects<T: Resource>(
+        &self,
+        owner: OwnerId<'_>,
+    ) -> Result<Vec<Arc<Object>>, Error> {
         let resource = resource_of::<T>();
         let mut found = Vec::new();
-        for object in self.snapshot.by_owner(uid) {
-            if object.key.resource == resource {
-                let typed = typed::<T>(object)?;
-                let metadata = k8s_openapi::Metadata::metadata(&*typed);
-                if controller_of(metadata).is_some_and(|owner| owner.uid == uid) {
-                    found.push(typed);
-                }
+        for object in self.snapshot.by_owner(owner.uid) {
+            if object.key.resource == resource && owner.controls(&object)? {
+                found.push(object);
             }
         }
         Ok(found)

@@ -95,7 +95,7 @@ fn owned_slices(
     view: &View<'_>,
     service: &Stored<Service>,
 ) -> Result<Vec<Stored<EndpointSlice>>, Error> {
-    let mut slices = view.controlled::<EndpointSlice>(service.uid())?;
+    let mut slices = view.controlled::<EndpointSlice>(service.as_owner())?;
     slices.retain(|slice| {
         slice.object.header.label(MANAGED_BY) == Some(MANAGER)
             && slice.metadata.deletion_timestamp.is_none()

@@ -60,6 +60,9 @@ impl Controller for EndpointSliceMirroring {
                         value["endpoints"] = to_value(&desired.endpoints);
                         let metadata = metadata_mut(value);
                         metadata.insert("labels".into(), to_value(&desired.metadata.labels));
+                        // The Endpoints may have been recreated, and then have a new UID.
+                        let owners = to_value(&desired.metadata.owner_references);
+                        metadata.insert("ownerReferences".into(), owners);
                         metadata.remove("annotations");
                         if let Some(annotations) = &desired.metadata.annotations {
                             metadata.insert("annotations".into(), to_value(annotations));

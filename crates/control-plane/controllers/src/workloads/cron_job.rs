@@ -43,7 +43,7 @@ impl Controller for CronJobController {
             return Ok(Plan::default());
         };
         let mut plan = Plan::default();
-        let jobs = view.controlled::<Job>(cron.uid())?;
+        let jobs = view.controlled::<Job>(cron.as_owner())?;
         let mut status = cron.status.clone().unwrap_or_default();
         update_active(&cron, &jobs, &mut status, &mut plan);
         if cron.metadata.deletion_timestamp.is_none() {

@@ -35,7 +35,7 @@ pub fn revisions<O>(
 where
     O: Resource + Metadata<Ty = ObjectMeta>,
 {
-    let mut found = view.controlled::<ControllerRevision>(owner.uid())?;
+    let mut found = view.controlled::<ControllerRevision>(owner.as_owner())?;
     if owner.metadata().deletion_timestamp.is_none() {
         for object in selected(view.snapshot, CONTROLLER_REVISIONS, owner.namespace(), selector) {
             if !object.header.deleting && is_orphan(&object) {

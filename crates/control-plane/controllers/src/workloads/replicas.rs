@@ -14,12 +14,13 @@ use kontiki_scheme::kind::Subresource;
 use serde::de::DeserializeOwned;
 
 use crate::commit::REPLICA_FAILURE;
-use crate::framework::ownership::{claim_objects, controlled_objects};
+use crate::framework::ownership::claim_objects;
 use crate::framework::pods::{
     Readiness, burst, controller_ref, deletion_rank, from_template, header_node_name, header_phase,
     name_prefix,
 };
 use crate::framework::prelude::*;
+use crate::framework::view::OwnerId;
 
 /// The maximum number of pods created or deleted in one reconcile (upstream's `BurstReplicas`).
 const BURST: usize = 500;
@@ -159,9 +160,15 @@ fn related_per_node<T: Replicated>(
     };
     count(active);
     if let Some(owner) = controller_of(set.metadata()) {
-        for sibling in view.controlled::<T>(&owner.uid)? {
+        let owner = OwnerId {
+            namespace: set.namespace(),
+            kind: &owner.kind,
+            name: &owner.name,
+            uid: &owner.uid,
+        };
+        for sibling in view.controlled::<T>(owner)? {
             if sibling.uid() != set.uid() {
-                count(&controlled_objects::<Pod>(view, sibling.uid())?);
+                count(&view.controlled_objects::<Pod>(sibling.as_owner())?);
             }
         }
     }

@@ -16,6 +16,7 @@ mod jobs;
 mod local_volumes;
 mod lost_nodes;
 mod managed_fields;
+mod ownership;
 mod rollouts;
 mod trust_bundles;
 mod undecodable;

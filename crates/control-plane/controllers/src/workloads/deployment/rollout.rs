@@ -1,13 +1,15 @@
 //! The steps of a rollout. Each reconcile takes one step, and the changes that it causes trigger
 //! the next reconcile.
 
+use k8s_openapi::Resource;
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Reconciler;
 use super::replica_sets::WorkingSet;
 use crate::Error;
-use crate::framework::ownership::controlled_objects;
 use crate::framework::pods::header_phase;
+use crate::framework::view::OwnerId;
 
 impl Reconciler<'_> {
     /// Scales the new ReplicaSet up within `maxSurge`, then the old ones down within
@@ -51,7 +53,13 @@ impl Reconciler<'_> {
 
     fn old_pods_running(&self) -> Result<bool, Error> {
         for set in &self.old {
-            let pods = controlled_objects::<Pod>(self.view, set.uid())?;
+            let owner = OwnerId {
+                namespace: self.deployment.namespace(),
+                kind: ReplicaSet::KIND,
+                name: set.name(),
+                uid: set.uid(),
+            };
+            let pods = self.view.controlled_objects::<Pod>(owner)?;
             if pods.iter().any(|pod| !header_phase(pod).is_terminal()) {
                 return Ok(true);
             }
