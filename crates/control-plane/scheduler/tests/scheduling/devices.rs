@@ -274,3 +274,70 @@ fn extended_resource_comes_from_a_device_plugin_or_else_from_its_class() {
     // n2 has free devices, but its agent would not pass them to the containers.
     assert_eq!(place(&mut scheduler, "c"), None);
 }
+
+#[test]
+fn init_containers_borrow_the_devices_of_later_containers() {
+    let container = |name: &str, count: &str| {
+        let requests = json!({"deviceclass.resource.kubernetes.io/gpu": count});
+        json!({"name": name, "resources": {"requests": requests}})
+    };
+    let mut sidecar = container("s", "1");
+    sidecar["restartPolicy"] = json!("Always");
+    for (inits, regular, requests_of_i) in [
+        (json!([container("i", "2"), sidecar]), container("c", "1"), vec![1, 2]),
+        (json!([sidecar, container("i", "1")]), json!({"name": "c"}), vec![1]),
+        (json!([container("i", "1"), container("j", "2")]), json!({"name": "c"}), vec![1]),
+        (json!([container("i", "2")]), container("c", "1"), vec![1, 0]),
+    ] {
+        let mut scheduler = cluster();
+        let pod = json!({
+            "metadata": {"name": "p", "namespace": "default", "uid": "p"},
+            "spec": {"initContainers": inits, "containers": [regular]},
+        });
+        observe(&mut scheduler, "pods", &pod);
+        assert!(matches!(scheduler.schedule(0, 1)[..], [Decision::Bind { .. }]), "{pod}");
+        let grants = scheduler.take_claim_updates("p");
+        assert_eq!(devices(&grants).len(), 2, "{pod}");
+        let mappings = grants[0].extended.as_ref().unwrap().mappings.iter();
+        let used: Vec<&str> = mappings
+            .filter(|mapping| mapping.container_name == "i")
+            .map(|mapping| mapping.request_name.as_str())
+            .collect();
+        let expected: Vec<String> =
+            requests_of_i.iter().map(|idx| format!("container-{idx}-request-0")).collect();
+        assert_eq!(used, expected, "{pod}");
+    }
+}
+
+#[test]
+fn claim_with_admin_access_gets_each_device_once() {
+    let mut scheduler = cluster();
+    let exactly = json!({"deviceClassName": "gpu", "adminAccess": true});
+    let requests = json!([{"name": "a", "exactly": exactly}, {"name": "b", "exactly": exactly}]);
+    claim(&mut scheduler, "admin", json!({"requests": requests}));
+    let (_, grants) = schedule(&mut scheduler, "admin", "admin").unwrap();
+    assert_eq!(devices(&grants), ["a large", "b small"]);
+}
+
+#[test]
+fn search_that_is_given_up_is_reported() {
+    let mut scheduler = cluster();
+    let devices: Vec<Value> = (0..30).map(|idx| json!({"name": format!("d{idx}")})).collect();
+    let slice = json!({
+        "metadata": {"name": "n1"},
+        "spec": {"driver": DRIVER, "nodeName": "n1", "devices": devices,
+            "pool": {"name": "n1", "generation": 2, "resourceSliceCount": 1}},
+    });
+    observe(&mut scheduler, "resourceslices.resource.k8s.io", &slice);
+    claim(&mut scheduler, "too-many", gpu_request(json!({"count": 31})));
+    let failure = "0/2 nodes are available: 2 cannot allocate all claims";
+    assert_eq!(schedule(&mut scheduler, "a", "too-many").unwrap_err(), failure);
+    let exactly = json!({"deviceClassName": "gpu", "count": 16});
+    let requests = json!([{"name": "a", "exactly": exactly}, {"name": "b", "exactly": exactly}]);
+    claim(&mut scheduler, "halves", json!({"requests": requests}));
+    let message = schedule(&mut scheduler, "b", "halves").unwrap_err();
+    assert!(
+        message.contains("1 cannot allocate all claims within 10000 search steps"),
+        "{message}"
+    );
+}

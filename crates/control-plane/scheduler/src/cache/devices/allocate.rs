@@ -13,13 +13,23 @@ use kontiki_apimachinery::devices::taints::blocks;
 use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_apimachinery::volumes::NodeRef;
 
-use super::selector::Error;
-use super::{Alternative, Claim, DeviceId, Devices, ExtendedClaim, PodResourceClaims, PoolSlice};
+use super::{
+    Alternative, Claim, DeviceId, Devices, ExtendedClaim, PodResourceClaims, PoolSlice, selector,
+};
 
 /// Maximum number of devices per claim (upstream's `AllocationResultsMaxSize`).
 const MAX_DEVICES_PER_CLAIM: usize = 32;
-/// Maximum number of steps per search. A search that exceeds it counts as finding no allocation.
+/// Maximum number of steps per search.
 const MAX_SEARCH_STEPS: usize = 10_000;
+
+/// The reason why a search has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Selector(#[from] selector::Error),
+    #[error("cannot allocate all claims within {MAX_SEARCH_STEPS} search steps")]
+    TooManySteps,
+}
 
 /// A device that a node can reach.
 struct Candidate<'a> {
@@ -164,10 +174,11 @@ impl<'a> Search<'a> {
         if self.chosen.iter().filter(in_claim).count() >= MAX_DEVICES_PER_CLAIM {
             return Ok(false);
         }
-        for candidate in from..self.candidates.len() {
+        // Stop where too few candidates are left, or all of their subsets would be tried.
+        for candidate in from..self.candidates.len().saturating_sub(count - 1) {
             self.n_steps += 1;
             if self.n_steps > MAX_SEARCH_STEPS {
-                return Ok(false);
+                return Err(Error::TooManySteps);
             }
             let new = Selection { request, alternative_idx, candidate };
             if !self.is_free(new)
@@ -190,15 +201,17 @@ impl<'a> Search<'a> {
         &self.requests[chosen.request].1[chosen.alternative_idx]
     }
 
-    /// Whether a device is free. For admin access, it need not be.
+    /// Whether a device is free. Admin access shares devices with other claims, but a claim never
+    /// gets the same device twice.
     fn is_free(&self, new: Selection) -> bool {
-        if self.alternative(new).is_admin {
-            return true;
-        }
-        let same =
-            |it: &Selection| it.candidate == new.candidate && !self.alternative(*it).is_admin;
+        let is_admin = self.alternative(new).is_admin;
+        let conflicts = |it: &Selection| {
+            let is_same_claim = self.requests[it.request].0 == self.requests[new.request].0;
+            let is_shared = is_admin || self.alternative(*it).is_admin;
+            it.candidate == new.candidate && (is_same_claim || !is_shared)
+        };
         let id = &self.candidates[new.candidate].id;
-        !self.taken.contains(id) && !self.chosen.iter().any(same)
+        (is_admin || !self.taken.contains(id)) && !self.chosen.iter().any(conflicts)
     }
 
     /// Whether a device has a taint that the request does not tolerate.

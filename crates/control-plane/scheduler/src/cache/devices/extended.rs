@@ -76,47 +76,87 @@ impl Devices {
         allocatable: &Resources,
     ) -> Option<ExtendedClaim> {
         let spec = pod.spec().filter(|_| self.backs_a_request_of(pod))?;
-        let mut containers: Vec<_> =
-            spec.init_containers.or_empty().iter().map(|it| (it, !is_sidecar(it))).collect();
-        containers.extend(spec.containers.iter().map(|it| (it, false)));
-        let mut containers: Vec<_> = containers.into_iter().enumerate().collect();
-        containers.sort_by_key(|(_, (_, runs_alone))| *runs_alone);
-        let (mut requests, mut mappings) = (Vec::new(), Vec::new());
-        // Init containers that run alone can use the devices of regular containers and of each
-        // other: (resource, count, request).
-        let mut reusable: Vec<(&str, i64, String)> = Vec::new();
-        for (idx, (container, runs_alone)) in containers {
+        let inits = spec.init_containers.or_empty();
+        let mut needs = Vec::new();
+        for (position, container) in inits.iter().chain(&spec.containers).enumerate() {
             let amounts = container.resources.iter().flat_map(|it| it.requests.iter().flatten());
             let wanted = amounts.filter_map(|(resource, amount)| {
                 let count = i64::try_from(amount.0.parse::<Quantity>().ok()?.value()).ok()?;
                 Some((resource, count, self.class_for(resource, node, allocatable)?))
                     .filter(|_| count > 0)
             });
-            for (n, (resource, count, class)) in wanted.enumerate() {
-                let enough =
-                    reusable.iter().filter(|it| runs_alone && it.0 == resource && it.1 >= count);
-                let reused = enough.min_by_key(|it| it.1).map(|it| it.2.clone());
-                let request_name = reused.unwrap_or_else(|| {
-                    let name = format!("container-{idx}-request-{n}");
-                    requests.push(request(&name, class, count));
-                    if runs_alone || idx >= spec.init_containers.or_empty().len() {
-                        reusable.push((resource, count, name.clone()));
-                    }
-                    name
-                });
-                mappings.push(ContainerExtendedResourceRequest {
-                    container_name: container.name.clone(),
-                    resource_name: resource.clone(),
-                    request_name,
-                });
-            }
+            needs.extend(wanted.enumerate().map(|(n, (resource, count, class))| Need {
+                container: &container.name,
+                position,
+                runs_alone: position < inits.len() && !is_sidecar(container),
+                resource,
+                class,
+                count,
+                request: format!("container-{position}-request-{n}"),
+            }));
         }
+        let (requests, mappings) = requests_for(&needs);
         (!requests.is_empty()).then(|| ExtendedClaim {
             object: Arc::new(claim(pod, requests)),
             mappings,
             node: node.and_then(|it| it.metadata.name.clone()).unwrap_or_default(),
         })
     }
+}
+
+/// The devices of one resource that one container needs.
+struct Need<'a> {
+    container: &'a str,
+    /// The container's position among all containers, with the init containers first.
+    position: usize,
+    /// Whether it is an init container that ends before the next container starts.
+    runs_alone: bool,
+    resource: &'a str,
+    class: &'a str,
+    count: i64,
+    /// The name of the container's own request, if it gets one.
+    request: String,
+}
+
+impl Need<'_> {
+    fn served_by(&self, request: &str) -> ContainerExtendedResourceRequest {
+        ContainerExtendedResourceRequest {
+            container_name: self.container.to_owned(),
+            resource_name: self.resource.to_owned(),
+            request_name: request.to_owned(),
+        }
+    }
+}
+
+/// The requests of a claim, and the containers that use them. An init container that runs alone
+/// borrows the devices of containers that start later. For what is then missing, all such init
+/// containers share one request per resource.
+fn requests_for(needs: &[Need<'_>]) -> (Vec<DeviceRequest>, Vec<ContainerExtendedResourceRequest>) {
+    let (inits, lasting): (Vec<&Need<'_>>, Vec<&Need<'_>>) =
+        needs.iter().partition(|need| need.runs_alone);
+    let mut requests: Vec<_> =
+        lasting.iter().map(|need| request(&need.request, need.class, need.count)).collect();
+    let mut mappings: Vec<_> = lasting.iter().map(|need| need.served_by(&need.request)).collect();
+    let mut shortages: BTreeMap<&str, Vec<(i64, &Need<'_>)>> = BTreeMap::new();
+    for init in inits {
+        let mut missing = init.count;
+        for lender in &lasting {
+            if missing > 0 && lender.resource == init.resource && lender.position > init.position {
+                missing -= lender.count;
+                mappings.push(init.served_by(&lender.request));
+            }
+        }
+        if missing > 0 {
+            shortages.entry(init.resource).or_default().push((missing, init));
+        }
+    }
+    for short in shortages.values() {
+        if let Some((missing, largest)) = short.iter().max_by_key(|(missing, _)| *missing) {
+            requests.push(request(&largest.request, largest.class, *missing));
+            mappings.extend(short.iter().map(|(_, init)| init.served_by(&largest.request)));
+        }
+    }
+    (requests, mappings)
 }
 
 impl Cache {
