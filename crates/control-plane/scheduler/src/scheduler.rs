@@ -229,7 +229,7 @@ impl Scheduler {
         let uid = info.uid.clone();
         if info.is_bound {
             self.queue.forget(&uid);
-            self.nominated.remove(&uid);
+            self.drop_nomination(&uid, now_ms);
             let on_same_node = self.cache.node_of(&uid) == Some(node);
             let old = self.cache.pod(&uid).filter(|_| on_same_node).cloned();
             // A pod that was only assumed so far counts as new for pods with affinity to it.
@@ -252,7 +252,9 @@ impl Scheduler {
             self.cache.add_pod(info, &node);
             return;
         }
-        if info.is_terminating() || info.is_gated || self.profile(&info).is_none() {
+        // A gated pod is not queued, but keeps the room that it is nominated for.
+        let is_gated_without_node = info.is_gated && nominated.is_empty();
+        if info.is_terminating() || is_gated_without_node || self.profile(&info).is_none() {
             self.queue.forget(&uid);
             self.drop_nomination(&uid, now_ms);
             return;
@@ -264,7 +266,9 @@ impl Scheduler {
         {
             self.nominated.insert(uid, (nominated.to_owned(), info.clone()));
         }
-        self.queue.upsert(info);
+        if !info.is_gated {
+            self.queue.upsert(info);
+        }
     }
 
     /// A pod was deleted or has terminated.

@@ -1,4 +1,6 @@
-//! Prefers nodes on which cpu and memory would be used to a similar degree.
+//! Prefers nodes on which the pod brings the usage of cpu and memory closer together.
+
+use kontiki_apimachinery::pod::requests::Resources;
 
 use crate::framework::{CycleState, MAX_SCORE, Plugin, Scope};
 
@@ -24,14 +26,25 @@ impl Plugin for BalancedAllocation {
         }
         let table = &cycle.cache.table;
         let (allocatable, requested) = (&table.allocatable[slot], &table.requested[slot]);
-        if allocatable.cpu_milli == 0 || allocatable.memory == 0 {
-            return MAX_SCORE; // a single resource is always balanced
-        }
-        let fraction =
-            |allocatable: i64, requested: i64| (requested as f64 / allocatable as f64).min(1.0);
-        let cpu = fraction(allocatable.cpu_milli, requested.cpu_milli + requests.cpu_milli);
-        let memory = fraction(allocatable.memory, requested.memory + requests.memory);
-        // The standard deviation of two values is half their difference.
-        ((1.0 - ((cpu - memory) / 2.0).abs()) * MAX_SCORE as f64) as i64
+        let before = balance(allocatable, requested.cpu_milli, requested.memory);
+        let after = balance(
+            allocatable,
+            requested.cpu_milli + requests.cpu_milli,
+            requested.memory + requests.memory,
+        );
+        // Maps the change from -50..=50 to 50..=100.
+        MAX_SCORE / 2 + (MAX_SCORE / 2 + after - before) / 2
     }
+}
+
+/// How evenly these amounts use a node, from 50 to 100.
+fn balance(allocatable: &Resources, cpu_milli: i64, memory: i64) -> i64 {
+    if allocatable.cpu_milli == 0 || allocatable.memory == 0 {
+        return MAX_SCORE; // a single resource is always balanced
+    }
+    let fraction = |requested: i64, total: i64| (requested as f64 / total as f64).min(1.0);
+    let difference =
+        fraction(cpu_milli, allocatable.cpu_milli) - fraction(memory, allocatable.memory);
+    // The standard deviation of two values is half their difference.
+    ((1.0 - (difference / 2.0).abs()) * MAX_SCORE as f64) as i64
 }

@@ -164,3 +164,35 @@ fn most_allocated_profile_packs_pods() {
         assert!(Profile::new("p", ScoringStrategy::default(), &none, &weights).is_err());
     }
 }
+
+#[test]
+fn gated_nominee_holds_its_room_until_it_is_bound_elsewhere() {
+    let mut scheduler = cluster(Vec::new());
+    scheduler.pod_upserted(pod("full", "2", bound_to("n2", 20)), 0);
+    let spec = json!({"priority": 10, "schedulingGates": [{"name": "gate"}]});
+    let mut gated = Pod::clone(&pod("nominee", "2", spec));
+    gated.status = serde_json::from_value(json!({"nominatedNodeName": "n1"})).unwrap();
+    scheduler.pod_upserted(Arc::new(gated), 0);
+    assert!(!scheduler.has_work());
+    let (message, node, _) = schedule(&mut scheduler, pod("small", "500m", json!({})));
+    assert_eq!(node, None, "{message}");
+    scheduler.pod_upserted(pod("nominee", "2", bound_to("n2", 10)), 60_000);
+    let decisions = scheduler.schedule(60_000, 1);
+    assert!(matches!(&decisions[..], [Decision::Bind { node, .. }] if node == "n1"));
+}
+
+#[test]
+fn balanced_allocation_scores_the_change_of_balance() {
+    let mut scheduler = cluster(Vec::new());
+    scheduler.pod_upserted(pod("busy", "2", bound_to("n1", 0)), 0);
+    let containers = json!([{"name": "c", "resources": {"requests": {"memory": "8Gi"}}}]);
+    let report = scheduler.report(pod("cache", "0", json!({"containers": containers})));
+    let scores: Vec<i64> = report
+        .nodes
+        .iter()
+        .flat_map(|node| &node.scores)
+        .filter(|(plugin, _)| *plugin == "NodeResourcesBalancedAllocation")
+        .map(|(_, score)| *score)
+        .collect();
+    assert_eq!(scores, [87, 62], "both nodes end at 75, from 50 and from 100");
+}
