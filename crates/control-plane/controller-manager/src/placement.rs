@@ -39,7 +39,9 @@ impl Placement {
 /// write.
 pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement {
     let (Decision::Bind { pod, .. } | Decision::Unschedulable { pod, .. }) = decision;
-    let Some(stored) = find(scheduler, pod) else {
+    // Someone else may have bound the pod since the decision.
+    let is_unbound = |it: &Arc<Object>| it.header.field("spec.nodeName").is_none_or(str::is_empty);
+    let Some(stored) = find(scheduler, pod).filter(is_unbound) else {
         return Placement::default();
     };
     let placement = match decision {
@@ -67,9 +69,7 @@ fn find(scheduler: &Component, pod: &PodRef) -> Option<Arc<Object>> {
 }
 
 async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<Placement, Status> {
-    if stored.header.deleting
-        || stored.header.field("spec.nodeName").is_some_and(|name| !name.is_empty())
-    {
+    if stored.header.deleting {
         return Ok(Placement::default());
     }
     if let Some(ops) = volumes::select_node(scheduler, stored, node).await? {

@@ -178,3 +178,19 @@ fn binding_copies_the_zone_label_of_the_node() {
     assert_eq!(pod.header.label(zone), Some("z1"));
     assert_canonical(&pod);
 }
+
+#[test]
+fn pod_that_was_bound_meanwhile_is_not_reported_as_unschedulable() {
+    let (mut state, pod) = with_pod();
+    let bind = Decision::Bind { pod: pod.clone(), node: "n1".into() };
+    let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &bind)).ops;
+    apply(&mut state, 2, ops);
+    let late = Decision::Unschedulable {
+        pod,
+        message: "0/1 nodes are available".into(),
+        nominated: None,
+        victims: Vec::new(),
+    };
+    let placement = ready(place(&mut scheduler(&state, 1_767_225_601_000), &late));
+    assert!(placement.ops.is_empty() && placement.events.is_empty());
+}
