@@ -127,7 +127,14 @@ pub fn pod_requests(pod: &Pod) -> (Resources, Resources) {
 }
 
 fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
-    let mut total = sum(spec, |container| requests(pod, container, defaults));
+    // A node allocates and applies a resize for all containers at once, so the pod needs the
+    // highest of the sums, not the sum of each container's highest value.
+    let sum_at = |stage| sum(spec, |container| requests(pod, container, stage, defaults));
+    let mut total = sum_at(ResizeStage::Allocated);
+    total.raise_to(&sum_at(ResizeStage::Actual));
+    if !is_resize_infeasible(pod) {
+        total.raise_to(&sum_at(ResizeStage::Desired));
+    }
     let pod_level = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     for (name, quantity) in pod_level.into_iter().flatten() {
         match name.as_str() {
@@ -143,10 +150,34 @@ fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
     total
 }
 
-/// A container's requests. During a resize, this is the maximum of the desired, allocated and
-/// actual values.
-fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> Resources {
-    let quantities = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+/// The stages that new requests pass through in a resize.
+#[derive(Clone, Copy)]
+enum ResizeStage {
+    Desired,
+    Allocated,
+    Actual,
+}
+
+/// A container's requests at one stage. What its status lacks is taken from the other stages.
+fn requests(
+    pod: &Pod,
+    container: &Container,
+    stage: ResizeStage,
+    defaults: Option<&Resources>,
+) -> Resources {
+    let mut statuses = pod.status.iter().flat_map(|status| {
+        let containers = status.container_statuses.iter().flatten();
+        containers.chain(status.init_container_statuses.iter().flatten())
+    });
+    let status = statuses.find(|status| status.name == container.name);
+    let desired = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+    let allocated = status.and_then(|status| status.allocated_resources.as_ref());
+    let actual = status.and_then(|status| status.resources.as_ref()?.requests.as_ref());
+    let quantities = match stage {
+        ResizeStage::Desired => desired,
+        ResizeStage::Allocated => allocated.or(actual).or(desired),
+        ResizeStage::Actual => actual.or(allocated).or(desired),
+    };
     let mut resources = Resources::from_quantities(quantities);
     if let Some(defaults) = defaults {
         let names = |name: &str| quantities.is_some_and(|quantities| quantities.contains_key(name));
@@ -155,24 +186,6 @@ fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> R
         }
         if !names("memory") {
             resources.memory = defaults.memory;
-        }
-    }
-    let status = pod.status.as_ref();
-    let statuses = status.into_iter().flat_map(|status| {
-        let containers = status.container_statuses.iter().flatten();
-        containers.chain(status.init_container_statuses.iter().flatten())
-    });
-    for status in statuses.filter(|status| status.name == container.name) {
-        let actual = status.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-        let amounts = [actual, status.allocated_resources.as_ref()];
-        if amounts.iter().all(Option::is_none) {
-            continue;
-        }
-        if is_resize_infeasible(pod) {
-            resources = Resources::default(); // the desired values will never be granted
-        }
-        for amounts in amounts {
-            resources.raise_to(&Resources::from_quantities(amounts));
         }
     }
     resources
@@ -255,5 +268,17 @@ mod tests {
         }]}))
         .unwrap();
         assert_eq!(pod_requests(&pod).0.cpu_milli, 500);
+    }
+
+    #[test]
+    fn moving_requests_between_containers_needs_no_more_resources() {
+        let mut pod = pod(json!({"containers": [container("a", "1"), container("b", "2")]}));
+        let status = |name: &str, cpu: &str| {
+            json!({"name": name, "image": "", "imageID": "", "ready": true, "restartCount": 0,
+                "allocatedResources": {"cpu": cpu}, "resources": {"requests": {"cpu": cpu}}})
+        };
+        let statuses = json!({"containerStatuses": [status("a", "2"), status("b", "1")]});
+        pod.status = serde_json::from_value(statuses).unwrap();
+        assert_eq!(pod_requests(&pod).0.cpu_milli, 3000);
     }
 }

@@ -56,9 +56,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<StorageClass>()
 });
 
-/// The class for claims that specify none. Of several defaults the newest wins, then the first by
-/// name.
+/// The class for claims that specify none.
 pub(crate) fn default_class(objects: &dyn ObjectReader) -> Option<Arc<Value>> {
+    default_among(objects.list(STORAGE_CLASSES).into_iter())
+}
+
+/// The default among these classes. Of several defaults the newest wins, then the first by name.
+pub fn default_among(classes: impl Iterator<Item = Arc<Value>>) -> Option<Arc<Value>> {
     let is_default = |class: &Arc<Value>| {
         Meta::new(class)
             .annotations()
@@ -69,7 +73,7 @@ pub(crate) fn default_class(objects: &dyn ObjectReader) -> Option<Arc<Value>> {
         let created = kontiki_apimachinery::time::parse(meta.creation_timestamp());
         (Reverse(created), meta.name().to_owned())
     };
-    objects.list(STORAGE_CLASSES).into_iter().filter(is_default).min_by_key(newest_first)
+    classes.filter(is_default).min_by_key(newest_first)
 }
 
 fn default(class: &mut Value) {

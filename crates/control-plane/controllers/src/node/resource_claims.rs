@@ -4,6 +4,7 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kontiki_apimachinery::devices::{
     CLAIMS, FINALIZER, POD_CLAIM_ANNOTATION, ResolvedClaim, extended, pod_claims, resolve_claim,
 };
@@ -45,7 +46,7 @@ impl Controller for PodClaims {
         if is_done(&pod) || pod.metadata.deletion_timestamp.is_some() {
             return Ok(plan);
         }
-        let claims = view.controlled::<ResourceClaim>(pod.uid())?;
+        let claims = view.controlled::<ResourceClaim>(pod.as_owner())?;
         let mut statuses: Vec<Value> = Vec::new();
         for entry in pod_claims(&pod) {
             let Some(template) = &entry.resource_claim_template_name else {
@@ -97,7 +98,11 @@ fn create_claim(
             namespace: Some(pod.namespace().to_owned()),
             labels: metadata.labels,
             annotations: Some(annotations),
-            owner_references: Some(vec![controller_ref(pod)]),
+            // As upstream, a claim does not block the foreground deletion of its pod.
+            owner_references: Some(vec![OwnerReference {
+                block_owner_deletion: None,
+                ..controller_ref(pod)
+            }]),
             ..ObjectMeta::default()
         },
         spec: Some(wanted.spec.unwrap_or_default()),

@@ -25,7 +25,9 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     validate_uncounted(&mut errors, &status);
     validate_conditions(&mut errors, &status, &old_status);
     if is_finished(&status) {
-        validate_finished(&mut errors, &status);
+        // A suspended Job without completions is complete before it has started.
+        let is_empty = old["spec"]["suspend"] == true && old["spec"]["completions"] == 0;
+        validate_finished(&mut errors, &status, !is_empty);
     }
     if let Some(spec) = decode_old::<Option<JobSpec>>(old, "/spec").flatten() {
         validate_indexes(&mut errors, &spec, &status);
@@ -138,14 +140,14 @@ fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus)
     }
 }
 
-fn validate_finished(errors: &mut Errors, status: &JobStatus) {
+fn validate_finished(errors: &mut Errors, status: &JobStatus, needs_start: bool) {
     for (field, count) in [("active", status.active), ("terminating", status.terminating)] {
         if let Some(count @ 1..) = count {
             let detail = format!("{field}>0 is invalid for finished job");
             errors.invalid(STATUS.child(field), count, detail);
         }
     }
-    if status.start_time.is_none() {
+    if needs_start && status.start_time.is_none() {
         let detail = "startTime is required for finished job";
         errors.required(STATUS.child("startTime"), detail);
     }
@@ -246,5 +248,17 @@ mod tests {
                 "status.startTime: Required value: startTime is required for finished job",
             ]
         );
+    }
+
+    #[test]
+    fn suspended_job_without_completions_completes_without_a_start_time() {
+        let conditions =
+            ["SuccessCriteriaMet", "Complete"].map(|it| json!({"type": it, "status": "True"}));
+        let status = json!({"conditions": conditions, "completionTime": "2026-01-01T00:00:00Z"});
+        for (completions, num_errors) in [(0, 0), (1, 1)] {
+            let spec = json!({"suspend": true, "completions": completions});
+            let old = json!({"spec": spec, "status": {}});
+            assert_eq!(validate(&json!({"spec": spec, "status": status}), &old).len(), num_errors);
+        }
     }
 }
