@@ -16,6 +16,7 @@ mod process_tree;
 mod processes;
 mod pull;
 mod registry_auth;
+mod sandbox;
 mod system;
 mod ulimits;
 
@@ -44,7 +45,10 @@ use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
 };
-use crate::{Archive, AttachSpec, Error, ExecSpec, Fill, Result, Runtime, Size, Streams};
+use crate::{
+    Archive, AttachSpec, Capabilities, Error, ExecSpec, Fill, Result, Runtime, SandboxNetwork,
+    SandboxSpec, Session,
+};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for the first byte of the response to a load or a save.
@@ -155,6 +159,22 @@ impl Docker {
 }
 
 impl Runtime for Docker {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::DOCKER
+    }
+
+    fn run_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BoxFuture<'a, Result<String>> {
+        self.run_sandbox_inner(spec).boxed()
+    }
+
+    fn stop_sandbox<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.kill(id, "SIGKILL")
+    }
+
+    fn sandbox_network<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Option<SandboxNetwork>>> {
+        std::future::ready(Ok(None)).boxed()
+    }
+
     fn info(&self) -> BoxFuture<'_, Result<Info>> {
         async move {
             let client = self.client(CALL_TIMEOUT).await?;
@@ -247,28 +267,16 @@ impl Runtime for Docker {
         self.exec_inner(id, argv, KillOrder::ChildrenFirst).boxed()
     }
 
-    fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>> {
-        self.exec_create_inner(id, spec).boxed()
+    fn exec_session<'a>(
+        &'a self,
+        id: &'a str,
+        spec: &'a ExecSpec,
+    ) -> BoxFuture<'a, Result<Session>> {
+        self.exec_session_inner(id, spec).boxed()
     }
 
-    fn exec_start<'a>(&'a self, exec: &'a str, tty: bool) -> BoxFuture<'a, Result<Streams>> {
-        self.exec_start_inner(exec, tty).boxed()
-    }
-
-    fn exec_resize<'a>(&'a self, exec: &'a str, size: Size) -> BoxFuture<'a, Result<()>> {
-        self.exec_resize_inner(exec, size).boxed()
-    }
-
-    fn exec_code<'a>(&'a self, exec: &'a str) -> BoxFuture<'a, Result<Option<i32>>> {
-        self.exec_code_inner(exec).boxed()
-    }
-
-    fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Streams>> {
+    fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Session>> {
         self.attach_inner(id, *spec).boxed()
-    }
-
-    fn resize<'a>(&'a self, id: &'a str, size: Size) -> BoxFuture<'a, Result<()>> {
-        self.resize_inner(id, size).boxed()
     }
 
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>> {

@@ -5,6 +5,8 @@
 
 mod images;
 mod latency;
+mod sandboxes;
+mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,16 +24,17 @@ pub use latency::Latency;
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
-use tokio_util::io::ReaderStream;
 
 use self::images::Images;
+use self::sandboxes::Sandboxes;
 use crate::images::PAUSE_IMAGE;
 use crate::types::{
     Container, ContainerResources, ContainerSpec, ContainerState, Credentials, Disk, Event,
     EventKind, ExecResult, Image, Info, LogOptions, Stats, Summary,
 };
 use crate::{
-    Archive, AttachSpec, Error, ExecSpec, Fill, Output, Result, Runtime, Size, Streams, labels,
+    Archive, AttachSpec, Capabilities, Error, ExecSpec, Fill, Result, Runtime, SandboxNetwork,
+    SandboxSpec, Session, labels,
 };
 
 /// Decides how long a container runs before it exits, and with which code. `None` means that it
@@ -47,8 +50,6 @@ pub fn exit_if_once(spec: &ContainerSpec) -> Option<(Duration, i32)> {
     once.then_some((Duration::from_millis(100), 0))
 }
 
-/// The buffer between the input and the output of a process.
-const ECHO_BYTES: usize = 1024;
 const CALLS: usize = 1024;
 
 /// A runtime in memory; clones share it.
@@ -70,12 +71,16 @@ struct State {
     containers: BTreeMap<String, Container>,
     specs: BTreeMap<String, ContainerSpec>,
     images: Images,
+    sandboxes: Sandboxes,
+    /// `None` for those of Docker.
+    capabilities: Option<Capabilities>,
     ignores_sigterm: bool,
     unreachable: bool,
     pulls_hang: bool,
     pulls_fail: bool,
     starts_fail: bool,
     recursive_read_only: BTreeSet<String>,
+    user_namespaces: BTreeSet<String>,
     exec_code: i32,
     memory_bytes: u64,
     calls: Calls,
@@ -139,6 +144,7 @@ impl Fake {
         let stopped = state.containers.extract_if(.., |_, it| !it.state.is_running());
         for (id, container) in stopped.collect::<Vec<_>>() {
             state.specs.remove(&id);
+            state.sandboxes.remove(&id);
             self.emit_event(&container, EventKind::Removed);
         }
     }
@@ -193,6 +199,16 @@ impl Fake {
     pub fn set_recursive_read_only(&self, runtimes: &[&str]) {
         let runtimes = runtimes.iter().map(|name| (*name).to_owned());
         self.0.state.lock().recursive_read_only = runtimes.collect();
+    }
+
+    /// Sets the OCI runtimes that support user namespaces.
+    pub fn set_user_namespaces(&self, runtimes: &[&str]) {
+        let runtimes = runtimes.iter().map(|name| (*name).to_owned());
+        self.0.state.lock().user_namespaces = runtimes.collect();
+    }
+
+    pub fn set_capabilities(&self, capabilities: Capabilities) {
+        self.0.state.lock().capabilities = Some(capabilities);
     }
 
     pub fn set_exec_code(&self, code: i32) {
@@ -250,6 +266,7 @@ impl Fake {
 
     fn create_now(&self, spec: &ContainerSpec) -> Result<String> {
         let created_ms = self.0.clock.unix_ms();
+        let resources = spec.resources.effective(self.capabilities());
         self.with(|state| {
             if state.containers.values().any(|it| it.name == spec.name) {
                 return Err(Error::Conflict(format!("the name {} is in use", spec.name)));
@@ -265,7 +282,7 @@ impl Fake {
                 image_id: images::id(&spec.image),
                 stop_signal: "SIGTERM".into(),
                 created_ms,
-                resources: spec.resources.effective(),
+                resources,
                 log_path: "/dev/null".into(),
             };
             state.calls.push(format!("create {}", spec.name));
@@ -300,18 +317,23 @@ impl Fake {
     }
 }
 
-/// Streams of a process that writes what it reads, and ends when its input does.
-fn echo() -> Streams {
-    let (ours, theirs) = tokio::io::duplex(ECHO_BYTES);
-    let (read, keeps_open) = tokio::io::split(theirs);
-    let output = ReaderStream::new(read).map(move |read| {
-        let _keeps_open = &keeps_open;
-        read.map(Output::Stdout).map_err(|error| Error::Refused(error.to_string()))
-    });
-    Streams { input: Box::new(ours), output: output.boxed() }
-}
-
 impl Runtime for Fake {
+    fn capabilities(&self) -> Capabilities {
+        self.0.state.lock().capabilities.unwrap_or(Capabilities::DOCKER)
+    }
+
+    fn run_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BoxFuture<'a, Result<String>> {
+        self.run_sandbox_inner(spec).boxed()
+    }
+
+    fn stop_sandbox<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.stop_sandbox_inner(id).boxed()
+    }
+
+    fn sandbox_network<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<SandboxNetwork>>> {
+        self.ready(|state| Ok(state.sandboxes.network(id)))
+    }
+
     fn info(&self) -> BoxFuture<'_, Result<Info>> {
         self.ready(|state| {
             let supported = state.recursive_read_only.clone();
@@ -319,6 +341,7 @@ impl Runtime for Fake {
                 version: "fake://1".into(),
                 runtimes: supported.iter().cloned().chain([String::new()]).collect(),
                 recursive_read_only: supported,
+                user_namespaces: state.user_namespaces.clone(),
                 ..Info::default()
             })
         })
@@ -397,6 +420,7 @@ impl Runtime for Fake {
     fn remove<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
         self.ready(|state| {
             state.specs.remove(id);
+            state.sandboxes.remove(id);
             if let Some(container) = state.containers.remove(id) {
                 state.calls.push(format!("remove {}", container.name));
                 self.emit_event(&container, EventKind::Removed);
@@ -412,38 +436,22 @@ impl Runtime for Fake {
         })
     }
 
-    fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>> {
+    fn exec_session<'a>(
+        &'a self,
+        id: &'a str,
+        spec: &'a ExecSpec,
+    ) -> BoxFuture<'a, Result<Session>> {
         self.ready(|state| {
             if !state.container(id)?.state.is_running() {
                 return Err(Error::Conflict(format!("container {id} is not running")));
             }
             state.calls.push(format!("exec {}", spec.argv.join(" ")));
-            Ok(spec.argv.join(" "))
+            Ok(self.echo(spec.argv.join(" "), state.exec_code))
         })
     }
 
-    fn exec_start<'a>(&'a self, _exec: &'a str, _tty: bool) -> BoxFuture<'a, Result<Streams>> {
-        self.ready(|_| Ok(echo()))
-    }
-
-    fn exec_resize<'a>(&'a self, exec: &'a str, size: Size) -> BoxFuture<'a, Result<()>> {
-        self.ready(|state| {
-            let Size { width, height } = size;
-            state.calls.push(format!("resize {exec} {width}x{height}"));
-            Ok(())
-        })
-    }
-
-    fn exec_code<'a>(&'a self, _exec: &'a str) -> BoxFuture<'a, Result<Option<i32>>> {
-        self.ready(|state| Ok(Some(state.exec_code)))
-    }
-
-    fn attach<'a>(&'a self, id: &'a str, _spec: &'a AttachSpec) -> BoxFuture<'a, Result<Streams>> {
-        self.ready(|state| state.container(id).map(|_| echo()))
-    }
-
-    fn resize<'a>(&'a self, id: &'a str, size: Size) -> BoxFuture<'a, Result<()>> {
-        self.exec_resize(id, size)
+    fn attach<'a>(&'a self, id: &'a str, _spec: &'a AttachSpec) -> BoxFuture<'a, Result<Session>> {
+        self.ready(|state| state.container(id).map(|_| self.echo(id.to_owned(), 0)))
     }
 
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>> {

@@ -32,3 +32,16 @@ pub const HEALTH_CHECK: &str = "kontiki.health-check";
 pub const PAUSE: &str = "POD";
 /// On a pause container: the pod's OCI runtime, unless it is the engine's default.
 pub const RUNTIME: &str = "kontiki.runtime";
+
+/// The labels that a kubelet sets, by which tools such as cAdvisor, Falco and `crictl` find the pod
+/// of a container. The agent never reads them, because containers of older agents lack them.
+pub mod kubernetes {
+    pub const POD_NAME: &str = "io.kubernetes.pod.name";
+    pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
+    pub const POD_UID: &str = "io.kubernetes.pod.uid";
+    pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
+    /// `podsandbox` or `container`, as in dockershim.
+    pub const TYPE: &str = "io.kubernetes.docker.type";
+    /// The id of a container's sandbox, as in dockershim.
+    pub const SANDBOX_ID: &str = "io.kubernetes.sandbox.id";
+}

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use crate::Namespace;
+use crate::images::{PAUSE_IMAGE, archive_stream, build_pause};
+use crate::{ContainerResources, ContainerSpec, Namespace, Result, Runtime};
+
+/// The least that the kernel accepts.
+const PAUSE_CPU_SHARES: i64 = 2;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SandboxSpec {
@@ -39,6 +43,39 @@ pub struct SandboxSpec {
     /// Parts of the SELinux label, such as `level:s0:c1,c2`.
     pub selinux: Vec<String>,
     pub sysctls: BTreeMap<String, String>,
+}
+
+impl SandboxSpec {
+    /// The container that stands for the sandbox in a runtime that only knows containers.
+    pub(crate) fn pause_container(&self) -> ContainerSpec {
+        ContainerSpec {
+            name: self.name.clone(),
+            image: PAUSE_IMAGE.to_owned(),
+            labels: self.labels.clone(),
+            runtime: self.handler.clone(),
+            cgroup_parent: self.cgroup_parent.clone(),
+            network: self.network.clone(),
+            ipc: self.ipc.clone(),
+            pid: self.pid.clone(),
+            hostname: self.hostname.clone(),
+            resources: ContainerResources {
+                cpu_shares: Some(PAUSE_CPU_SHARES),
+                ..ContainerResources::default()
+            },
+            oom_score_adj: self.oom_score_adj,
+            selinux: self.selinux.clone(),
+            sysctls: self.sysctls.clone(),
+            ..ContainerSpec::default()
+        }
+    }
+}
+
+/// Loads the pause image if the runtime does not have it.
+pub(crate) async fn ensure_pause_image(runtime: &dyn Runtime) -> Result<()> {
+    if runtime.image(PAUSE_IMAGE).await?.is_none() {
+        runtime.load(archive_stream(build_pause())).await?;
+    }
+    Ok(())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Capabilities;
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Namespace {
     #[default]
@@ -45,13 +47,10 @@ pub struct ContainerResources {
 }
 
 impl ContainerResources {
-    /// The smallest memory limit that Docker accepts.
-    const MIN_MEMORY_BYTES: i64 = 6 << 20;
-
     /// The resources that a container really gets if it requests these.
     #[must_use]
-    pub fn effective(mut self) -> Self {
-        self.memory_bytes = self.memory_bytes.map(|it| it.max(Self::MIN_MEMORY_BYTES));
+    pub fn effective(mut self, runtime: Capabilities) -> Self {
+        self.memory_bytes = self.memory_bytes.map(|it| it.max(runtime.min_memory_bytes));
         self
     }
 }
@@ -210,7 +209,7 @@ pub struct Container {
     pub stop_signal: String,
     pub created_ms: u64,
     pub resources: ContainerResources,
-    /// The file on this machine with its output, in Docker's JSON format; empty before its start.
+    /// The file on this machine with its output, in the runtime's format; empty before its start.
     pub log_path: String,
 }
 

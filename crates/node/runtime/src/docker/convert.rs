@@ -228,6 +228,8 @@ pub fn info(found: SystemInfo) -> Info {
         cgroup_driver: found.cgroup_driver.map(|driver| driver.to_string()).unwrap_or_default(),
         os_image: found.operating_system.unwrap_or_default(),
         kernel_version: found.kernel_version.unwrap_or_default(),
+        // The engine maps users for all of its containers or for none.
+        user_namespaces: BTreeSet::new(),
     }
 }
 

@@ -10,6 +10,7 @@ use bollard::models::{
 use kontiki_base::limits::CONTAINER_LOG_BYTES;
 
 use super::defaults::Defaults;
+use crate::Capabilities;
 use crate::types::{
     ContainerResources, ContainerSpec, Device, Mount, Namespace, RecursiveReadOnly, Seccomp,
 };
@@ -81,8 +82,8 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
         cpu_shares: spec.resources.cpu_shares,
         cpu_period: spec.resources.cpu_quota_us.map(|_| CPU_PERIOD_US),
         cpu_quota: spec.resources.cpu_quota_us,
-        memory: spec.resources.effective().memory_bytes,
-        memory_swap: spec.resources.effective().memory_bytes,
+        memory: spec.resources.effective(Capabilities::DOCKER).memory_bytes,
+        memory_swap: spec.resources.effective(Capabilities::DOCKER).memory_bytes,
         oom_score_adj: Some(spec.oom_score_adj),
         privileged: Some(spec.privileged),
         cap_add: Some(spec.cap_add.clone()),
@@ -112,7 +113,7 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
 /// The request for an in-place resize. Docker keeps absent values as they are. A CPU limit can be
 /// removed with -1; a memory limit cannot, but no resize removes one.
 pub fn update(resources: ContainerResources) -> ContainerUpdateBody {
-    let resources = resources.effective();
+    let resources = resources.effective(Capabilities::DOCKER);
     ContainerUpdateBody {
         cpu_shares: resources.cpu_shares,
         cpu_period: Some(CPU_PERIOD_US),

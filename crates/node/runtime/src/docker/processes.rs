@@ -5,14 +5,14 @@ use std::time::Duration;
 use bollard::exec::StartExecResults;
 use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::{ResizeContainerTTYOptions, ResizeExecOptions};
-use futures::TryStreamExt as _;
+use futures::{FutureExt as _, TryStreamExt as _};
 use kontiki_base::task::{TaskKind, spawn};
 use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::process_tree::{KillOrder, ProcessTree};
 use super::{CALL_TIMEOUT, Docker, STREAM_TIMEOUT, convert, hijack};
-use crate::{AttachSpec, Error, ExecResult, ExecSpec, Result, Size, Streams};
+use crate::{AttachSpec, Error, ExecResult, ExecSpec, Resize, Result, Session, Size};
 
 /// Bytes of a command's output that are kept (probe messages and hooks need no more).
 const EXEC_OUTPUT_BYTES: usize = 10 * 1024;
@@ -21,6 +21,10 @@ const EXEC_POLL: Duration = Duration::from_millis(100);
 /// How often an abandoned command is checked until it has started. A busy engine can take longer
 /// than a probe's timeout.
 const START_POLLS: usize = 300;
+/// After the streams of a command have ended, its exit code is polled: the first and the longest
+/// interval.
+const FIRST_EXIT_POLL: Duration = Duration::from_millis(5);
+const MAX_EXIT_POLL: Duration = Duration::from_secs(1);
 
 /// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells
 /// use. Kubernetes has no such feature, so this sequence is chosen such that nobody types it.
@@ -88,6 +92,18 @@ fn exec_result(ended: &ExecInspectResponse, output: String) -> Result<ExecResult
     Ok(ExecResult { code, output })
 }
 
+async fn wait_for_exit(client: bollard::Docker, exec: String) -> Result<i32> {
+    let mut wait = FIRST_EXIT_POLL;
+    loop {
+        let found = client.inspect_exec(&exec).await?;
+        if let Some(code) = found.exit_code.filter(|_| found.running != Some(true)) {
+            return Ok(code as i32);
+        }
+        tokio::time::sleep(wait).await;
+        wait = (wait * 2).min(MAX_EXIT_POLL);
+    }
+}
+
 impl Docker {
     pub(super) async fn exec_inner(
         &self,
@@ -129,7 +145,7 @@ impl Docker {
         exec_result(&found, String::from_utf8_lossy(&buffer).into_owned())
     }
 
-    pub(super) async fn exec_create_inner(&self, id: &str, spec: &ExecSpec) -> Result<String> {
+    pub(super) async fn exec_session_inner(&self, id: &str, spec: &ExecSpec) -> Result<Session> {
         let config = ExecConfig {
             attach_stdin: Some(spec.stdin),
             attach_stdout: Some(spec.stdout),
@@ -140,43 +156,33 @@ impl Docker {
             ..ExecConfig::default()
         };
         let client = self.client(CALL_TIMEOUT).await?;
-        let created = client.create_exec(id, config).await?;
-        Ok(created.id)
-    }
-
-    pub(super) async fn exec_start_inner(&self, exec: &str, tty: bool) -> Result<Streams> {
-        let body = json!({"Detach": false, "Tty": tty}).to_string();
+        let exec = client.create_exec(id, config).await?.id;
+        let body = json!({"Detach": false, "Tty": spec.tty}).to_string();
         let path = format!("/exec/{exec}/start");
-        hijack::open(&self.socket, &path, body, tty).await
+        let streams = hijack::open(&self.socket, &path, body, spec.tty).await?;
+        let exit_code = wait_for_exit(client.clone(), exec.clone()).boxed();
+        let resize: Resize = Box::new(move |Size { width, height }| {
+            let (client, exec) = (client.clone(), exec.clone());
+            let options = ResizeExecOptions { w: width.into(), h: height.into() };
+            async move { Ok(client.resize_exec(&exec, options).await?) }.boxed()
+        });
+        Ok(Session { streams, resize, exit_code })
     }
 
-    pub(super) async fn exec_resize_inner(&self, exec: &str, size: Size) -> Result<()> {
-        let options = ResizeExecOptions { w: size.width.into(), h: size.height.into() };
-        let client = self.client(CALL_TIMEOUT).await?;
-        Ok(client.resize_exec(exec, options).await?)
-    }
-
-    pub(super) async fn exec_code_inner(&self, exec: &str) -> Result<Option<i32>> {
-        let client = self.client(CALL_TIMEOUT).await?;
-        let found = client.inspect_exec(exec).await?;
-        let code = found.exit_code.filter(|_| found.running != Some(true));
-        Ok(code.map(|code| code as i32))
-    }
-
-    pub(super) async fn attach_inner(&self, id: &str, spec: AttachSpec) -> Result<Streams> {
+    pub(super) async fn attach_inner(&self, id: &str, spec: AttachSpec) -> Result<Session> {
         let path = format!(
             "/containers/{id}/attach?stream=1&stdin={}&stdout={}&stderr={}&detachKeys={DETACH_KEYS}",
             u8::from(spec.stdin),
             u8::from(spec.stdout),
             u8::from(spec.stderr),
         );
-        hijack::open(&self.socket, &path, String::new(), spec.tty).await
-    }
-
-    pub(super) async fn resize_inner(&self, id: &str, size: Size) -> Result<()> {
-        let options = ResizeContainerTTYOptions { w: size.width.into(), h: size.height.into() };
-        let client = self.client(CALL_TIMEOUT).await?;
-        let resized = client.resize_container_tty(id, options).await;
-        Ok(resized?)
+        let (client, id) = (self.client(CALL_TIMEOUT).await?, id.to_owned());
+        let streams = hijack::open(&self.socket, &path, String::new(), spec.tty).await?;
+        let resize: Resize = Box::new(move |Size { width, height }| {
+            let (client, id) = (client.clone(), id.clone());
+            let options = ResizeContainerTTYOptions { w: width.into(), h: height.into() };
+            async move { Ok(client.resize_container_tty(&id, options).await?) }.boxed()
+        });
+        Ok(Session { streams, resize, exit_code: std::future::ready(Ok(0)).boxed() })
     }
 }
