@@ -10,6 +10,10 @@ pub struct Capabilities {
     /// Whether logs are written to `/var/log/pods` in CRI's format. Otherwise the caller links the
     /// runtime's own files there.
     pub writes_pod_logs: bool,
+    /// Whether the removal of a sandbox removes its containers, and so their logs.
+    pub removes_containers_with_sandbox: bool,
+    /// The reason in the status of a container whose program could not be started.
+    pub start_error_reason: &'static str,
     /// Lower memory limits are raised to this.
     pub min_memory_bytes: i64,
 }
@@ -19,12 +23,22 @@ impl Capabilities {
         name: "docker",
         connects_sandboxes: false,
         writes_pod_logs: false,
+        removes_containers_with_sandbox: false,
+        start_error_reason: "ContainerCannotRun",
         min_memory_bytes: 6 << 20,
     };
     pub const CONTAINERD: Self = Self {
         name: "containerd",
         connects_sandboxes: true,
         writes_pod_logs: true,
+        removes_containers_with_sandbox: true,
+        start_error_reason: "StartError",
         min_memory_bytes: 0,
     };
+}
+
+impl Default for Capabilities {
+    fn default() -> Self {
+        Self::DOCKER
+    }
 }

@@ -322,6 +322,9 @@ impl Runtime for Docker {
             let kinds = ["start", "die", "destroy"];
             filters.insert("event".into(), kinds.map(String::from).to_vec());
             let options = EventsOptions { filters: Some(filters), ..EventsOptions::default() };
+            // bollard only connects when the stream is polled, so an engine that is away would look
+            // like a stream that has ended.
+            self.client(CALL_TIMEOUT).await?.ping().await?;
             let stream = self.client(STREAM_TIMEOUT).await?.events(Some(options));
             // An error ends the stream, after which the caller lists and subscribes again.
             Ok(stream

@@ -51,6 +51,8 @@ pub fn exit_if_once(spec: &ContainerSpec) -> Option<(Duration, i32)> {
 }
 
 const CALLS: usize = 1024;
+/// Interval at which a stalled call checks whether it may return.
+const STALL_POLL: Duration = Duration::from_millis(50);
 
 /// A runtime in memory; clones share it.
 #[derive(Clone)]
@@ -72,10 +74,10 @@ struct State {
     specs: BTreeMap<String, ContainerSpec>,
     images: Images,
     sandboxes: Sandboxes,
-    /// `None` for those of Docker.
-    capabilities: Option<Capabilities>,
+    capabilities: Capabilities,
     ignores_sigterm: bool,
     unreachable: bool,
+    is_stalled: bool,
     pulls_hang: bool,
     pulls_fail: bool,
     starts_fail: bool,
@@ -184,6 +186,11 @@ impl Fake {
         self.0.state.lock().unreachable = unreachable;
     }
 
+    /// Delays the answers to calls, like an engine behind a socket that systemd keeps open.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.0.state.lock().is_stalled = is_stalled;
+    }
+
     pub fn set_pulls_hang(&self, hang: bool) {
         self.0.state.lock().pulls_hang = hang;
     }
@@ -208,7 +215,7 @@ impl Fake {
     }
 
     pub fn set_capabilities(&self, capabilities: Capabilities) {
-        self.0.state.lock().capabilities = Some(capabilities);
+        self.0.state.lock().capabilities = capabilities;
     }
 
     pub fn set_exec_code(&self, code: i32) {
@@ -256,12 +263,20 @@ impl Fake {
         act(&mut state)
     }
 
-    /// Like [`Self::with`], as a future that is ready at once.
+    /// Like [`Self::with`], as a future that is ready at once unless the engine is stalled.
     fn ready<'a, T: Send + 'a>(
         &self,
         act: impl FnOnce(&mut State) -> Result<T>,
     ) -> BoxFuture<'a, Result<T>> {
-        std::future::ready(self.with(act)).boxed()
+        let (fake, result) = (self.clone(), self.with(act));
+        let is_stalled = move || fake.0.state.lock().is_stalled;
+        async move {
+            while is_stalled() {
+                tokio::time::sleep(STALL_POLL).await;
+            }
+            result
+        }
+        .boxed()
     }
 
     fn create_now(&self, spec: &ContainerSpec) -> Result<String> {
@@ -319,7 +334,7 @@ impl Fake {
 
 impl Runtime for Fake {
     fn capabilities(&self) -> Capabilities {
-        self.0.state.lock().capabilities.unwrap_or(Capabilities::DOCKER)
+        self.0.state.lock().capabilities
     }
 
     fn run_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BoxFuture<'a, Result<String>> {
@@ -425,6 +440,7 @@ impl Runtime for Fake {
                 state.calls.push(format!("remove {}", container.name));
                 self.emit_event(&container, EventKind::Removed);
             }
+            self.remove_containers_of(state, id);
             Ok(())
         })
     }

@@ -141,6 +141,9 @@ pub struct ContainerSpec {
     pub cap_drop: Vec<String>,
     pub read_only_root: bool,
     pub no_new_privileges: bool,
+    /// Whether no paths in `/proc` and `/sys` are masked or made read-only (`procMount: Unmasked`).
+    /// Only containers in a user namespace may ask for that.
+    pub unmasked_proc: bool,
     pub seccomp: Seccomp,
     /// AppArmor profile; empty for the engine's default.
     pub apparmor: String,

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::Fake;
-use crate::{Namespace, Result, Runtime as _, SandboxNetwork, SandboxSpec};
+use super::{Fake, State};
+use crate::{EventKind, Namespace, Result, Runtime as _, SandboxNetwork, SandboxSpec};
 
 /// Addresses are counted up from this one.
 const SUBNET: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
@@ -46,6 +46,18 @@ impl Fake {
     /// The ids of the sandboxes that the fake has connected, and that have not been stopped.
     pub fn connected_sandboxes(&self) -> Vec<String> {
         self.0.state.lock().sandboxes.networks.keys().cloned().collect()
+    }
+
+    /// Removes the containers of a sandbox, if the fake's capabilities say that they go with it.
+    pub(super) fn remove_containers_of(&self, state: &mut State, sandbox: &str) {
+        if !state.capabilities.removes_containers_with_sandbox {
+            return;
+        }
+        for (id, _) in state.specs.extract_if(.., |_, spec| spec.sandbox == sandbox) {
+            if let Some(container) = state.containers.remove(&id) {
+                self.emit_event(&container, EventKind::Removed);
+            }
+        }
     }
 
     pub(super) async fn run_sandbox_inner(&self, spec: &SandboxSpec) -> Result<String> {

@@ -89,8 +89,7 @@ impl Containers {
             stderr: true,
             tty: false,
         };
-        let exec = self.engine.exec_create(&self.network_container(), &spec).await?;
-        let streams = self.engine.exec_start(&exec, false).await?;
+        let streams = self.engine.exec_session(&self.network_container(), &spec).await?.streams;
         let output = streams.output.map_err(io::Error::other).try_filter_map(|output| {
             std::future::ready(Ok(match output {
                 Output::Stdout(data) => Some(data),
