@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_runtime::{Container, ContainerSpec, Runtime, labels};
+use kontiki_runtime::{Container, Runtime, SandboxSpec};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -139,15 +139,17 @@ impl Cgroups {
         }
     }
 
-    /// Puts a container that is about to be created into the cgroup of its pod.
-    pub async fn place(&self, pod: &Arc<Pod>, spec: &mut ContainerSpec) -> Result<(), Error> {
-        let Some(parent) = self.raise(pod, true).await? else {
-            return Ok(());
-        };
-        spec.cgroup_parent = parent;
-        let container = spec.labels.get(labels::CONTAINER);
+    /// Prepares the cgroup of a pod for a new container, and returns the runtime's name for it. The
+    /// name is empty if the pod has no cgroup.
+    pub async fn parent(&self, pod: &Arc<Pod>) -> Result<String, Error> {
+        Ok(self.raise(pod, true).await?.unwrap_or_default())
+    }
+
+    /// Puts a sandbox that is about to be created into the cgroup of its pod.
+    pub async fn place(&self, pod: &Arc<Pod>, spec: &mut SandboxSpec) -> Result<(), Error> {
+        spec.cgroup_parent = self.parent(pod).await?;
         // Other OCI runtimes may keep their processes elsewhere.
-        if container.is_some_and(|name| name == labels::PAUSE) && spec.runtime.is_empty() {
+        if !spec.cgroup_parent.is_empty() && spec.handler.is_empty() {
             let mut state = self.state.lock();
             if matches!(state.check, Check::NotStarted | Check::Waiting(_)) {
                 state.check = Check::Waiting(spec.name.clone());

@@ -14,5 +14,6 @@ pub(crate) mod recursive_read_only;
 pub(crate) mod security;
 pub(crate) mod spec;
 pub(crate) mod sysctls;
+pub(crate) mod user_namespaces;
 
 pub use self::error::Error;

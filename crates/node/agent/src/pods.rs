@@ -438,9 +438,7 @@ pub async fn remove_everything(deps: &WorkerDeps, grace: Grace) -> Result<(), Ru
     if grace == Grace::Honour {
         halt::stop_remaining(deps).await?;
     }
-    for container in deps.runtime.list(deps.node.label_selector()).await? {
-        deps.runtime.remove(&container.id).await?;
-        deps.log_links.remove(&container.id, &container.labels);
+    for container in teardown::remove_containers(deps, deps.node.label_selector()).await? {
         if let Some(uid) = container.labels.get(labels::POD_UID) {
             deps.network.pod_network.release(uid);
         }

@@ -92,11 +92,7 @@ impl Machine {
 impl Node {
     /// The cgroup parent of a new sandbox.
     async fn place(&self, pod: &Arc<Pod>) -> String {
-        let mut spec = ContainerSpec {
-            name: "sandbox".into(),
-            labels: [(labels::CONTAINER.into(), labels::PAUSE.into())].into(),
-            ..ContainerSpec::default()
-        };
+        let mut spec = SandboxSpec { name: "sandbox".into(), ..SandboxSpec::default() };
         self.cgroups.place(pod, &mut spec).await.unwrap();
         spec.cgroup_parent
     }

@@ -94,6 +94,8 @@ mod tests {
         let nested = format!("0::/system.slice/docker-{id}.scope/init.scope\n");
         let scope = format!("system.slice/docker-{id}.scope");
         assert_eq!(path(nested), Some(scope.into()));
+        let of_containerd = format!("kubepods.slice/kubepods-podu.slice/cri-containerd-{id}.scope");
+        assert_eq!(path(format!("0::/{of_containerd}\n")), Some(of_containerd.into()));
         assert_eq!(path(format!("0::/../docker-{id}.scope\n")), None);
         assert_eq!(path("0::/user.slice\n".into()), None);
     }

@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kontiki_apimachinery::pod::sidecars::long_running_containers;
 use kontiki_apimachinery::quantity;
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_runtime::ContainerResources;
@@ -10,7 +11,7 @@ use kontiki_runtime::ContainerResources;
 use super::Error;
 use crate::machine;
 use crate::node::NodeInfo;
-use crate::pod::{PodExt as _, has_critical_priority, qos_class};
+use crate::pod::{PodExt as _, has_critical_priority, is_sidecar, qos_class};
 
 /// The OOM score of Guaranteed pods, which the kernel kills last.
 const GUARANTEED: i64 = -997;
@@ -30,8 +31,8 @@ pub fn limit_of<'a>(
     resources.as_ref()?.limits.as_ref()?.get(name)
 }
 
-/// A container's request. Containers without one split what is left of the pod-level request
-/// equally.
+/// A container's request. Regular containers and sidecars without one split what is left of the
+/// pod-level request equally.
 fn request(pod: &Pod, container: &Container, name: &str, parse: Parse) -> Result<i128, Error> {
     let own = |Container { resources, .. }: &Container| {
         let amount = request_of(resources, name).or(limit_of(resources, name));
@@ -44,7 +45,7 @@ fn request(pod: &Pod, container: &Container, name: &str, parse: Parse) -> Result
         return Ok(0);
     };
     let (mut left, mut sharers) = (parse(&pod_level.0)?, 0);
-    for other in &pod.spec().containers {
+    for other in long_running_containers(pod.spec()) {
         match own(other)? {
             Some(amount) => left -= amount,
             None => sharers += 1,
@@ -78,12 +79,20 @@ pub fn oom_score(node: &NodeInfo, pod: &Pod, container: &Container) -> i64 {
         "Guaranteed" => GUARANTEED,
         "BestEffort" => 1000,
         _ => {
-            let request = request(pod, container, "memory", memory_bytes).unwrap_or(0);
+            let request = protected_memory(pod, container);
             let permille = request * 1000 / i128::from(node.capacity.memory_bytes.max(1));
             (1000 - permille).clamp(1000 + i128::from(GUARANTEED), 999) as i64
         }
     };
     permitted(score)
+}
+
+/// The memory request that decides a container's OOM score. A sidecar serves the regular
+/// containers, so the kernel must not kill it before the one of them that requests least.
+fn protected_memory(pod: &Pod, container: &Container) -> i128 {
+    let memory = |it: &Container| request(pod, it, "memory", memory_bytes).unwrap_or(0);
+    let least = pod.spec().containers.iter().map(memory).min();
+    memory(container).max(least.filter(|_| is_sidecar(container)).unwrap_or(0))
 }
 
 pub fn pause_oom_score() -> i64 {
@@ -119,6 +128,43 @@ mod tests {
         let tiny = json!({"limits": {"cpu": "1m"}});
         assert_eq!(limits(tiny), (Some(2), Some(1000), None));
     }
+
+    #[test]
+    fn sidecars_count_for_the_pod_level_request() {
+        let sidecar = json!({"name": "a", "restartPolicy": "Always"});
+        let mut demanding = sidecar.clone();
+        demanding["resources"] = json!({"requests": {"cpu": "500m"}});
+        let pod = json!({"metadata": {}, "spec": {
+            "resources": {"requests": {"cpu": "1"}},
+            "initContainers": [sidecar, demanding],
+            "containers": [{"name": "c"}],
+        }});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        for container in [&pod.init_containers()[0], &pod.spec().containers[0]] {
+            assert_eq!(compute(&pod, container).unwrap().cpu_shares, Some(256));
+        }
+    }
+
+    #[test]
+    fn sidecar_is_not_killed_before_the_smallest_regular_container() {
+        let requests = |memory: &str| json!({"requests": {"memory": memory}});
+        let pod = json!({"metadata": {}, "spec": {
+            "initContainers": [
+                {"name": "setup"},
+                {"name": "small", "restartPolicy": "Always"},
+                {"name": "large", "restartPolicy": "Always", "resources": requests("512Mi")},
+            ],
+            "containers": [
+                {"name": "a", "resources": requests("128Mi")},
+                {"name": "b", "resources": requests("256Mi")},
+            ],
+        }});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let node = crate::testing::default_node_info();
+        let score = |name: &str| oom_score(&node, &pod, pod.container(name).unwrap());
+        assert_eq!(["setup", "small", "large", "a", "b"].map(score), [999, 875, 500, 875, 750]);
+    }
+
     #[test]
     fn pod_level_resources_apply_to_containers_without_their_own() {
         let pod = json!({"metadata": {}, "spec": {

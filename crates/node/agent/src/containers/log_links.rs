@@ -4,8 +4,10 @@
 //! ```text
 //! /var/log/containers/POD_NAMESPACE_CONTAINER-ID.log
 //!     ─▶ /var/log/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log
-//!            ─▶ the engine's own file, in Docker's JSON format
+//!            ─▶ Docker's own file, in its JSON format
 //! ```
+//!
+//! containerd writes the file in `/var/log/pods` itself, so only the first link is needed there.
 //!
 //! Other agents on this machine, and even a kubelet, may use the same directories. Without knowing
 //! whose a link is, only links that lead nowhere are removed.
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
-use kontiki_runtime::{Container, labels};
+use kontiki_runtime::{Capabilities, Container, labels};
 
 use crate::files::list;
 
@@ -35,7 +37,7 @@ pub struct LogLinks {
 struct Links {
     /// In `containers/`; points to `by_pod`.
     by_container: PathBuf,
-    /// In `pods/`; points to the engine's log file.
+    /// In `pods/`; the runtime's log file, or a link to it.
     by_pod: PathBuf,
 }
 
@@ -62,15 +64,20 @@ impl LogLinks {
 
     /// Makes the links of a container that has started. Logs can also be read through the API, so a
     /// failure stops nothing; it is logged once.
-    pub fn add(&self, found: &Container) {
+    pub fn add(&self, found: &Container, runtime: Capabilities) {
         if found.log_path.is_empty() {
             return;
         }
         let Some(links) = self.links_of(&found.id, &found.labels) else {
             return;
         };
-        let made = ensure_link(&links.by_pod, Path::new(&found.log_path))
-            .and_then(|()| ensure_link(&links.by_container, &links.by_pod));
+        let log = Path::new(&found.log_path);
+        let made = if runtime.writes_pod_logs {
+            ensure_link(&links.by_container, log)
+        } else {
+            ensure_link(&links.by_pod, log)
+                .and_then(|()| ensure_link(&links.by_container, &links.by_pod))
+        };
         if let Err(error) = made
             && !self.has_failed.swap(true, Ordering::Relaxed)
         {
@@ -188,7 +195,7 @@ mod tests {
             container("u2", "0", &logs[2]),
         ];
         for _ in 0..2 {
-            found.iter().for_each(|it| links.add(it));
+            found.iter().for_each(|it| links.add(it, Capabilities::DOCKER));
         }
         let (by_name, by_pod) = (root.join("containers"), root.join("pods"));
         let first = by_name.join("web_shop_main-u10.log");
@@ -212,10 +219,24 @@ mod tests {
     }
 
     #[test]
+    fn log_that_the_runtime_writes_is_not_replaced_by_a_link() {
+        let root = TempDir::new();
+        let log = root.join("pods/shop_web_u1/main/0.log");
+        fs::create_dir_all(log.parent().unwrap()).unwrap();
+        fs::write(&log, "line").unwrap();
+        let links = LogLinks::below(Some(root.clone()));
+        links.add(&container("u1", "0", &log), Capabilities::CONTAINERD);
+        let link = root.join("containers/web_shop_main-u10.log");
+        assert_eq!(fs::read_link(&link).unwrap(), log);
+        assert_eq!(fs::read_to_string(link).unwrap(), "line");
+    }
+
+    #[test]
     fn missing_log_directory_is_not_fatal() {
         let links = LogLinks::below(Some("/proc/no-such-folder".into()));
-        links.add(&container("u1", "0", Path::new("/dev/null")));
+        links.add(&container("u1", "0", Path::new("/dev/null")), Capabilities::DOCKER);
         assert!(links.has_failed.load(Ordering::Relaxed));
-        LogLinks::default().add(&container("u1", "0", Path::new("/dev/null")));
+        LogLinks::default()
+            .add(&container("u1", "0", Path::new("/dev/null")), Capabilities::DOCKER);
     }
 }

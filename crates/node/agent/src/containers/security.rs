@@ -29,6 +29,7 @@ pub fn apply(
     (spec.cap_add, spec.cap_drop) = capabilities::resolve(container);
     spec.read_only_root = own.read_only_root_filesystem == Some(true);
     spec.no_new_privileges = own.allow_privilege_escalation == Some(false);
+    spec.unmasked_proc = own.proc_mount.as_deref() == Some("Unmasked");
     // Neither seccomp nor SELinux confines a privileged container.
     if spec.privileged {
         spec.seccomp = Seccomp::Unconfined;
@@ -81,6 +82,17 @@ pub fn selinux_label(options: Option<&SELinuxOptions>) -> Vec<String> {
 pub fn is_labelled(spec: &ContainerSpec) -> bool {
     let shares_host = spec.pid == Namespace::Host || spec.ipc == Namespace::Host;
     !spec.privileged && (!shares_host || !spec.selinux.is_empty())
+}
+
+pub fn has_privileged_container(pod: &Pod) -> bool {
+    let spec = pod.spec();
+    let lasting = pod.init_containers().iter().chain(&spec.containers);
+    let ephemeral = spec.ephemeral_containers.iter().flatten();
+    lasting
+        .map(|it| &it.security_context)
+        .chain(ephemeral.map(|it| &it.security_context))
+        .flatten()
+        .any(|context| context.privileged == Some(true))
 }
 
 pub fn needs_apparmor(pod: &Pod) -> bool {
@@ -137,7 +149,7 @@ fn user(
     })
 }
 
-/// Kubernetes defaults to unconfined. Docker's default profile would block system calls that images
+/// Kubernetes defaults to unconfined. The runtime's default profile would block system calls that images
 /// rely on.
 fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, Error> {
     let Some(profile) = profile else {

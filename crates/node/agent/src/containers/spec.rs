@@ -1,11 +1,13 @@
-//! Translates a container of a pod into the container that the runtime creates.
+//! Translates a pod and its containers into the sandbox and the containers that the runtime creates.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use kontiki_runtime::images::PAUSE_IMAGE;
-use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, labels};
+use kontiki_apimachinery::pod::sidecars::long_running_ports;
+use kontiki_runtime::labels::kubernetes;
+use kontiki_runtime::{ContainerSpec, Image, Namespace, PortMapping, SandboxSpec, labels};
 
 use super::downward_api::PodAddresses;
 use super::env::build;
@@ -36,6 +38,7 @@ fn base_labels(
     container: &str,
     attempt: u32,
 ) -> BTreeMap<String, String> {
+    let kind = if container == labels::PAUSE { "podsandbox" } else { "container" };
     let pod_labels = [
         (labels::POD_UID, pod.uid().to_owned()),
         (labels::POD_NAME, pod.name().to_owned()),
@@ -43,24 +46,30 @@ fn base_labels(
         (labels::CONTAINER, container.to_owned()),
         (labels::ATTEMPT, attempt.to_string()),
         (labels::GRACE, pod.grace_seconds().to_string()),
+        (kubernetes::POD_UID, pod.uid().to_owned()),
+        (kubernetes::POD_NAME, pod.name().to_owned()),
+        (kubernetes::POD_NAMESPACE, pod.namespace().to_owned()),
+        (kubernetes::CONTAINER_NAME, container.to_owned()),
+        (kubernetes::TYPE, kind.to_owned()),
     ];
     let labels = node.label_selector().into_iter().chain(pod_labels);
     labels.map(|(key, value)| (key.into(), value)).collect()
 }
 
-pub fn pause(
+/// The sandbox of a pod, without its cgroup and its user namespace.
+pub fn sandbox(
     node: &NodeInfo,
     pod: &Pod,
     attempt: u32,
     addresses: &PodAddresses,
     hostname: &str,
-    runtime: &str,
-) -> ContainerSpec {
+    handler: &str,
+) -> SandboxSpec {
     let spec = pod.spec();
     let host_network = pod.on_host_network();
     let mut labels = base_labels(node, pod, labels::PAUSE, attempt);
-    if !runtime.is_empty() {
-        labels.insert(labels::RUNTIME.to_owned(), runtime.to_owned());
+    if !handler.is_empty() {
+        labels.insert(labels::RUNTIME.to_owned(), handler.to_owned());
     }
     if !host_network && let Some(ip) = addresses.pod_ip {
         labels.insert(labels::POD_IP.to_owned(), ip.to_string());
@@ -71,25 +80,47 @@ pub fn pause(
     };
     let context = spec.security_context.as_ref();
     let selinux = context.and_then(|context| context.se_linux_options.as_ref());
-    ContainerSpec {
+    SandboxSpec {
         name: name(pod, labels::PAUSE, attempt),
-        image: PAUSE_IMAGE.to_owned(),
         labels,
+        annotations: pod.metadata.annotations.clone().unwrap_or_default(),
+        handler: handler.to_owned(),
+        cgroup_parent: String::new(),
         network: host_or_private(spec.host_network),
         ipc: host_or_private(spec.host_ipc),
         pid: host_or_private(spec.host_pid),
+        shares_pid: spec.share_process_namespace == Some(true),
+        user_namespace: None,
         hostname: (!host_network).then(|| hostname.to_owned()),
-        runtime: runtime.to_owned(),
-        resources: ContainerResources { cpu_shares: Some(2), ..ContainerResources::default() },
+        host_ports: port_mappings(pod),
+        privileged: security::has_privileged_container(pod),
         oom_score_adj: container_resources::pause_oom_score(),
         selinux: security::selinux_label(selinux),
         sysctls: sysctls::for_sandbox(pod),
-        ..ContainerSpec::default()
     }
 }
 
-/// A container of the pod, joined to the pause container `sandbox`. `can_recurse` says whether the
-/// engine can make mounts read-only including everything mounted below them.
+/// The host ports of a pod. Pods in the host's network open their ports themselves.
+fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
+    if pod.on_host_network() {
+        return Vec::new();
+    }
+    let number = |port: i32| u16::try_from(port).ok().filter(|port| *port > 0);
+    let mappings = long_running_ports(pod.spec()).filter_map(|port| {
+        let host_ip: Option<IpAddr> = port.host_ip.as_deref().and_then(|ip| ip.parse().ok());
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        Some(PortMapping {
+            protocol: ["TCP", "UDP", "SCTP"].into_iter().find(|known| *known == protocol)?,
+            host_ip: host_ip.filter(|ip| !ip.is_unspecified()),
+            host_port: number(port.host_port?)?,
+            pod_port: number(port.container_port)?,
+        })
+    });
+    mappings.collect()
+}
+
+/// A container of the pod, in the sandbox with the id `sandbox`. `can_recurse` says whether the
+/// runtime can make mounts read-only including everything mounted below them.
 pub fn container(
     volumes: &VolumeManager,
     pod: &Pod,
@@ -116,6 +147,7 @@ pub fn container(
     let shares_pid = host_pid || pod.spec().share_process_namespace == Some(true);
     let mut spec = ContainerSpec {
         name: name(pod, &container.name, attempt),
+        sandbox: sandbox.to_owned(),
         image: image.id.clone(),
         labels: container_labels(&volumes.node, pod, container, attempt, image, can_recurse),
         entrypoint: expanded(&container.command)?,
@@ -133,6 +165,9 @@ pub fn container(
         oom_score_adj: container_resources::oom_score(&volumes.node, pod, container),
         ..ContainerSpec::default()
     };
+    for label in [labels::SANDBOX, kubernetes::SANDBOX_ID] {
+        spec.labels.insert(label.to_owned(), sandbox.to_owned());
+    }
     let options = compose::container_options(pod, container)?;
     let image = compose::with_user(image, &options);
     security::apply(&mut spec, &volumes.node, pod, container, &image)?;

@@ -15,6 +15,7 @@
 pub mod checkpoint;
 mod execute;
 mod history;
+mod hooks;
 mod host_address;
 pub mod mailbox;
 pub mod plan;
@@ -24,6 +25,7 @@ mod reclaim;
 mod record;
 mod resize;
 mod sandbox;
+mod sandbox_spec;
 mod start;
 pub mod status;
 pub mod teardown;
@@ -118,6 +120,8 @@ pub struct Worker {
     /// The id of the sandbox that is connected to the network.
     connected: Option<String>,
     connection: sandbox::Connection,
+    /// The id of the sandbox that this worker has stopped last.
+    stopped_sandbox: Option<String>,
     volumes: volume_setup::Volumes,
     last: PodStatus,
     published: bool,
@@ -141,6 +145,7 @@ impl Worker {
             (pod_ip, last_ips.find_map(|it| it.ip.parse().ok()))
         };
         let addresses = PodAddresses { pod_ip, pod_ipv6, host_ip, host_ipv6 };
+        let runtime = deps.runtime.capabilities();
         let mut worker = Self {
             deps,
             mailbox,
@@ -152,6 +157,7 @@ impl Worker {
             created_ms: 0,
             active_before_ms: 0,
             state: WorkerState {
+                runtime,
                 is_terminal,
                 keeps_status: status::is_final(&last),
                 // A pod without container statuses has never run here.
@@ -168,6 +174,7 @@ impl Worker {
             addresses,
             connected: None,
             connection: sandbox::Connection::default(),
+            stopped_sandbox: None,
             volumes: volume_setup::Volumes::default(),
             published: false,
             is_reclaimed: false,
@@ -261,6 +268,7 @@ impl Worker {
         self.waiting = waiting;
         self.run_probes();
         self.report_state().await?;
+        self.stop_ended_sandbox().await?;
         if has_steps {
             self.execute(steps).await?;
             self.run_probes();
@@ -533,7 +541,7 @@ impl Worker {
     }
 
     async fn remove_old_containers(&mut self) -> Result<(), RuntimeError> {
-        for id in self.containers.removable() {
+        for id in self.containers.removable(self.state.runtime) {
             self.discard(&id).await?;
         }
         Ok(())
@@ -545,7 +553,7 @@ fn ids(status: &PodStatus, predicate: impl Fn(&ContainerStatus) -> bool) -> BTre
     let all = inits.chain(status.container_statuses.iter().flatten());
     all.filter(|it| predicate(it))
         .filter_map(|it| it.container_id.as_deref())
-        .filter_map(|id| id.strip_prefix("docker://"))
+        .filter_map(status::runtime_id)
         .map(str::to_owned)
         .collect()
 }

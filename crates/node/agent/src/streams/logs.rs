@@ -8,6 +8,7 @@ use kontiki_runtime::LogOptions;
 use super::outbound::Outbound;
 use super::{Failure, Inbound, StreamServer, containers};
 use crate::cache::ObjectCache;
+use crate::pods::worker::status::runtime_id;
 
 /// Sends the log until it ends, or until the client disconnects.
 pub(super) async fn serve(
@@ -81,6 +82,5 @@ fn previous_container_id(cache: &ObjectCache, request: &LogRequest) -> Option<St
     let mut all = inits.chain(status.container_statuses.iter().flatten());
     let found = all.find(|it| it.name == request.container)?;
     let ended = found.last_state.as_ref()?.terminated.as_ref()?;
-    let id = ended.container_id.as_deref()?.strip_prefix("docker://")?;
-    Some(id.to_owned())
+    ended.container_id.as_deref().and_then(runtime_id).map(str::to_owned)
 }

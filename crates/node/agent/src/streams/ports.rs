@@ -28,9 +28,8 @@ pub(super) async fn forward(
     outbound: &Outbound,
 ) -> Result<(), Failure> {
     let port = port(request.port)?;
-    // The pause container holds the pod's network.
-    let pause = containers::running(server, &request.pod_uid, labels::PAUSE).await?;
-    let stream = server.pod_network.dial_within(pause.pid, port).await.map_err(|error| {
+    let sandbox = containers::running(server, &request.pod_uid, labels::PAUSE).await?;
+    let stream = server.pod_network.dial_within(sandbox.pid, port).await.map_err(|error| {
         let uid = &request.pod_uid;
         let reason = format!(
             "failed to execute portforward in network namespace of pod {uid}: \

@@ -7,8 +7,6 @@
 //! If a process does not read its input, the queue fills up and the tunnel takes no more input.
 //! Output continues.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -16,7 +14,7 @@ use kontiki_base::limits::TUNNEL_CHUNKS;
 use kontiki_base::status::Reason;
 use kontiki_proto::node::tunnel_response::Message;
 use kontiki_proto::node::{AttachRequest, ChannelData, ExecRequest};
-use kontiki_runtime::{AttachSpec, ExecSpec, Input, Output, Runtime, Size};
+use kontiki_runtime::{AttachSpec, ExecSpec, Input, Output, Resize, Session, Size};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
@@ -29,16 +27,6 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u32 = 4;
-/// After the streams of a process have ended, its exit code is polled: the first and the longest
-/// interval.
-const FIRST_POLL: Duration = Duration::from_millis(5);
-const MAX_POLL: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy)]
-enum Terminal<'a> {
-    Exec(&'a str),
-    Container(&'a str),
-}
 
 pub(super) async fn exec(
     server: &StreamServer,
@@ -55,16 +43,16 @@ pub(super) async fn exec(
         stderr: request.stderr && !request.tty,
         tty: request.tty,
     };
-    let exec = server.runtime.exec_create(&container.id, &spec).await?;
-    let streams = server.runtime.exec_start(&exec, spec.tty).await?;
+    let Session { streams, resize, exit_code } =
+        server.runtime.exec_session(&container.id, &spec).await?;
     if outbound.ready().await.is_err() {
         return Ok(());
     }
-    let terminal = spec.tty.then_some(Terminal::Exec(&exec));
+    let terminal = spec.tty.then_some(resize);
     let (input, output) = (spec.stdin.then_some(streams.input), streams.output);
-    let copied = copy_streams(&*server.runtime, terminal, inbound, outbound, input, output);
+    let copied = copy_streams(terminal, inbound, outbound, input, output);
     let status = match copied.await {
-        Ok(()) => match wait_for_exit(&*server.runtime, &exec).await {
+        Ok(()) => match exit_code.await {
             Ok(0) => success(),
             Ok(code) => exited(&spec.argv, code),
             Err(error) => failed(&error.to_string()),
@@ -91,13 +79,13 @@ pub(super) async fn attach(
         stderr: request.stderr && !tty,
         tty,
     };
-    let streams = server.runtime.attach(&container.id, &spec).await?;
+    let Session { streams, resize, .. } = server.runtime.attach(&container.id, &spec).await?;
     if outbound.ready().await.is_err() {
         return Ok(());
     }
-    let terminal = tty.then_some(Terminal::Container(&container.id));
+    let terminal = tty.then_some(resize);
     let (input, output) = (spec.stdin.then_some(streams.input), streams.output);
-    let copied = copy_streams(&*server.runtime, terminal, inbound, outbound, input, output);
+    let copied = copy_streams(terminal, inbound, outbound, input, output);
     let status = match copied.await {
         Ok(()) => success(),
         Err(Stop::TunnelClosed) => return Ok(()),
@@ -119,8 +107,7 @@ impl From<TunnelClosed> for Stop {
 }
 
 async fn copy_streams(
-    runtime: &dyn Runtime,
-    terminal: Option<Terminal<'_>>,
+    terminal: Option<Resize>,
     inbound: &mut Inbound,
     outbound: &Outbound,
     input: Option<Input>,
@@ -153,7 +140,7 @@ async fn copy_streams(
     tokio::select! {
         passed = outbound_task => passed,
         () = inbound_task => Err(Stop::TunnelClosed),
-        () = resize(runtime, terminal, sizes) => Err(Stop::TunnelClosed),
+        () = follow_sizes(terminal, sizes) => Err(Stop::TunnelClosed),
     }
 }
 
@@ -207,34 +194,16 @@ fn read_size(data: &[u8]) -> Option<Size> {
 }
 
 /// Sets the terminal's size whenever the client's changes. Never returns.
-async fn resize(
-    runtime: &dyn Runtime,
-    terminal: Option<Terminal<'_>>,
-    mut sizes: watch::Receiver<Size>,
-) {
+async fn follow_sizes(terminal: Option<Resize>, mut sizes: watch::Receiver<Size>) {
     while sizes.changed().await.is_ok() {
         let size = *sizes.borrow_and_update();
-        let resized = match terminal {
-            Some(Terminal::Exec(exec)) => runtime.exec_resize(exec, size).await,
-            Some(Terminal::Container(id)) => runtime.resize(id, size).await,
-            None => Ok(()),
-        };
-        if let Err(error) = resized {
+        if let Some(resize) = &terminal
+            && let Err(error) = resize(size).await
+        {
             tracing::debug!(%error, "failed to resize a terminal");
         }
     }
     std::future::pending().await
-}
-
-async fn wait_for_exit(runtime: &dyn Runtime, exec: &str) -> kontiki_runtime::Result<i32> {
-    let mut wait = FIRST_POLL;
-    loop {
-        if let Some(code) = runtime.exec_code(exec).await? {
-            return Ok(code);
-        }
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(MAX_POLL);
-    }
 }
 
 async fn send_status(outbound: &Outbound, status: &Value) {

@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::time::unix_ms;
-use kontiki_runtime::{Container, ContainerState, labels};
+use kontiki_runtime::{Capabilities, Container, ContainerState, labels};
 
 use super::checkpoint::Attempt;
 use super::pod_containers::{ContainerExt as _, LOST_CODE, LOST_MESSAGE, PodContainers};
+use super::status::runtime_id;
 
 /// The precision of times in the API.
 const API_PRECISION_MS: u64 = 1000;
@@ -145,7 +146,8 @@ fn is_another_run(recorded: &Container, found: &Container) -> bool {
         // The attempt is only known from a status.
         return whole_seconds(found_ms) != whole_seconds(started_ms);
     }
-    found_ms != started_ms || (found.state.is_running() && found.pid != recorded.pid)
+    // A runtime that has just been restarted may not know the process yet.
+    found_ms != started_ms || (found.state.is_running() && ![0, recorded.pid].contains(&found.pid))
 }
 
 fn mark_lost(container: &mut Container, unix_ms: u64) {
@@ -186,7 +188,7 @@ fn progress(state: &ContainerState) -> u8 {
 
 /// The latest attempt according to a container's status; `None` if the container was never created.
 fn reported_attempt(status: &ContainerStatus) -> Option<Attempt> {
-    let id = status.container_id.as_deref()?.strip_prefix("docker://")?;
+    let id = runtime_id(status.container_id.as_deref()?)?;
     let current = status.state.as_ref()?;
     // During a back-off, the latest attempt is shown as the last state.
     let last = status
@@ -219,11 +221,12 @@ fn reported_attempt(status: &ContainerStatus) -> Option<Attempt> {
 
 fn exited(ended: &ContainerStateTerminated) -> ContainerState {
     let reason = ended.reason.as_deref();
-    let started = ended.started_at.as_ref();
+    let runtimes = [Capabilities::DOCKER, Capabilities::CONTAINERD];
+    let has_run = runtimes.iter().all(|runtime| reason != Some(runtime.start_error_reason));
     ContainerState::Exited {
         code: ended.exit_code,
         oom: reason == Some("OOMKilled"),
-        started_ms: millis(started.filter(|_| reason != Some("ContainerCannotRun"))),
+        started_ms: millis(ended.started_at.as_ref().filter(|_| has_run)),
         finished_ms: millis(ended.finished_at.as_ref()),
         error: ended.message.clone().unwrap_or_default(),
     }

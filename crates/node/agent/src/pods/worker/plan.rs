@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 use kontiki_apimachinery::pod::restart::should_restart;
-use kontiki_runtime::{Container, ContainerResources, ContainerState, labels};
+use kontiki_runtime::{Capabilities, Container, ContainerResources, ContainerState, labels};
 
 use super::pod_containers::{ContainerExt as _, PodContainers};
 use crate::containers::container_resources;
@@ -52,6 +52,7 @@ pub struct Resize {
 
 #[derive(Debug, Default)]
 pub struct WorkerState {
+    pub runtime: Capabilities,
     /// Restart back-off by container name.
     pub restarts: BTreeMap<String, RestartBackoff>,
     /// When each container was last started by this worker, by name. Like all times here, it is on
@@ -237,7 +238,7 @@ impl Planner<'_> {
     /// Updates the resources of a container to its spec, by a restart if its resize policy demands
     /// that.
     fn resize(&mut self, running: &Container) {
-        let Some(desired) = desired_resources(self.pod, running) else {
+        let Some(desired) = desired_resources(self.pod, running, self.state) else {
             return;
         };
         let backoff = self.state.resize.as_ref();
@@ -361,9 +362,13 @@ impl Planner<'_> {
 }
 
 /// The desired resources of a running container, if they differ from its current ones.
-pub fn desired_resources(pod: &Pod, running: &Container) -> Option<ContainerResources> {
+pub fn desired_resources(
+    pod: &Pod,
+    running: &Container,
+    state: &WorkerState,
+) -> Option<ContainerResources> {
     let spec = pod.container(running.container())?;
-    let desired = container_resources::compute(pod, spec).ok()?.effective();
+    let desired = container_resources::compute(pod, spec).ok()?.effective(state.runtime);
     (desired != running.resources).then_some(desired)
 }
 

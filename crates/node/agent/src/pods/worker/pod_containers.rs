@@ -2,7 +2,7 @@
 //! those that have exited.
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
-use kontiki_runtime::{Container, ContainerState, labels};
+use kontiki_runtime::{Capabilities, Container, ContainerState, labels};
 
 use crate::pod::{PodExt as _, is_sidecar};
 
@@ -122,8 +122,12 @@ impl PodContainers {
     }
 
     /// Exited containers that can be removed: all but the last two attempts, and all but the latest
-    /// pause container.
-    pub fn removable(&self) -> Vec<String> {
+    /// sandbox. A sandbox stays as long as its removal would take containers with it.
+    pub fn removable(&self, runtime: Capabilities) -> Vec<String> {
+        let is_needed = |sandbox: &Container| {
+            runtime.removes_containers_with_sandbox
+                && self.0.iter().any(|it| it.sandbox_id() == Some(sandbox.id.as_str()))
+        };
         let newer = |container: &Container| {
             self.attempts_of(container.container())
                 .filter(|other| other.attempt() > container.attempt())
@@ -131,8 +135,13 @@ impl PodContainers {
         };
         self.0
             .iter()
+            .filter(|found| found.exit_code().is_some())
             .filter(|found| {
-                found.exit_code().is_some() && newer(found) >= if found.is_pause() { 1 } else { 2 }
+                if found.is_pause() {
+                    newer(found) >= 1 && !is_needed(found)
+                } else {
+                    newer(found) >= 2
+                }
             })
             .map(|found| found.id.clone())
             .collect()

@@ -24,7 +24,7 @@ impl Worker {
             self.deps.cgroups.release(self.pod.uid());
             return None;
         }
-        let is_resizing = |found| desired_resources(&self.pod, found).is_some();
+        let is_resizing = |found| desired_resources(&self.pod, found, &self.state).is_some();
         let may_lower = !self.containers.running().any(is_resizing);
         self.deps.cgroups.update(&self.pod, may_lower);
         if is_running || is_finished(&self.pod, &self.containers, &self.state) {
@@ -59,7 +59,7 @@ impl Worker {
         if !deps.node.writes_files {
             return Ok(spec);
         }
-        deps.cgroups.place(&self.pod, &mut spec).await.map_err(cgroup_error)?;
+        spec.cgroup_parent = deps.cgroups.parent(&self.pod).await.map_err(cgroup_error)?;
         kubelet_dir::share_for(deps.volumes.csi.root(), &spec.mounts).map_err(|error| {
             RuntimeError::Refused(format!("failed to enable mount propagation for {error}"))
         })?;

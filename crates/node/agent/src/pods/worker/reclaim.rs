@@ -1,12 +1,14 @@
 //! Frees the resources of a terminated pod, whose object may stay for days.
 //!
-//! As with a kubelet, every such pod loses its volumes, and keeps its containers for their logs. An
-//! evicted pod also loses its containers, because their files may be what it was evicted for.
+//! As with a kubelet, every such pod loses its volumes and the ids of its user namespace, and keeps
+//! its containers for their logs. An evicted pod also loses its containers, because their files may
+//! be what it was evicted for.
 
 use kontiki_runtime::Error as RuntimeError;
 
 use super::Worker;
 use super::status::is_evicted;
+use crate::containers::user_namespaces;
 use crate::pod::PodExt as _;
 use crate::volumes::dirs;
 
@@ -17,6 +19,7 @@ impl Worker {
         if !self.state.is_terminal || self.is_reclaimed {
             return Ok(());
         }
+        user_namespaces::release(&self.deps.node, self.pod.uid());
         let reclaimed =
             if is_evicted(&self.last) { self.remove_all().await } else { self.remove_volumes() };
         // Also after a failure: the node must be able to evict further pods.

@@ -103,7 +103,7 @@ impl Worker {
             return Ok(());
         };
         self.record.existing.insert(found.id.clone());
-        self.deps.log_links.add(&found);
+        self.deps.log_links.add(&found, self.state.runtime);
         self.deps.cgroups.observe(&self.pod, &found);
         if !found.state.is_running() {
             self.forget(id);
@@ -126,6 +126,10 @@ impl Worker {
     fn has_exited(&self, id: &str) -> bool {
         let found = self.containers.get(id);
         found.is_some_and(|found| found.exit_code().is_some())
+    }
+
+    fn is_sandbox(&self, id: &str) -> bool {
+        self.containers.get(id).is_some_and(|found| found.is_pause())
     }
 
     pub(super) fn is_created(&self, id: &str) -> bool {
@@ -167,7 +171,13 @@ impl Worker {
         let subject = name.map_or("the sandbox".to_owned(), |name| format!("container {name}"));
         let message = format!("Stopping {subject}: it had ended, and was started outside Kontiki");
         self.record_warning(name, "Killing", &message);
-        match self.deps.runtime.kill(id, "SIGKILL").await {
+        let runtime = &self.deps.runtime;
+        let killed = if self.is_sandbox(id) {
+            runtime.stop_sandbox(id)
+        } else {
+            runtime.kill(id, "SIGKILL")
+        };
+        match killed.await {
             Err(error @ RuntimeError::Unreachable(_)) => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, container = id, "failed to kill a container that was started outside Kontiki; retrying");
@@ -180,6 +190,9 @@ impl Worker {
     /// Removes a container from the engine and from the record: one that never ran, or whose result
     /// is no longer reported.
     pub(super) async fn discard(&mut self, id: &str) -> Result<(), RuntimeError> {
+        if self.is_sandbox(id) {
+            self.deps.runtime.stop_sandbox(id).await?;
+        }
         self.deps.runtime.remove(id).await?;
         for removed in self.containers.0.extract_if(.., |found| found.id == id) {
             self.deps.log_links.remove(id, &removed.labels);

@@ -10,12 +10,12 @@ use kontiki_runtime::compose::DIFFERENCE;
 use kontiki_runtime::{ContainerSpec, Error as RuntimeError, Image, Namespace, labels};
 
 use super::Worker;
+use super::hooks::run_hook;
 use super::plan::{KillRequest, RestartBackoff, Waiting};
 use super::pod_containers::{ContainerExt as _, LOST_CODE};
 use crate::containers::{compose, recursive_read_only, spec};
 use crate::images::ImageError;
 use crate::pod::PodExt as _;
-use crate::probes::check;
 
 /// Pause after a start that failed for a possibly temporary reason, such as a missing ConfigMap.
 pub(super) const RETRY_MS: u64 = 5_000;
@@ -72,7 +72,6 @@ impl Worker {
             }
         };
         container_spec.runtime = runtime;
-        container_spec.labels.insert(labels::SANDBOX.to_owned(), sandbox.clone());
         if container_spec.pid == Namespace::Private
             && let Some(id) = self.target_container_id(&spec.name)
         {
@@ -245,7 +244,7 @@ impl Worker {
         spec: &Spec,
         wanted: &ContainerSpec,
     ) -> Result<(), RuntimeError> {
-        let sandbox = wanted.labels.get(labels::SANDBOX).map(String::as_str);
+        let sandbox = Some(wanted.sandbox.as_str());
         let outdated = self.containers.newest(&spec.name).filter(|found| {
             self.is_created(&found.id)
                 && (found.name != wanted.name || found.sandbox_id() != sandbox)
@@ -306,7 +305,7 @@ impl Worker {
         self.waiting.insert(spec.name.clone(), waiting);
         self.state.in_post_start = Some(id.to_owned());
         let (deps, pod_ip) = (Arc::clone(&self.deps), self.addresses.pod_ip_text());
-        let hook = check::hook(&deps.node, &*deps.runtime, spec, id, &pod_ip, hook);
+        let hook = run_hook(&deps, spec, id, &pod_ip, hook);
         let result = self.while_reconciling(spec, hook).await;
         self.state.in_post_start = None;
         self.waiting.remove(&spec.name);

@@ -110,6 +110,27 @@ fn rejected_status(inputs: &StatusInputs<'_>) -> PodStatus {
     }
 }
 
+/// The runtime's id of a container, from the `RUNTIME://ID` in its status.
+pub fn runtime_id(status_id: &str) -> Option<&str> {
+    status_id.split_once("://").map(|(_, id)| id)
+}
+
+/// The id of a container in its status. A container that is only known from the record keeps the id
+/// that was reported, because it may have run before the node moved to another runtime.
+fn status_id(inputs: &StatusInputs<'_>, found: &Container) -> String {
+    let of_last_state = |status: &ContainerStatus| {
+        status.last_state.as_ref()?.terminated.as_ref()?.container_id.clone()
+    };
+    let reported = found.name.is_empty().then(|| {
+        container_statuses(inputs.last)
+            .filter(|status| status.name == found.container())
+            .flat_map(|status| [status.container_id.clone(), of_last_state(status)])
+            .flatten()
+            .find(|id| runtime_id(id) == Some(found.id.as_str()))
+    });
+    reported.flatten().unwrap_or_else(|| format!("{}://{}", inputs.state.runtime.name, found.id))
+}
+
 pub fn is_evicted(status: &PodStatus) -> bool {
     status.reason.as_deref() == Some(EVICTED)
 }
@@ -133,6 +154,7 @@ pub fn is_up_to_date(current: Option<&PodStatus>, reported: &PodStatus) -> bool 
         && current.pod_ips == reported.pod_ips
         && current.init_container_statuses == reported.init_container_statuses
         && current.container_statuses == reported.container_statuses
+        && current.ephemeral_container_statuses == reported.ephemeral_container_statuses
         && reported.conditions.iter().flatten().all(has)
 }
 
@@ -178,9 +200,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     // `lastState` is the latest attempt that is not shown as the current state.
     let current = newest.filter(|_| waiting.is_none()).map(|it| &*it.id);
     let last = inputs.containers.last_exited(&spec.name, current);
-    let statuses =
-        if init { &inputs.last.init_container_statuses } else { &inputs.last.container_statuses };
-    let before = statuses.iter().flatten().find(|it| it.name == spec.name);
+    let before = container_statuses(inputs.last).find(|it| it.name == spec.name);
     if state.terminated.is_none()
         && let Some(before) = before.filter(|before| has_final_result(inputs.pod, spec, before))
     {
@@ -196,7 +216,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     // The container's actual resources. Until a resize is complete, these are the previously
     // reported ones.
     let is_resizing_container =
-        running.is_some_and(|found| desired_resources(inputs.pod, found).is_some());
+        running.is_some_and(|found| desired_resources(inputs.pod, found, inputs.state).is_some());
     let reported = before.filter(|_| is_resizing_container).and_then(|it| it.resources.clone());
     let allocated = newest.map(|_| spec.resources.clone().unwrap_or_default());
     ContainerStatus {
@@ -205,7 +225,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         name: spec.name.clone(),
         image: spec.image.clone().unwrap_or_default(),
         image_id: newest.map_or_else(String::new, |found| found.reported_image_id().to_owned()),
-        container_id: newest.map(|found| format!("docker://{}", found.id)),
+        container_id: newest.map(|found| status_id(inputs, found)),
         ready,
         started: Some(running.is_some_and(|found| is_started(spec, found, inputs.state))),
         restart_count: attempts.max(before.map_or(0, |before| before.restart_count)),
@@ -247,7 +267,9 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
                 _ if found.is_lost() => STATUS_UNKNOWN,
                 (true, _) => "OOMKilled",
                 (false, 0) => "Completed",
-                _ if *started_ms == 0 && !error.is_empty() => "ContainerCannotRun",
+                _ if *started_ms == 0 && !error.is_empty() => {
+                    inputs.state.runtime.start_error_reason
+                }
                 _ => "Error",
             };
             let written = inputs.termination_messages.get(&found.id);
@@ -258,7 +280,7 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
             let started_ms = if *started_ms == 0 { found.created_ms } else { *started_ms };
             ContainerState {
                 terminated: Some(ContainerStateTerminated {
-                    container_id: Some(format!("docker://{}", found.id)),
+                    container_id: Some(status_id(inputs, found)),
                     exit_code: *code,
                     reason: Some(reason.to_owned()),
                     message,
@@ -371,7 +393,10 @@ fn conditions(
 }
 
 fn is_resizing(inputs: &StatusInputs<'_>) -> bool {
-    inputs.containers.running().any(|found| desired_resources(inputs.pod, found).is_some())
+    inputs
+        .containers
+        .running()
+        .any(|found| desired_resources(inputs.pod, found, inputs.state).is_some())
 }
 
 /// The names of the init containers that have not completed, and of the sidecars that have not

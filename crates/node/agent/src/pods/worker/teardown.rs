@@ -1,14 +1,34 @@
-//! Updates checkpoints before `kontiki down` removes all containers, because containers may have
-//! exited since the agent stopped.
+//! Removes containers and sandboxes. Before `kontiki down` does so, it updates the checkpoints,
+//! because containers may have exited since the agent stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_runtime::{Container, ContainerState, Error as RuntimeError, labels};
+use kontiki_runtime::{Container, ContainerState, Error as RuntimeError, Summary, labels};
 
 use super::WorkerDeps;
 use super::checkpoint::{Checkpoint, Durability};
 use super::pod_containers::ContainerExt as _;
 use super::termination_message::written_message;
+
+/// Removes the containers and then the sandboxes that carry all labels of `selector`, and returns
+/// them.
+pub async fn remove_containers(
+    deps: &WorkerDeps,
+    selector: Vec<(&'static str, String)>,
+) -> Result<Vec<Summary>, RuntimeError> {
+    let is_sandbox =
+        |it: &Summary| it.labels.get(labels::CONTAINER).is_some_and(|name| name == labels::PAUSE);
+    let mut listed = deps.runtime.list(selector).await?;
+    listed.sort_by_key(is_sandbox);
+    for container in &listed {
+        if is_sandbox(container) {
+            deps.runtime.stop_sandbox(&container.id).await?;
+        }
+        deps.runtime.remove(&container.id).await?;
+        deps.log_links.remove(&container.id, &container.labels);
+    }
+    Ok(listed)
+}
 
 /// Records the containers of all pods as the engine has them now.
 pub async fn record_all(deps: &WorkerDeps) -> Result<(), RuntimeError> {

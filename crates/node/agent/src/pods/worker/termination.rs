@@ -14,12 +14,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::hooks::run_hook;
 use super::plan::is_finished;
 use super::pod_containers::ContainerExt as _;
-use super::{Worker, checkpoint};
+use super::{RETRY, Worker, checkpoint, teardown};
 use crate::pod::PodExt as _;
 use crate::pods::worker::WorkerDeps;
-use crate::probes::{ProbeKind, check};
+use crate::probes::ProbeKind;
 use crate::volumes::dirs;
 use crate::{csi, devices};
 
@@ -229,10 +230,7 @@ impl Worker {
         // stop.
         let uid = self.pod.uid().to_owned();
         let selector = self.deps.node.pod_label_selector(&uid);
-        for container in self.deps.runtime.list(selector).await? {
-            self.deps.runtime.remove(&container.id).await?;
-            self.deps.log_links.remove(&container.id, &container.labels);
-        }
+        teardown::remove_containers(&self.deps, selector).await?;
         if self.deps.node.writes_files {
             self.unprepare().await?;
         }
@@ -278,7 +276,7 @@ async fn stop(mut task: StopTask) {
         needs_min_grace = true;
         let spec = task.spec.clone().unwrap_or_default();
         let (deps, id) = (Arc::clone(&task.deps), task.id.clone());
-        let hook = check::hook(&deps.node, &*deps.runtime, &spec, &id, &task.pod_ip, &hook);
+        let hook = run_hook(&deps, &spec, &id, &task.pod_ip, &hook);
         tokio::select! {
             biased;
             result = hook => {
@@ -298,7 +296,14 @@ async fn stop(mut task: StopTask) {
     }
     let lifecycle = task.spec.as_ref().and_then(|spec| spec.lifecycle.as_ref());
     let own = lifecycle.and_then(|lifecycle| lifecycle.stop_signal.as_ref());
-    signal(&task.deps, &task.id, own.unwrap_or(&task.stop_signal)).await;
+    // A container must not lose its grace period because the runtime is being restarted.
+    while !signal(&task.deps, &task.id, own.unwrap_or(&task.stop_signal)).await {
+        tokio::select! {
+            biased;
+            () = wait_for_deadline(&mut task.deadline) => break,
+            () = tokio::time::sleep(RETRY) => {}
+        }
+    }
     let signalled = Instant::now();
     wait_for_deadline(&mut task.deadline).await;
     if needs_min_grace {
@@ -310,10 +315,13 @@ async fn stop(mut task: StopTask) {
     }
 }
 
-async fn signal(deps: &WorkerDeps, id: &str, signal: &str) {
-    if let Err(error) = deps.runtime.kill(id, signal).await {
+/// Sends a signal. Returns whether the runtime could be reached.
+async fn signal(deps: &WorkerDeps, id: &str, signal: &str) -> bool {
+    let sent = deps.runtime.kill(id, signal).await;
+    if let Err(error) = &sent {
         tracing::warn!(%error, signal, container = id, "failed to send a signal");
     }
+    !matches!(sent, Err(RuntimeError::Unreachable(_)))
 }
 
 /// Waits for the deadline, which may move closer meanwhile.

@@ -29,7 +29,9 @@ impl Worker {
             return String::new();
         };
         let file = spec::message_file(&self.deps.node, &self.pod, name, found.attempt());
-        let n_containers = self.pod.init_containers().len() + self.pod.spec().containers.len();
+        let n_containers = self.pod.init_containers().len()
+            + self.pod.spec().containers.len()
+            + self.pod.spec().ephemeral_containers.as_ref().map_or(0, Vec::len);
         let max_bytes = POD_MESSAGES_BYTES / n_containers.max(1);
         let message = read_message(&file, MESSAGE_BYTES.min(max_bytes)).unwrap_or_default();
         let policy = spec.termination_message_policy.as_deref();

@@ -11,6 +11,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::hollow::Hollow;
 use kontiki_network::{NodeNetwork, PodNetwork as _};
 use kontiki_proto::node::PodStatusUpdate;
+use kontiki_runtime::Capabilities;
 use kontiki_runtime::fake::{Fake, exit_if_once};
 use serde_json::{Value, json};
 
@@ -29,6 +30,8 @@ mod preemption;
 mod reclaiming;
 mod resizes;
 mod restarts;
+mod runtime_restarts;
+mod sandboxes;
 mod starts;
 mod termination;
 mod volumes;
@@ -81,12 +84,17 @@ impl Rig {
 
     /// Pods write files only if there is a `data_dir`.
     async fn over(pod: Value, data_dir: Option<PathBuf>) -> Self {
+        Self::on(Capabilities::DOCKER, pod, data_dir).await
+    }
+
+    async fn on(runtime: Capabilities, pod: Value, data_dir: Option<PathBuf>) -> Self {
         let wall_clock = Arc::new(ExecutorClock {
             start: tokio::time::Instant::now(),
             offset_ms: AtomicI64::new(0),
         });
         let clock: SharedClock = wall_clock.clone();
         let fake = Fake::new(Arc::clone(&clock), exit_if_once);
+        fake.set_capabilities(runtime);
         let network = Hollow::default();
         network
             .configure(NodeNetwork {
@@ -418,16 +426,4 @@ async fn missing_image_backs_off_until_it_is_available() {
     rig.fake.set_absent("img:1", false);
     rig.advance(10 * SECOND).await;
     assert_eq!(rig.phase(), "Running");
-}
-
-#[tokio::test(start_paused = true)]
-async fn unreachable_engine_changes_nothing() {
-    let mut rig = Rig::running().await;
-    let n_calls = rig.fake.calls().len();
-    rig.fake.set_unreachable(true);
-    rig.advance(30 * SECOND).await;
-    assert_eq!(rig.phase(), "Running");
-    rig.fake.set_unreachable(false);
-    rig.advance(5 * SECOND).await;
-    assert_eq!(rig.fake.calls().len(), n_calls);
 }

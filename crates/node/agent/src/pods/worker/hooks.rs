@@ -1,0 +1,25 @@
+//! Runs lifecycle hooks, also across a restart of the runtime.
+
+use k8s_openapi::api::core::v1::{Container as Spec, LifecycleHandler};
+use kontiki_runtime::Error as RuntimeError;
+
+use super::{RETRY, WorkerDeps};
+use crate::probes::{Error, check};
+
+/// Runs a hook, and runs it again as long as the runtime is unreachable: that is no failure of the
+/// hook, and Kubernetes delivers hooks at least once. The caller gives up when the container's
+/// grace period is over, or when it should no longer start.
+pub(super) async fn run_hook(
+    deps: &WorkerDeps,
+    spec: &Spec,
+    id: &str,
+    pod_ip: &str,
+    hook: &LifecycleHandler,
+) -> Result<(), Error> {
+    loop {
+        match check::hook(&deps.node, &*deps.runtime, spec, id, pod_ip, hook).await {
+            Err(Error::Runtime(RuntimeError::Unreachable(_))) => tokio::time::sleep(RETRY).await,
+            result => return result,
+        }
+    }
+}
