@@ -149,8 +149,8 @@ fn user(
     })
 }
 
-/// Kubernetes defaults to unconfined. The runtime's default profile would block system calls that images
-/// rely on.
+/// Kubernetes defaults to unconfined. The runtime's default profile would block system calls that
+/// images rely on.
 fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, Error> {
     let Some(profile) = profile else {
         return Ok(Seccomp::Unconfined);

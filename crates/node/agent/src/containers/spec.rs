@@ -1,4 +1,4 @@
-//! Translates a pod and its containers into the sandbox and the containers that the runtime creates.
+//! Translates a pod into the sandbox and the containers that the runtime creates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

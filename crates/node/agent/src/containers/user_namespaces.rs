@@ -1,7 +1,8 @@
 //! Allocates the machine's ids to the user namespaces of pods, as a kubelet does.
 //!
-//! Each pod gets 65,536 ids, the same for users and groups. The file `userns` in the pod's directory
-//! is the only record, so an allocation survives a restart of the agent and ends with the directory.
+//! Each pod gets 65,536 ids, the same for users and groups. The file `userns` in the pod's
+//! directory is the only record, so an allocation survives a restart of the agent and ends with the
+//! directory.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! The fake's sandboxes. Each is a pause container, and has a network if the fake's capabilities say
-//! that it connects sandboxes.
+//! The fake's sandboxes. Each is a pause container, and has a network if the fake's capabilities
+//! say that it connects sandboxes.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
