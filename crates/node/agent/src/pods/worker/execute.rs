@@ -1,7 +1,5 @@
 //! Executes the steps of a plan.
 
-use std::collections::BTreeMap;
-
 use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::trace;
@@ -65,38 +63,16 @@ impl Worker {
     /// container, whatever its state.
     pub(super) async fn create(&self, spec: &ContainerSpec) -> Result<String, RuntimeError> {
         let spec = &self.provision_container(spec).await?;
-        let conflict = match self.deps.runtime.create(spec).await {
-            Err(conflict @ RuntimeError::Conflict(_)) => conflict,
-            other => return other,
-        };
-        let found = self.name_holder(&spec.name, &spec.labels).await?.ok_or(conflict)?;
-        if self.owns(&found) {
-            return Ok(found.id);
-        }
-        self.deps.runtime.remove(&found.id).await?;
-        self.deps.runtime.create(spec).await
-    }
-
-    /// The container or sandbox that has taken the name of a new one with the labels `wanted`.
-    pub(super) async fn name_holder(
-        &self,
-        name: &str,
-        wanted: &BTreeMap<String, String>,
-    ) -> Result<Option<Container>, RuntimeError> {
-        let runtime = &self.deps.runtime;
-        match runtime.inspect(name).await {
-            Err(RuntimeError::NotFound(_)) => {}
-            found => return found.map(Some),
-        }
-        // CRI finds containers only by their ids and labels.
-        let mut selector = self.deps.node.pod_label_selector(self.pod.uid());
-        for label in [labels::CONTAINER, labels::ATTEMPT] {
-            selector.extend(wanted.get(label).map(|value| (label, value.clone())));
-        }
-        let listed = runtime.list(selector).await?;
-        match listed.first() {
-            Some(summary) => runtime.inspect(&summary.id).await.map(Some),
-            None => Ok(None),
+        match self.deps.runtime.create(spec).await {
+            Err(RuntimeError::Conflict(_)) => {
+                let found = self.deps.runtime.inspect(&spec.name).await?;
+                if self.owns(&found) {
+                    return Ok(found.id);
+                }
+                self.deps.runtime.remove(&found.id).await?;
+                self.deps.runtime.create(spec).await
+            }
+            other => other,
         }
     }
 

@@ -57,11 +57,10 @@ impl Worker {
     /// learning of it, returns that call's sandbox.
     pub(super) async fn run_sandbox(&self, spec: &SandboxSpec) -> Result<String, RuntimeError> {
         let runtime = &self.deps.runtime;
-        let conflict = match runtime.run_sandbox(spec).await {
-            Err(conflict @ RuntimeError::Conflict(_)) => conflict,
+        let found = match runtime.run_sandbox(spec).await {
+            Err(RuntimeError::Conflict(_)) => runtime.inspect(&spec.name).await?,
             other => return other,
         };
-        let found = self.name_holder(&spec.name, &spec.labels).await?.ok_or(conflict)?;
         if self.owns(&found) && found.state.is_running() {
             return Ok(found.id);
         }
