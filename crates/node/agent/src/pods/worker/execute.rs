@@ -3,7 +3,7 @@
 use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::trace;
-use kontiki_runtime::{ContainerSpec, Error as RuntimeError, labels};
+use kontiki_runtime::{Container, ContainerSpec, Error as RuntimeError, labels};
 
 use super::Worker;
 use super::plan::Step;
@@ -51,7 +51,7 @@ impl Worker {
             }
             Step::Resize { id, resources } => self.resize(&id, resources).await,
             Step::StopSandbox { id } => {
-                self.deps.runtime.kill(&id, "SIGKILL").await?;
+                self.stop_sandbox(&id).await?;
                 self.deps.network.pod_network.release(self.pod.uid());
                 self.connected = None;
                 self.inspect(&id).await
@@ -66,8 +66,7 @@ impl Worker {
         match self.deps.runtime.create(spec).await {
             Err(RuntimeError::Conflict(_)) => {
                 let found = self.deps.runtime.inspect(&spec.name).await?;
-                let ours = found.labels.get(labels::POD_UID) == spec.labels.get(labels::POD_UID);
-                if ours {
+                if self.owns(&found) {
                     return Ok(found.id);
                 }
                 self.deps.runtime.remove(&found.id).await?;
@@ -75,5 +74,9 @@ impl Worker {
             }
             other => other,
         }
+    }
+
+    pub(super) fn owns(&self, container: &Container) -> bool {
+        container.labels.get(labels::POD_UID).is_some_and(|uid| uid == self.pod.uid())
     }
 }
