@@ -33,6 +33,9 @@ const LATENCY_BUCKETS: [f64; 14] =
 /// objectives of common alerts.
 const REQUEST_BUCKETS: [f64; 12] =
     [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
+/// From a call of the container runtime up to the start of a pod with a large image, in seconds.
+const OPERATION_BUCKETS: [f64; 14] =
+    [0.005, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 120.0, 600.0];
 
 /// Upstream's buckets for the remaining life of certificates, in hours.
 const EXPIRY_BUCKETS_H: [f64; 14] =
@@ -127,6 +130,10 @@ impl Histogram {
         Self(histogram::Histogram::new(REQUEST_BUCKETS))
     }
 
+    fn operation() -> Self {
+        Self(histogram::Histogram::new(OPERATION_BUCKETS))
+    }
+
     fn expiry() -> Self {
         Self(histogram::Histogram::new(EXPIRY_BUCKETS_H.map(|hours| hours * 3600.0)))
     }
@@ -166,16 +173,17 @@ fn describe<'a>(
 }
 
 macro_rules! families {
-    ($($field:ident $type:ident::$new:ident $name:literal [$($label:literal),*] $help:literal,)*) => {
-        /// The metrics that have labels.
+    ($(#[$doc:meta])* $static:ident: $set:ident;
+     $($field:ident $type:ident::$new:ident $name:literal [$($label:literal),*] $help:literal,)*) => {
+        $(#[$doc])*
         #[derive(Debug)]
-        pub struct Families { $(#[doc = $help] pub $field: Family<$type>,)* }
+        pub struct $set { $(#[doc = $help] pub $field: Family<$type>,)* }
 
-        pub static FAMILIES: Families = Families {
+        pub static $static: $set = $set {
             $($field: Family::new(&[$($label),*], $type::$new),)*
         };
 
-        impl Collector for &'static Families {
+        impl Collector for &'static $set {
             fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
                 $(self.$field.encode(&mut encoder, $name, $help)?;)*
                 Ok(())
@@ -185,6 +193,8 @@ macro_rules! families {
 }
 
 families! {
+    /// The metrics that have labels, or that only some processes export.
+    FAMILIES: Families;
     request_duration Histogram::latency "kontiki_api_request_duration_seconds" ["verb"]
         "Latency of REST and gRPC requests, excluding long-running ones such as watches.",
     commit_duration Histogram::latency "kontiki_commit_duration_seconds" ["lane"]
@@ -249,6 +259,58 @@ families! {
         "Addresses of the pool that this node holds.",
     certificate_orders Metric::counter "kontiki_certificate_orders_total" ["result"]
         "Attempts to obtain a certificate for an Ingress or a Gateway.",
+    runtime_operations Metric::counter "kubelet_runtime_operations_total" ["operation_type"]
+        "Calls of the container runtime.",
+    runtime_operation_errors Metric::counter "kubelet_runtime_operations_errors_total" ["operation_type"]
+        "Calls of the container runtime that failed.",
+    runtime_operation_duration Histogram::operation "kubelet_runtime_operations_duration_seconds" ["operation_type"]
+        "Duration of calls of the container runtime.",
+    pod_start_duration Histogram::operation "kubelet_pod_start_duration_seconds" []
+        "Time from the arrival of a pod on this node until it runs.",
+    pod_worker_duration Histogram::operation "kubelet_pod_worker_duration_seconds" ["operation_type"]
+        "Duration of one reconcile of a pod.",
+    cgroup_manager_duration Histogram::operation "kubelet_cgroup_manager_duration_seconds" ["operation_type"]
+        "Duration of changes to the cgroups of pods and QoS classes.",
+    relist_duration Histogram::operation "kubelet_pleg_relist_duration_seconds" []
+        "Duration of the periodic listing of all containers.",
+    relist_interval Histogram::operation "kubelet_pleg_relist_interval_seconds" []
+        "Time between two periodic listings of all containers.",
+    storage_operation_duration Histogram::operation "storage_operation_duration_seconds" ["operation_name", "status"]
+        "Time to set up all volumes of a pod.",
+    storage_operation_errors Metric::counter "storage_operation_errors_total" ["operation_name"]
+        "Failures to set up the volumes of a pod.",
+    client_requests Metric::counter "rest_client_requests_total" ["code", "method"]
+        "Requests that an agent has sent to the API outside of its session's stream.",
+    client_request_duration Histogram::request "rest_client_request_duration_seconds" ["verb"]
+        "Latency of the requests that an agent has sent to the API.",
+    // The next three only increase. They are gauges because the encoder would append `_total` to
+    // the name of a counter, and upstream's names lack that suffix.
+    evictions Metric::gauge "kubelet_evictions" ["eviction_signal"]
+        "Pods that were evicted for their use of memory or disk.",
+    client_certificate_renewal_errors Metric::gauge "kubelet_certificate_manager_client_expiration_renew_errors" []
+        "Failures to renew the node's client certificate.",
+    serving_certificate_renewal_errors Metric::gauge "kubelet_server_expiration_renew_errors" []
+        "Failures to renew the certificate of the kubelet port.",
+    serving_certificate_ttl Metric::gauge "kubelet_certificate_manager_server_ttl_seconds" []
+        "Remaining life of the certificate of the kubelet port.",
+}
+
+families! {
+    /// The metrics of a node's `/metrics/probes`. Their first two labels name a pod.
+    PROBES: Probes;
+    results Metric::counter "prober_probe_total" ["namespace", "pod", "pod_uid", "container", "probe_type", "result"]
+        "Probes of a container, by their result.",
+    duration Histogram::request "prober_probe_duration_seconds" ["namespace", "pod", "container", "probe_type"]
+        "Duration of the probes of a container that succeeded.",
+}
+
+impl Probes {
+    /// Renders these metrics in the Prometheus text format 0.0.4.
+    pub fn render(&'static self) -> String {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        encode(&registry)
+    }
 }
 
 macro_rules! catalog {
@@ -333,10 +395,14 @@ impl Metrics {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
         registry.register_collector(Box::new(&FAMILIES));
-        let mut text = String::new();
-        prometheus_text::encode(&mut text, &registry).expect("writing to memory cannot fail");
-        text
+        encode(&registry)
     }
+}
+
+fn encode(registry: &Registry) -> String {
+    let mut text = String::new();
+    prometheus_text::encode(&mut text, registry).expect("writing to memory cannot fail");
+    text
 }
 
 #[cfg(test)]

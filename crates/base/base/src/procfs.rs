@@ -12,6 +12,16 @@ pub fn size_bytes(text: &str, field: &str) -> Option<u64> {
     kib.checked_mul(1024)
 }
 
+/// The user and system CPU time in `/proc/PID/stat`.
+pub fn cpu_seconds(stat: &str) -> Option<f64> {
+    /// The unit of CPU times in /proc, on every architecture that Linux reports them for.
+    const TICKS_PER_SECOND: f64 = 100.0;
+    // The program's name comes before these fields, in parentheses, and may contain anything.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut ticks = || fields.next()?.parse::<f64>().ok();
+    Some((ticks()? + ticks()?) / TICKS_PER_SECOND)
+}
+
 /// A row of one of the [`TCP_TABLES`].
 pub struct TcpSocket {
     pub local: SocketAddr,

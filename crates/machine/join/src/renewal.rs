@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::OptionFuture;
+use kontiki_base::metrics::FAMILIES;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_client::grpc;
 use kontiki_failover::ReplicaPicker;
@@ -186,6 +187,7 @@ pub async fn renew_node_certificate(
             renew_if_needed(&cert_files, &replicas, &identity, &published_digest).await
         {
             tracing::warn!("failed to renew the certificate: {error:#}");
+            FAMILIES.client_certificate_renewal_errors.with_labels(&[]).inc();
             sleep(RETRY).await;
             continue;
         }

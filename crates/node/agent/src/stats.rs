@@ -4,6 +4,7 @@
 //! first request after a long time has to wait for a second measurement, and requests at about the
 //! same time share one.
 
+pub(crate) mod agent;
 pub(crate) mod disks;
 pub(crate) mod metrics;
 pub(crate) mod summary;
@@ -18,6 +19,7 @@ use kontiki_runtime::{Container, ContainerState, Disk, Result, Runtime, Stats, l
 use tokio::time::Instant;
 use traffic::Traffic;
 
+use crate::cgroups::accounting::{self, Accounting};
 use crate::node::NodeInfo;
 use crate::{cgroups, machine};
 
@@ -62,6 +64,9 @@ pub struct ContainerUsage {
     pub stats: Stats,
     /// Disk usage; `None` if it was not requested or timed out.
     pub disk: Option<Disk>,
+    pub pid: u32,
+    /// `None` if it was not requested, or the agent cannot see the container's cgroup.
+    pub accounting: Option<Accounting>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -70,6 +75,17 @@ pub struct PodTraffic {
     pub pod: String,
     pub pod_uid: String,
     pub traffic: Traffic,
+    pub sandbox: Sandbox,
+}
+
+/// The sandbox that holds a pod's network.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Sandbox {
+    pub id: String,
+    pub name: String,
+    pub pid: u32,
+    /// The path of its cgroup; `None` like [`ContainerUsage::accounting`].
+    pub cgroup: Option<String>,
 }
 
 /// One sample of the node and all its containers.
@@ -84,6 +100,18 @@ pub struct Usage {
     pub sent: Vec<PodTraffic>,
     /// Empty unless disk usage was requested.
     pub volumes: Vec<VolumeUsage>,
+}
+
+impl Usage {
+    /// Adds the paths of the cgroups, and the counters that only `/metrics/cadvisor` needs.
+    pub fn read_accounting(&mut self) {
+        for container in &mut self.containers {
+            container.accounting = accounting::of_container(&container.id, container.pid);
+        }
+        for PodTraffic { sandbox, .. } in &mut self.sent {
+            sandbox.cgroup = accounting::of_container(&sandbox.id, sandbox.pid).map(|it| it.cgroup);
+        }
+    }
 }
 
 #[derive(Default)]
@@ -219,6 +247,12 @@ fn sent(pause: &Container) -> Option<PodTraffic> {
         pod: label(pause, labels::POD_NAME),
         pod_uid: label(pause, labels::POD_UID),
         traffic: traffic::of_process(pause.pid).into_iter().find(own)?,
+        sandbox: Sandbox {
+            id: pause.id.clone(),
+            name: pause.name.clone(),
+            pid: pause.pid,
+            cgroup: None,
+        },
     })
 }
 
@@ -244,6 +278,8 @@ fn used(node: &NodeInfo, found: Container, stats: Stats) -> ContainerUsage {
         },
         stats,
         disk: None,
+        pid: found.pid,
+        accounting: None,
         name: found.name,
         id: found.id,
     }

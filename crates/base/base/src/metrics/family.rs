@@ -50,6 +50,11 @@ impl<M: EncodeMetric> Family<M> {
         self.series.lock().retain(|_, series| Arc::strong_count(series) > 1);
     }
 
+    /// Keeps only the series whose labels, given as names and values, satisfy `is_wanted`.
+    pub fn retain(&self, is_wanted: impl Fn(&[(&'static str, String)]) -> bool) {
+        self.series.lock().retain(|labels, _| is_wanted(labels));
+    }
+
     /// Encodes all series; nothing at all if there are none.
     pub(super) fn encode(
         &self,

@@ -4,8 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use kontiki_runtime::images::PAUSE_IMAGE;
+
 use super::disks::VolumeUsage;
 use super::{ContainerUsage, CpuMemoryUsage, PodTraffic, Usage};
+use crate::cgroups::accounting::{Accounting, DeviceIo};
 use crate::node::NodeInfo;
 
 /// The name, type and help text of a metric, and a function that formats its value.
@@ -69,6 +72,23 @@ const DISKS: &[Metric<ContainerUsage>] = metrics! {
         => |it| { let disk = it.disk.unwrap_or_default(); (disk.root_bytes + disk.log_bytes).to_string() },
 };
 
+/// Only for containers whose cgroup the agent can see, like `BLOCK_DEVICES`.
+const SWAP: &[Metric<Accounting>] = metrics! {
+    gauge "container_memory_swap" "Swap that the container uses, in bytes."
+        => |it| it.swap_bytes.to_string(),
+};
+
+const BLOCK_DEVICES: &[Metric<DeviceIo>] = metrics! {
+    counter "container_fs_reads_total" "Completed reads from a block device."
+        => |it| it.reads.to_string(),
+    counter "container_fs_reads_bytes_total" "Bytes read from a block device."
+        => |it| it.read_bytes.to_string(),
+    counter "container_fs_writes_total" "Completed writes to a block device."
+        => |it| it.writes.to_string(),
+    counter "container_fs_writes_bytes_total" "Bytes written to a block device."
+        => |it| it.write_bytes.to_string(),
+};
+
 const VOLUMES: &[Metric<VolumeUsage>] = metrics! {
     gauge "kubelet_volume_stats_capacity_bytes" "Capacity in bytes of the volume"
         => |it| it.space.capacity_bytes.to_string(),
@@ -93,6 +113,14 @@ const TRAFFIC: &[Metric<PodTraffic>] = metrics! {
         => |it| it.traffic.tx_bytes.to_string(),
     counter "container_network_transmit_errors_total" "Cumulative count of errors encountered while transmitting"
         => |it| it.traffic.tx_errors.to_string(),
+    counter "container_network_receive_packets_total" "Packets received."
+        => |it| it.traffic.rx_packets.to_string(),
+    counter "container_network_receive_packets_dropped_total" "Incoming packets that were dropped."
+        => |it| it.traffic.rx_dropped.to_string(),
+    counter "container_network_transmit_packets_total" "Packets transmitted."
+        => |it| it.traffic.tx_packets.to_string(),
+    counter "container_network_transmit_packets_dropped_total" "Outgoing packets that were dropped."
+        => |it| it.traffic.tx_dropped.to_string(),
 };
 
 pub fn resource(usage: &Usage) -> String {
@@ -125,28 +153,33 @@ pub fn resource(usage: &Usage) -> String {
 
 pub fn cadvisor(node: &NodeInfo, usage: &Usage) -> String {
     let mut text = String::new();
-    let containers = usage.containers.iter().map(|it| {
-        let labels = format!(
-            "{{container={:?},id={:?},image={:?},name={:?},namespace={:?},pod={:?}}}",
-            it.container,
-            format!("/docker/{}", it.id),
-            it.image,
-            it.name,
-            it.namespace,
-            it.pod
-        );
-        (labels, it.used.at_ms, it)
-    });
+    let containers = usage
+        .containers
+        .iter()
+        .map(|it| (format!("{{{}}}", container_labels(it)), it.used.at_ms, it));
     add(&mut text, CONTAINERS, containers.clone());
     add(&mut text, MEMORY, containers.clone());
     let limited = containers.clone().filter(|(_, _, it)| it.stats.throttling.periods > 0);
     add(&mut text, THROTTLING, limited);
-    let measured = containers.filter(|(_, _, it)| it.disk.is_some());
+    let measured = containers.clone().filter(|(_, _, it)| it.disk.is_some());
     add(&mut text, DISKS, measured);
+    let accounted =
+        containers.filter_map(|(labels, at_ms, it)| Some((labels, at_ms, it.accounting.as_ref()?)));
+    add(&mut text, SWAP, accounted);
+    let devices = usage.containers.iter().flat_map(|it| {
+        it.accounting.iter().flat_map(|accounting| &accounting.devices).map(move |(device, io)| {
+            (format!("{{device={device:?},{}}}", container_labels(it)), it.used.at_ms, io)
+        })
+    });
+    add(&mut text, BLOCK_DEVICES, devices);
     let sent = usage.sent.iter().map(|it| {
         let labels = format!(
-            "{{interface={:?},namespace={:?},pod={:?}}}",
-            it.traffic.name, it.namespace, it.pod
+            "{{container=\"\",id={:?},image={PAUSE_IMAGE:?},interface={:?},name={:?},namespace={:?},pod={:?}}}",
+            id_label(it.sandbox.cgroup.as_deref(), &it.sandbox.id),
+            it.traffic.name,
+            it.sandbox.name,
+            it.namespace,
+            it.pod
         );
         (labels, usage.node.at_ms, it)
     });
@@ -160,6 +193,25 @@ pub fn cadvisor(node: &NodeInfo, usage: &Usage) -> String {
     let sample = (String::new(), usage.node.at_ms, node);
     add(&mut text, machine, [sample]);
     text
+}
+
+/// cAdvisor's labels of a container, without the braces.
+fn container_labels(it: &ContainerUsage) -> String {
+    let cgroup = it.accounting.as_ref().map(|accounting| accounting.cgroup.as_str());
+    format!(
+        "container={:?},id={:?},image={:?},name={:?},namespace={:?},pod={:?}",
+        it.container,
+        id_label(cgroup, &it.id),
+        it.image,
+        it.name,
+        it.namespace,
+        it.pod
+    )
+}
+
+/// The path of a container's cgroup, or a path with its id if the agent cannot see the cgroup.
+fn id_label(cgroup: Option<&str>, container_id: &str) -> String {
+    cgroup.map_or_else(|| format!("/{container_id}"), str::to_owned)
 }
 
 /// Usage of PersistentVolumeClaims. A claim that several pods use is listed once.
@@ -238,6 +290,28 @@ mod tests {
         assert_eq!(lines("container_cpu_cfs_periods_total{"), (true, 0));
         assert_eq!(lines("container_memory_rss{"), (true, 1));
         assert_eq!(lines("container_fs_usage_bytes{"), (false, 0));
+    }
+
+    #[test]
+    fn cadvisor_series_name_their_cgroup_and_device() {
+        let io = DeviceIo { write_bytes: 4096, ..DeviceIo::default() };
+        let devices = BTreeMap::from([("/dev/sda".to_owned(), io)]);
+        let container = ContainerUsage {
+            container: "main".into(),
+            image: "web:v1".into(),
+            accounting: Some(Accounting { cgroup: "/kubepods/c".into(), swap_bytes: 7, devices }),
+            ..ContainerUsage::default()
+        };
+        let usage = Usage { containers: vec![container], ..Usage::default() };
+        let text = cadvisor(&crate::testing::default_node_info(), &usage);
+        let labels =
+            r#"container="main",id="/kubepods/c",image="web:v1",name="",namespace="",pod="""#;
+        for line in [
+            format!("container_memory_swap{{{labels}}} 7 0"),
+            format!("container_fs_writes_bytes_total{{device=\"/dev/sda\",{labels}}} 4096 0"),
+        ] {
+            assert!(text.lines().any(|it| it == line), "{line} in {text}");
+        }
     }
 
     #[test]

@@ -4,9 +4,13 @@
 pub struct Traffic {
     pub name: String,
     pub rx_bytes: u64,
+    pub rx_packets: u64,
     pub rx_errors: u64,
+    pub rx_dropped: u64,
     pub tx_bytes: u64,
+    pub tx_packets: u64,
     pub tx_errors: u64,
+    pub tx_dropped: u64,
 }
 
 /// The interfaces in the network namespace of a process, except for loopback.
@@ -35,9 +39,13 @@ fn read(table: &str) -> Vec<Traffic> {
         Some(Traffic {
             name: name.trim().to_owned(),
             rx_bytes: at(0),
+            rx_packets: at(1),
             rx_errors: at(2),
+            rx_dropped: at(3),
             tx_bytes: at(8),
+            tx_packets: at(9),
             tx_errors: at(10),
+            tx_dropped: at(11),
         })
     });
     lines.filter(|link| link.name != "lo").collect()
@@ -50,9 +58,18 @@ mod tests {
     #[test]
     fn parses_proc_net_dev() {
         let table = "Inter-| Receive | Transmit\n face |bytes ...\n    lo: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16\n  \
-                     eth0:10 2 3 0 0 0 0 0 90 1 4 0 0 0 0 0\n";
-        let expected =
-            Traffic { name: "eth0".into(), rx_bytes: 10, rx_errors: 3, tx_bytes: 90, tx_errors: 4 };
+                     eth0:10 2 3 5 0 0 0 0 90 1 4 6 0 0 0 0\n";
+        let expected = Traffic {
+            name: "eth0".into(),
+            rx_bytes: 10,
+            rx_packets: 2,
+            rx_errors: 3,
+            rx_dropped: 5,
+            tx_bytes: 90,
+            tx_packets: 1,
+            tx_errors: 4,
+            tx_dropped: 6,
+        };
         assert_eq!(read(table), [expected]);
     }
 }

@@ -1,0 +1,106 @@
+//! Records what the agent does, under the kubelet's metric names. `stats` exports the metrics that
+//! are computed for a scrape.
+
+mod runtime;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_base::metrics::{FAMILIES, Histogram, PROBES};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+pub use self::runtime::InstrumentedRuntime;
+use crate::cache::ObjectCache;
+use crate::pod::PodExt as _;
+
+/// The `eviction_signal` of a pod that has exceeded its own limits.
+pub const LIMIT_SIGNAL: &str = "ephemeralpodfs.limit";
+
+/// Records the time until it is dropped.
+#[must_use]
+pub struct Timer(Arc<Histogram>, Instant);
+
+impl Timer {
+    fn start(histogram: Arc<Histogram>) -> Self {
+        Self(histogram, Instant::now())
+    }
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        self.0.observe(self.1.elapsed());
+    }
+}
+
+/// Creates the series of rare events, so that their first occurrence shows as an increase.
+pub fn initialize() {
+    for signal in ["memory", "inodes", "ephemeral-storage"]
+        .map(eviction_signal)
+        .into_iter()
+        .chain([LIMIT_SIGNAL])
+    {
+        FAMILIES.evictions.with_labels(&[signal]);
+    }
+    FAMILIES.client_certificate_renewal_errors.with_labels(&[]);
+    FAMILIES.pod_start_duration.with_labels(&[]);
+    FAMILIES.relist_interval.with_labels(&[]);
+}
+
+pub fn time_pod_sync() -> Timer {
+    Timer::start(FAMILIES.pod_worker_duration.with_labels(&["sync"]))
+}
+
+/// Times a change of a cgroup: `create`, `update` or `destroy`.
+pub fn time_cgroup_change(operation: &str) -> Timer {
+    Timer::start(FAMILIES.cgroup_manager_duration.with_labels(&[operation]))
+}
+
+/// Times a listing of all containers, and records the interval since the previous one.
+pub fn time_relist() -> Timer {
+    static PREVIOUS: Mutex<Option<Instant>> = Mutex::new(None);
+    if let Some(previous) = PREVIOUS.lock().replace(Instant::now()) {
+        FAMILIES.relist_interval.with_labels(&[]).observe(previous.elapsed());
+    }
+    Timer::start(FAMILIES.relist_duration.with_labels(&[]))
+}
+
+pub fn pod_started(duration: Duration) {
+    FAMILIES.pod_start_duration.with_labels(&[]).observe(duration);
+}
+
+/// The `eviction_signal` for a resource that the node is short of.
+pub fn eviction_signal(resource: &str) -> &'static str {
+    match resource {
+        "memory" => "memory.available",
+        "inodes" => "nodefs.inodesFree",
+        _ => "nodefs.available",
+    }
+}
+
+pub fn pod_evicted(signal: &str) {
+    FAMILIES.evictions.with_labels(&[signal]).inc();
+}
+
+/// Records an attempt to set up the volumes of a pod.
+pub fn volumes_mounted(duration: Duration, is_success: bool) {
+    const OPERATION: &str = "volume_mount";
+    let status = if is_success { "success" } else { "fail-unknown" };
+    FAMILIES.storage_operation_duration.with_labels(&[OPERATION, status]).observe(duration);
+    FAMILIES.storage_operation_errors.with_labels(&[OPERATION]).add(u64::from(!is_success));
+}
+
+/// Removes the probe metrics of the pods that have left the node.
+pub fn forget_removed_pods(cache: &ObjectCache) {
+    let pods = cache.desired_pods();
+    let names: BTreeSet<(&str, &str)> =
+        pods.values().map(|it| (it.namespace(), it.name())).collect();
+    PROBES.duration.retain(|labels| match labels {
+        [(_, namespace), (_, pod), ..] => names.contains(&(namespace.as_str(), pod.as_str())),
+        _ => false,
+    });
+    PROBES.results.retain(|labels| {
+        labels.iter().any(|(name, uid)| *name == "pod_uid" && pods.contains_key(uid))
+    });
+}
