@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_base::metrics::METRICS;
+use kontiki_base::metrics::{METRICS, PROBES};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::Runtime;
 use tokio::time::Instant;
 
 use crate::events::EventRecorder;
 use crate::node::NodeInfo;
+use crate::pod::PodExt as _;
 use crate::pods::worker::mailbox::Mailbox;
 use crate::task::AbortOnDrop;
 
@@ -54,13 +55,13 @@ pub enum Error {
     MalformedResponse,
     #[error("tls: {0}")]
     Tls(#[source] io::Error),
-    #[error("error: failed to connect service {0:?}: {1}")]
+    #[error("error: failed to connect service at {0:?}: {1}")]
     GrpcConnect(String, #[source] tonic::transport::Error),
     #[error("service unhealthy (responded with {0:?})")]
     NotServing(&'static str),
     #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
     HealthUnimplemented(#[source] tonic::Status),
-    #[error("error: health rpc failed: {}", .0.message())]
+    #[error("error: health rpc probe failed: {}", .0.message())]
     HealthRpc(#[source] tonic::Status),
     #[error(transparent)]
     Runtime(#[from] kontiki_runtime::Error),
@@ -132,7 +133,7 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
     let count = |value: Option<i32>, default: i32| value.filter(|it| *it > 0).unwrap_or(default);
     let seconds = |value, default| Duration::from_secs(count(value, default) as u64);
     let period = seconds(probe.period_seconds, 10);
-    let timeout = seconds(probe.timeout_seconds, 1);
+    let timeout = check::timeout(&probe);
     let failures = count(probe.failure_threshold, 3);
     let successes = count(probe.success_threshold, 1);
     let first_age = Duration::from_millis(target.node.now_ms().saturating_sub(target.started_ms));
@@ -154,6 +155,7 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
             streak = if last == Some(ok) { streak + 1 } else { 1 };
             last = Some(ok);
         }
+        count_result(&target, kind, &outcome, began.elapsed());
         report(&target, kind, outcome);
         if counts && streak >= if ok { successes } else { failures } && is_success != Some(ok) {
             is_success = Some(ok);
@@ -167,6 +169,29 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
         let starting = kind == ProbeKind::Readiness && is_success.is_none() && age() < period;
         let pause = if starting { STARTUP_PERIOD.min(period) } else { period };
         tokio::time::sleep_until(began + pause).await;
+    }
+}
+
+/// Updates `/metrics/probes`, which a hollow node does not have.
+fn count_result(
+    target: &ProbeTarget,
+    kind: ProbeKind,
+    outcome: &Result<Option<String>, Error>,
+    duration: Duration,
+) {
+    if !target.node.writes_files {
+        return;
+    }
+    let result = match outcome {
+        Ok(_) => "successful",
+        Err(error) if error.is_inconclusive() => "unknown",
+        Err(_) => "failed",
+    };
+    let (namespace, pod, uid) = (target.pod.namespace(), target.pod.name(), target.pod.uid());
+    let (container, kind) = (target.container.name.as_str(), format!("{kind:?}"));
+    PROBES.results.with_labels(&[namespace, pod, uid, container, kind.as_str(), result]).inc();
+    if outcome.is_ok() {
+        PROBES.duration.with_labels(&[namespace, pod, container, kind.as_str()]).observe(duration);
     }
 }
 

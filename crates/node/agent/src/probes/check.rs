@@ -2,6 +2,7 @@
 //! gRPC health check.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -13,7 +14,11 @@ use super::{Error, ProbeTarget, grpc, http};
 use crate::containers::env::expansion::Budget;
 use crate::node::NodeInfo;
 
-/// Runs a probe once. A success may come with a warning.
+pub fn timeout(probe: &Probe) -> Duration {
+    Duration::from_secs(probe.timeout_seconds.unwrap_or(1).max(1) as u64)
+}
+
+/// Runs a probe once. The caller ends it after its [`timeout`]. A success may come with a warning.
 pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<String>, Error> {
     let (node, runtime, container) = (&target.node, &target.runtime, &target.container);
     let (container_id, pod_ip) = (&target.container_id, &target.pod_ip);
@@ -27,7 +32,7 @@ pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<St
         return Ok(None);
     }
     if let Some(action) = &probe.http_get {
-        return http::probe(container, pod_ip, action).await;
+        return http::probe(container, pod_ip, action, timeout(probe)).await;
     }
     if let Some(action) = &probe.tcp_socket {
         let host = action.host.as_deref().filter(|host| !host.is_empty());
@@ -53,7 +58,7 @@ pub async fn hook(
         return check_exit(runtime.exec(container_id, argv).await?);
     }
     if let Some(action) = &handler.sleep {
-        tokio::time::sleep(std::time::Duration::from_secs(action.seconds.max(0) as u64)).await;
+        tokio::time::sleep(Duration::from_secs(action.seconds.max(0) as u64)).await;
         return Ok(());
     }
     match &handler.http_get {
@@ -90,8 +95,16 @@ fn check_exit(result: ExecResult) -> Result<(), Error> {
 pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, Error> {
     let host = if host.is_empty() { "127.0.0.1" } else { host };
     let connected = TcpStream::connect((host, port)).await;
-    let address = format!("{host}:{port}");
-    connected.map_err(|source| Error::Dial { address, source })
+    connected.map_err(|source| Error::Dial { address: join_host_port(host, port), source })
+}
+
+/// `host:port`, with brackets around an IPv6 address. The empty host is the node itself.
+pub(super) fn join_host_port(host: &str, port: u16) -> String {
+    match host {
+        "" => format!("127.0.0.1:{port}"),
+        ipv6 if ipv6.contains(':') => format!("[{ipv6}]:{port}"),
+        host => format!("{host}:{port}"),
+    }
 }
 
 /// Formats an error as Go does.

@@ -8,10 +8,11 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::Error;
+use super::check::join_host_port;
 
 /// Checks the health of a service, or of the whole server if `service` is empty.
 pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), Error> {
-    let address = format!("{ip}:{port}");
+    let address = join_host_port(ip, port);
     let failed = |error| Error::GrpcConnect(address.clone(), error);
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(failed)?

@@ -4,138 +4,199 @@
 //! connection abruptly. Redirects are followed within the same host. One to another host is a
 //! success with a warning.
 
+mod response;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
-use kontiki_apimachinery::version::PROBE_USER_AGENT;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use kontiki_apimachinery::version::{MINOR, PROBE_USER_AGENT};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::{Instant, timeout_at};
 use url::Url;
 
-use super::check::{connect, port};
+use self::response::Response;
+use super::check::{connect, join_host_port, port};
 use super::{Error, tls};
 
-const MAX_RESPONSE_BYTES: u64 = 10 * 1024;
 pub(super) const MAX_REDIRECTS: usize = 10;
+/// A body is given up this long before the probe times out, so that the status still counts.
+const BODY_MARGIN: Duration = Duration::from_millis(100);
+/// How long a hook waits for the body of its response.
+const HOOK_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct HttpResponse {
-    code: u16,
-    location: Option<String>,
+struct Request {
+    url: Url,
+    /// The value of the `Host` header.
+    host: String,
+    user_agent: String,
+    /// The other headers, by their canonical names.
+    headers: BTreeMap<String, Vec<String>>,
 }
 
-/// Runs an HTTP probe. A success may come with a warning.
+/// Runs an HTTP probe, which its caller ends after `timeout`. A success may come with a warning.
 pub async fn probe(
     container: &Container,
     ip: &str,
     action: &HTTPGetAction,
+    timeout: Duration,
 ) -> Result<Option<String>, Error> {
-    let first = target(container, ip, action)?;
-    let mut url = first.clone();
-    for _ in 0..MAX_REDIRECTS {
-        let response = get(&url, action).await?;
-        let next = response.location.as_deref().map(|to| url.join(to));
-        match (response.code, next) {
-            (301 | 302 | 303 | 307 | 308, Some(Ok(next))) => {
-                if next.host_str() != first.host_str() {
-                    return Ok(Some("Probe terminated redirects".to_owned()));
-                }
-                url = next;
-            }
-            (200..400, _) => return Ok(None),
-            (code, _) => return Err(Error::HttpStatus(code)),
+    let deadline = Instant::now() + timeout.saturating_sub(BODY_MARGIN);
+    let request = Request::new(container, ip, action, PROBE_USER_AGENT)?;
+    let response = follow_redirects(request, Some(deadline)).await?;
+    match response.code {
+        200..300 => Ok(None),
+        300..400 => {
+            Ok(Some(format!("Probe terminated redirects, Response body: {}", response.body())))
         }
+        code => Err(Error::HttpStatus(code)),
     }
-    Err(Error::TooManyRedirects(url))
 }
 
-/// Calls a lifecycle hook. Any response is a success.
+/// Calls a lifecycle hook. Any response is a success. As upstream, a hook that asks for HTTPS is
+/// repeated in plain text, without credentials, if the server does not speak TLS.
 pub async fn call(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<(), Error> {
-    let url = target(container, ip, action)?;
-    get(&url, action).await.map(drop)
-}
-
-fn target(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<Url, Error> {
-    let host = action.host.as_deref().filter(|host| !host.is_empty());
-    let host = match host.unwrap_or(ip) {
-        "" => "127.0.0.1".to_owned(),
-        v6 if v6.contains(':') => format!("[{v6}]"),
-        host => host.to_owned(),
-    };
-    let port = port(container, &action.port)?;
-    let scheme = match action.scheme.as_deref() {
-        Some("HTTPS") => "https",
-        _ => "http",
-    };
-    let path = action.path.as_deref().unwrap_or("").trim_start_matches('/');
-    let url = format!("{scheme}://{host}:{port}/{path}");
-    Url::parse(&url).map_err(|error| Error::InvalidUrl(url, error))
-}
-
-async fn get(url: &Url, action: &HTTPGetAction) -> Result<HttpResponse, Error> {
-    let with_url = |error| Error::Get(url.clone(), Box::new(error));
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let port = url.port_or_known_default().unwrap_or(80);
-    let stream = connect(host, port).await.map_err(with_url)?;
-    let request = request(url, action);
-    if url.scheme() == "https" {
-        let stream = tls::handshake(stream, host).await.map_err(with_url)?;
-        exchange(stream, &request).await.map_err(with_url)
-    } else {
-        exchange(stream, &request).await.map_err(with_url)
-    }
-}
-
-fn request(url: &Url, action: &HTTPGetAction) -> String {
-    let path = &url[url::Position::BeforePath..url::Position::AfterQuery];
-    let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
-    let mut request = format!("GET {path} HTTP/1.1\r\n");
-    let headers = action.http_headers.as_deref().unwrap_or_default();
-    let is_given = |name: &str| headers.iter().any(|it| it.name.eq_ignore_ascii_case(name));
-    for (name, value) in [("Host", host), ("User-Agent", PROBE_USER_AGENT), ("Accept", "*/*")] {
-        if !is_given(name) {
-            request.push_str(&format!("{name}: {value}\r\n"));
+    let user_agent = format!("kube-lifecycle/1.{MINOR}");
+    let request = Request::new(container, ip, action, &user_agent)?;
+    match follow_redirects(request, None).await {
+        Err(Error::Get(_, cause)) if tls::is_plain_text_server(&cause) => {
+            let plain = HTTPGetAction { scheme: None, ..action.clone() };
+            let mut request = Request::new(container, ip, &plain, &user_agent)?;
+            request.headers.remove("Authorization");
+            follow_redirects(request, None).await.map(drop)
         }
+        outcome => outcome.map(drop),
     }
-    for header in headers {
-        let clean = |text: &str| text.replace(['\r', '\n'], " ");
-        let (name, value) = (clean(&header.name), clean(&header.value));
-        request.push_str(&format!("{name}: {value}\r\n"));
+}
+
+/// The first response that is not a redirect within the host.
+async fn follow_redirects(
+    mut request: Request,
+    body_deadline: Option<Instant>,
+) -> Result<Response, Error> {
+    let has_referer = request.headers.contains_key("Referer");
+    for _ in 0..MAX_REDIRECTS {
+        let response = get(&request, body_deadline)
+            .await
+            .map_err(|error| Error::Get(request.url.clone(), Box::new(error)))?;
+        let is_redirect = matches!(response.code, 301 | 302 | 303 | 307 | 308);
+        let Some(location) =
+            response.location.as_deref().filter(|it| is_redirect && !it.is_empty())
+        else {
+            return Ok(response);
+        };
+        let next = request.url.join(location);
+        let next = next.map_err(|error| Error::InvalidUrl(location.to_owned(), error))?;
+        if next.host_str() != request.url.host_str() {
+            return Ok(response);
+        }
+        // A `Host` header of the probe only survives relative redirects.
+        if Url::parse(location).is_ok() {
+            next[url::Position::BeforeHost..url::Position::AfterPort].clone_into(&mut request.host);
+        }
+        if !has_referer {
+            request.headers.remove("Referer");
+            if (request.url.scheme(), next.scheme()) != ("https", "http") {
+                request.headers.insert("Referer".to_owned(), vec![request.url.to_string()]);
+            }
+        }
+        request.url = next;
     }
-    request.push_str("Connection: close\r\n\r\n");
-    request
+    Err(Error::TooManyRedirects(request.url))
+}
+
+impl Request {
+    fn new(
+        container: &Container,
+        ip: &str,
+        action: &HTTPGetAction,
+        user_agent: &str,
+    ) -> Result<Self, Error> {
+        let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(ip);
+        let address = join_host_port(host, port(container, &action.port)?);
+        let scheme = if action.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
+        let path = action.path.as_deref().unwrap_or("").trim_start_matches('/');
+        let url = format!("{scheme}://{address}/{path}");
+        let url = Url::parse(&url).map_err(|error| Error::InvalidUrl(url, error))?;
+
+        let mut headers: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for header in action.http_headers.iter().flatten() {
+            let value = header.value.replace(['\r', '\n'], " ").trim().to_owned();
+            headers.entry(canonical_name(&header.name)).or_default().push(value);
+        }
+        let mut take_first = |name: &str| headers.remove(name)?.into_iter().next();
+        let host = take_first("Host").filter(|host| !host.is_empty()).unwrap_or(address);
+        let user_agent = take_first("User-Agent").unwrap_or_else(|| user_agent.to_owned());
+        // The request has no body.
+        for name in ["Content-Length", "Transfer-Encoding", "Trailer"] {
+            headers.remove(name);
+        }
+        let accept = headers.entry("Accept".to_owned()).or_insert_with(|| vec!["*/*".to_owned()]);
+        if accept.first().is_some_and(String::is_empty) {
+            accept.clear();
+        }
+        Ok(Self { url, host, user_agent, headers })
+    }
+
+    /// The request with its headers in Go's order.
+    fn encode(&self) -> String {
+        let path = &self.url[url::Position::BeforePath..url::Position::AfterQuery];
+        let mut text = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n", self.host);
+        if !self.user_agent.is_empty() {
+            text.push_str(&format!("User-Agent: {}\r\n", self.user_agent));
+        }
+        for (name, values) in &self.headers {
+            text.extend(values.iter().map(|value| format!("{name}: {value}\r\n")));
+        }
+        let connection = self.headers.get("Connection").and_then(|values| values.first());
+        let says = |token: &str| connection.is_some_and(|it| it.to_lowercase().contains(token));
+        let is_upgrade = says("upgrade") && self.headers.contains_key("Upgrade");
+        if !(is_upgrade || says("close")) {
+            text.push_str("Connection: close\r\n");
+        }
+        text + "\r\n"
+    }
+}
+
+/// A header's name as Go sends it: `x-api-KEY` becomes `X-Api-Key`.
+fn canonical_name(name: &str) -> String {
+    let mut begins_word = true;
+    let letters = name.chars().filter(|letter| !letter.is_control()).map(|letter| {
+        let is_first = std::mem::replace(&mut begins_word, letter == '-');
+        if is_first { letter.to_ascii_uppercase() } else { letter.to_ascii_lowercase() }
+    });
+    letters.collect()
+}
+
+async fn get(request: &Request, body_deadline: Option<Instant>) -> Result<Response, Error> {
+    let host = request.url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let stream = connect(host, request.url.port_or_known_default().unwrap_or(80)).await?;
+    if request.url.scheme() == "https" {
+        exchange(tls::handshake(stream, host).await?, request, body_deadline).await
+    } else {
+        exchange(stream, request, body_deadline).await
+    }
 }
 
 async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: &str,
-) -> Result<HttpResponse, Error> {
-    stream.write_all(request.as_bytes()).await?;
+    request: &Request,
+    body_deadline: Option<Instant>,
+) -> Result<Response, Error> {
+    stream.write_all(request.encode().as_bytes()).await?;
     stream.flush().await?;
-    let mut head = Vec::new();
-    let mut limited = stream.take(MAX_RESPONSE_BYTES);
-    while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-        match limited.read_buf(&mut head).await {
-            Ok(0) => break,
-            Ok(_) => {}
-            // The status line is enough.
-            Err(_) if head.contains(&b'\n') => break,
-            Err(error) => return Err(error.into()),
-        }
-    }
-    read(&String::from_utf8_lossy(&head)).ok_or(Error::MalformedResponse)
-}
-
-fn read(head: &str) -> Option<HttpResponse> {
-    let mut lines = head.lines();
-    let status_line = lines.next()?.strip_prefix("HTTP/")?;
-    let code = status_line.split(' ').nth(1)?.parse().ok()?;
-    let mut headers =
-        lines.take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
-    let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));
-    Some(HttpResponse { code, location: location.map(|(_, value)| value.trim().to_owned()) })
+    let mut response = Response::read_head(&mut stream).await?;
+    let deadline = body_deadline.unwrap_or_else(|| Instant::now() + HOOK_BODY_TIMEOUT);
+    // The status counts even if the body never ends.
+    let _ = timeout_at(deadline, response.read_body(&mut stream)).await;
+    Ok(response)
 }
 
 #[cfg(test)]
 mod tests {
     use kontiki_base::task::{TaskKind, spawn};
     use serde_json::json;
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -146,10 +207,12 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         drop(spawn(TaskKind::Listener, async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let mut head = vec![0; 1024];
+                let mut head = vec![0; 8192];
                 let n = stream.read(&mut head).await.unwrap();
                 let head = String::from_utf8_lossy(&head[..n]).into_owned();
-                let response = match head.split(' ').nth(1).unwrap() {
+                let response = match head.split(' ').nth(1).unwrap_or_default() {
+                    "/refer" => "302 Found\r\nLocation: /referred\r\n\r\n",
+                    "/referred" if head.contains("/refer\r\n") => "200 OK\r\n\r\n",
                     "/good" => "200 OK\r\n\r\n",
                     "/moved" => "302 Found\r\nLocation: /good\r\n\r\n",
                     "/worse" => "301 Moved Permanently\r\nlocation: bad\r\n\r\n",
@@ -171,11 +234,12 @@ mod tests {
         let get = async |path: &str| {
             let action = json!({"path": path, "port": port});
             let action = serde_json::from_value(action).unwrap();
-            let outcome = probe(&container, "127.0.0.1", &action).await;
+            let outcome = probe(&container, "127.0.0.1", &action, Duration::from_secs(60)).await;
             outcome.map_err(|error| error.to_string())
         };
         assert_eq!(get("/good").await, Ok(None));
         assert_eq!(get("moved").await, Ok(None));
+        assert_eq!(get("/refer").await, Ok(None));
         assert!(get("/away").await.unwrap().unwrap().contains("terminated"));
         let failed = "HTTP probe failed with statuscode: 500";
         assert_eq!(get("/worse").await.unwrap_err(), failed);
@@ -183,5 +247,35 @@ mod tests {
         let action = json!({"path": "/bad", "port": port});
         let action = serde_json::from_value(action).unwrap();
         call(&container, "127.0.0.1", &action).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_hooks_fall_back_to_plain_text() {
+        let action = json!({"path": "/good", "port": server().await, "scheme": "HTTPS"});
+        let (action, container) = (serde_json::from_value(action).unwrap(), Container::default());
+        call(&container, "127.0.0.1", &action).await.unwrap();
+        assert!(probe(&container, "127.0.0.1", &action, Duration::from_secs(60)).await.is_err());
+    }
+
+    #[test]
+    fn request_has_the_kubelets_headers() {
+        let encoded = |headers: &[(&str, &str)]| {
+            let headers: Vec<_> =
+                headers.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+            let action = json!({"path": "/a?b", "port": 80, "httpHeaders": headers});
+            let action = serde_json::from_value(action).unwrap();
+            let request = Request::new(&Container::default(), "fd00::1", &action, "agent").unwrap();
+            request.encode().replace("\r\n", "|")
+        };
+        assert_eq!(
+            encoded(&[]),
+            "GET /a?b HTTP/1.1|Host: [fd00::1]:80|User-Agent: agent|Accept: */*|Connection: close||"
+        );
+        let custom =
+            [("x-KEY", "1\r\n2"), ("accept", ""), ("User-Agent", ""), ("host", "web"), ("A", "")];
+        assert_eq!(
+            encoded(&custom),
+            "GET /a?b HTTP/1.1|Host: web|A: |X-Key: 1  2|Connection: close||"
+        );
     }
 }

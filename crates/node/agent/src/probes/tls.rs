@@ -16,6 +16,15 @@ use super::Error;
 static CONFIG: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> =
     LazyLock::new(|| insecure_client_config().map(Arc::new));
 
+/// Whether a handshake failed because the server's answer was not TLS.
+pub(super) fn is_plain_text_server(error: &Error) -> bool {
+    let Error::Tls(error) = error else {
+        return false;
+    };
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::InvalidMessage(_)))
+}
+
 pub(super) async fn handshake(
     stream: TcpStream,
     host: &str,
