@@ -28,6 +28,11 @@ use kontiki_proto::node::AssignmentChange;
 use crate::node::Change;
 use crate::node::change::Content;
 
+/// The label of a Node with a role of its [`node::Registration`].
+pub fn role_label(role: &str) -> String {
+    format!("node-role.kubernetes.io/{role}")
+}
+
 impl Change {
     /// The whole object or the removal in this change; `None` for other content.
     pub fn object(&self) -> Option<&AssignmentChange> {

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_apiserver::ApiServer;
+use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_base::limits;
 use kontiki_failover::SessionActivity;
-use kontiki_internal_proto::node::SessionRequest;
 use kontiki_internal_proto::node::node_service_server::{NodeService, NodeServiceServer};
+use kontiki_internal_proto::node::{
+    ReviewCertificateRequest, ReviewCertificateResponse, SessionRequest,
+};
 use kontiki_internal_proto::v1::node::{request_from_v1, response_to_v1};
 use kontiki_proto::node::tunnel_request::Message;
 use kontiki_proto::node::{
@@ -70,6 +73,19 @@ impl NodeService for NodeServiceHandler {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (responses, activity) = self.start_session(request.map(|it| it.boxed()))?;
         Ok(body::response(responses, activity))
+    }
+
+    async fn review_certificate(
+        &self,
+        request: Request<ReviewCertificateRequest>,
+    ) -> Result<Response<ReviewCertificateResponse>, Status> {
+        caller(&request, self.dispatcher.replica.now_unix_ms())?;
+        let PeerCert(cert) = PeerCert::new(request.into_inner().certificate_der);
+        let credentials = Credentials { cert: Some(&*cert), bearer: None };
+        Ok(Response::new(match self.api.authenticate(credentials) {
+            Ok(user) => ReviewCertificateResponse { username: user.name, groups: user.groups },
+            Err(_) => ReviewCertificateResponse::default(),
+        }))
     }
 }
 

@@ -1,11 +1,12 @@
 //! The configuration of an agent.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use kontiki_failover::ReplicaPicker;
+use kontiki_internal_proto::node::Registration;
 use kontiki_network::Backend;
 use kontiki_network::linux::cni::Cni;
 use kontiki_pki::Identity;
@@ -31,7 +32,13 @@ pub struct AgentConfig {
     pub node_ipv6: Option<Ipv6Addr>,
     /// The interface whose addresses are detected; that of the default route if absent.
     pub node_interface: Option<String>,
+    /// The node's addresses of type `ExternalIP`.
+    pub external_addresses: Vec<IpAddr>,
     pub labels: BTreeMap<String, String>,
+    /// The taints and roles with which the Node is created.
+    pub registration: Registration,
+    /// The port for monitoring tools; 0 turns it off. If absent, it is 10250 or a free one.
+    pub kubelet_port: Option<u16>,
     /// Total resources of the node; read from the machine if absent.
     pub capacity: Option<Capacity>,
     pub reserved: Capacity,

@@ -13,6 +13,12 @@ pub enum Error {
          remove the agent's data directory to join another cluster"
     )]
     OtherCluster { node_cluster: String, server_cluster: String },
+    #[error("invalid taint {text:?}: {reason}")]
+    InvalidTaint { text: String, reason: String },
+    #[error("invalid role {text:?}: {reason}")]
+    InvalidRole { text: String, reason: String },
+    #[error("invalid node-external-addresses: {0} cannot be reached from other machines")]
+    InvalidExternalAddress(std::net::IpAddr),
     #[error("invalid TLS identity: {0}")]
     Tls(String),
     #[error("cannot start the traffic process: {0}")]

@@ -1,6 +1,6 @@
 //! Facts about this node, and the settings of its cluster.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -59,6 +59,8 @@ pub struct NodeInfo {
     pub name: String,
     pub cluster_id: String,
     pub addresses: watch::Sender<NodeAddresses>,
+    /// The addresses of type `ExternalIP`, which the machine may have or NAT may forward to it.
+    pub external_addresses: Vec<IpAddr>,
     /// Total resources of the node (`status.capacity`).
     pub capacity: Capacity,
     /// Capacity minus system reservations and eviction thresholds.

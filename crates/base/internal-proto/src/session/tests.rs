@@ -13,7 +13,9 @@ use tonic::{Request, Response, Streaming};
 
 use super::*;
 use crate::node::node_service_server::{NodeService, NodeServiceServer};
-use crate::node::{FeedRequest, session_response};
+use crate::node::{
+    FeedRequest, ReviewCertificateRequest, ReviewCertificateResponse, session_response,
+};
 
 /// Answers each request with a Redirect that describes it.
 struct FakeReplica {
@@ -33,6 +35,13 @@ impl NodeService for FakeReplica {
             return Err(Status::new(code, "refused"));
         }
         Ok(Response::new(request.into_inner().map_ok(describe).boxed()))
+    }
+
+    async fn review_certificate(
+        &self,
+        _: Request<ReviewCertificateRequest>,
+    ) -> Result<Response<ReviewCertificateResponse>, Status> {
+        Err(Status::not_found("no certificate"))
     }
 }
 

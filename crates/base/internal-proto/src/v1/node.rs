@@ -101,6 +101,7 @@ fn hello_from_v1(hello: v1::Hello) -> Hello {
         agent_version: hello.agent_version,
         serves_ingress: hello.serves_ingress,
         without_network: hello.without_network,
+        registration: None,
     }
 }
 
@@ -196,6 +197,7 @@ mod tests {
                 serves_ingress: true,
                 without_network: false,
                 feed: Some(FeedRequest { position, accepts_compression }),
+                registration: None,
             };
             let sent = hello_to_v1(hello.clone());
             assert_eq!(sent.node_json, annotated(text));

@@ -1,7 +1,9 @@
 //! The Node object of an agent: created at its first session, and its status updated as the agent
 //! reports it.
 //!
-//! An agent only describes its machine. It cannot set the spec, taints, owners or reserved labels.
+//! An agent only describes its machine. It cannot set the spec, owners or reserved labels. The
+//! exceptions are its taints and roles, which are part of the write that creates the Node. A node
+//! cannot delete its Node, so it cannot change them afterwards.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -11,7 +13,8 @@ use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::status::Status as ApiStatus;
 use kontiki_base::{limits, resources};
-use kontiki_internal_proto::node::Hello;
+use kontiki_internal_proto::node::{Hello, Registration, Taint};
+use kontiki_internal_proto::role_label;
 use kontiki_kinds::core::node;
 use kontiki_policy::node_restriction::may_set_label;
 use kontiki_registry::{Component, Ownership};
@@ -44,7 +47,10 @@ pub(crate) async fn register(
     for _ in 0..limits::UPDATE_RETRIES {
         let mut agent = writer.component();
         let ops = match agent.snapshot().find(resources::NODES, "", node) {
-            None => create_node(&mut agent, node, &labels, machine, &announcement, &status).await,
+            None => {
+                let new = new_node(node, &labels, hello.registration.as_ref());
+                create_node(&mut agent, new, machine, &announcement, &status).await
+            }
             Some(stored) => {
                 update_node(&mut agent, &stored, &labels, machine, Some(&announcement), &status)
                     .await
@@ -84,15 +90,36 @@ pub(crate) async fn status_ops(
     update_node(agent, &stored, &Map::new(), None, None, &json!(status)).await
 }
 
+/// A Node with its labels, roles and taints. The write path validates them.
+fn new_node(name: &str, labels: &Map<String, Value>, registration: Option<&Registration>) -> Value {
+    let mut new = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
+    let Some(Registration { taints, roles }) = registration else {
+        return new;
+    };
+    for role in roles {
+        new["metadata"]["labels"][role_label(role)] = "".into();
+    }
+    if !taints.is_empty() {
+        new["spec"]["taints"] = taints.iter().map(taint).collect();
+    }
+    new
+}
+
+fn taint(Taint { key, value, effect }: &Taint) -> Value {
+    let mut taint = json!({"key": key, "effect": effect});
+    if !value.is_empty() {
+        taint["value"] = value.as_str().into();
+    }
+    taint
+}
+
 async fn create_node(
     agent: &mut Component,
-    name: &str,
-    labels: &Map<String, Value>,
+    mut new: Value,
     machine: Option<&str>,
     announcement: &Announcement,
     status: &Value,
 ) -> Result<Vec<Op>, ApiStatus> {
-    let mut new = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
     set_machine_annotation(&mut new, machine);
     announcement.apply(&mut new);
     new["status"] = merged_status(&Value::Null, status, &agent.registry.timestamp());
@@ -254,9 +281,35 @@ fn ready(status: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use kontiki_base::resources::NODES;
+    use kontiki_internal_proto::node::session_response::Message;
+    use kontiki_registry::AdmitAll;
     use kontiki_state::{Header, Key};
 
     use super::*;
+    use crate::testing::{Agent, TestCluster, hello};
+
+    #[tokio::test]
+    async fn taints_and_roles_are_only_taken_when_the_node_is_created() {
+        let cluster = TestCluster::new();
+        let dispatcher = cluster.replica(1);
+        let register = async |name: &str| {
+            let taint = Taint { key: name.into(), value: "".into(), effect: "NoSchedule".into() };
+            let registration = Some(Registration { taints: vec![taint], roles: vec![name.into()] });
+            let hello = Hello { registration, ..hello("n1", "") };
+            let admission = std::sync::Arc::new(AdmitAll);
+            let mut agent = Agent::open(&dispatcher, "n1", hello, admission).await;
+            matches!(agent.next().await, Ok(Message::Welcome(_)))
+        };
+        assert!(!register("not a name").await);
+        assert!(register("first").await);
+        assert!(register("second").await);
+        let node = cluster.get("nodes", "", "n1").unwrap().value();
+        let labels = json!({"zone": "a", "node-role.kubernetes.io/first": ""});
+        assert_eq!(node["metadata"]["labels"], labels);
+        let taints = node["spec"]["taints"].as_array().unwrap();
+        assert!(taints.contains(&json!({"key": "first", "effect": "NoSchedule"})), "{taints:?}");
+        assert!(taints.iter().all(|taint| taint["key"] != "second"), "{taints:?}");
+    }
 
     #[test]
     fn reserved_labels_and_unreachable_addresses_are_filtered() {

@@ -150,6 +150,7 @@ pub fn hello(
         serves_ingress: config.ingress.is_some(),
         without_network: config.network == NetworkConfig::Hollow,
         feed: None,
+        registration: Some(config.registration.clone()),
     }
 }
 
