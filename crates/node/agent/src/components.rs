@@ -23,6 +23,7 @@ use crate::events::EventRecorder;
 use crate::http_api::{HttpApi, StatsSampler};
 use crate::images::pulled::PullRecords;
 use crate::images::{ImageManager, PullTracker};
+use crate::metrics::InstrumentedRuntime;
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
@@ -86,7 +87,10 @@ impl Components {
             NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip()))),
         };
         let log_dir = node.writes_files.then(|| log_links::ROOT.into());
-        let runtime = Arc::clone(&config.runtime);
+        let mut runtime = Arc::clone(&config.runtime);
+        if node.writes_files {
+            runtime = Arc::new(InstrumentedRuntime(runtime));
+        }
         Self::new(node, runtime, pod_network, csi::ROOT.into(), log_dir)
     }
 
@@ -140,12 +144,14 @@ impl Components {
         });
         let backups =
             Arc::new(wire! { BackupJobs: node, runtime, cache; busy: Default::default() });
-        let http_api = Arc::new(
-            wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes, backups, traffic },
-        );
+        let kubelet_port = watch::Sender::new(0);
+        let http_api = Arc::new(wire! {
+            HttpApi: node, runtime, cache, pressure, sampler, volumes, backups, traffic, network, kubelet_port;
+            config: Default::default()
+        });
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
-            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, traffic, network, is_shutting_down;
+            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, traffic, network, is_shutting_down, kubelet_port;
             reachability: watch::Sender::new(None), assignments_stall: watch::Sender::new(None)
         });
         let workers = Arc::new(wire! {
@@ -210,6 +216,7 @@ pub async fn node_info(
         name: config.node_name.clone(),
         cluster_id,
         addresses: watch::Sender::new(node_address::initial(config).await?),
+        external_addresses: config.external_addresses.clone(),
         capacity,
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,

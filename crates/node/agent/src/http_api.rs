@@ -1,12 +1,14 @@
-//! Serves the HTTP paths of a kubelet that clients reach through the node proxy. Exec and attach,
-//! which also belong to a kubelet's port, go through the API instead.
+//! Serves the HTTP paths of a kubelet that clients reach through the node proxy, and in part at
+//! the kubelet port. Exec and attach go through the API instead.
 
+mod container_logs;
 mod drivers;
 mod images;
 mod logs;
+mod monitoring;
 mod volume_backups;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _};
@@ -15,22 +17,25 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
-use kontiki_base::metrics::METRICS;
+use kontiki_base::metrics::PROBES;
 use kontiki_runtime::Runtime;
 use serde_json::json;
+use tokio::sync::watch;
 
 use crate::cache::ObjectCache;
+use crate::config::AgentConfig;
+use crate::network::NetworkManager;
 use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 pub use crate::stats::StatsSampler;
-use crate::stats::{metrics, summary};
+use crate::stats::agent;
 use crate::traffic::Traffic;
 use crate::volumes::backup::BackupJobs;
 use crate::volumes::{VolumeManager, local_path};
 
 const JSON: &str = "application/json";
 
-/// Handles the requests that arrive through the node proxy.
+/// Handles requests that have been authorized.
 pub struct HttpApi {
     pub node: Arc<NodeInfo>,
     pub runtime: Arc<dyn Runtime>,
@@ -40,6 +45,10 @@ pub struct HttpApi {
     pub volumes: Arc<VolumeManager>,
     pub backups: Arc<BackupJobs>,
     pub traffic: Arc<Traffic>,
+    pub network: Arc<NetworkManager>,
+    pub kubelet_port: watch::Sender<u16>,
+    /// Unset on a hollow node.
+    pub config: OnceLock<Box<AgentConfig>>,
 }
 
 impl HttpApi {
@@ -62,6 +71,10 @@ impl HttpApi {
         if let Some(path) = path.strip_prefix("/logs").filter(|_| self.node.writes_files) {
             return logs::serve(path, &self.node.data_dir).await;
         }
+        let query = request.uri().query().unwrap_or_default().to_owned();
+        if let Some(path) = path.strip_prefix("/containerLogs") {
+            return container_logs::serve(self, path, &query).await;
+        }
         let (content_type, body) = match path.as_str() {
             "/healthz" | "/healthz/ping" => (TEXT, "ok".to_owned()),
             "/images" => return images::list(&*self.runtime).await,
@@ -73,48 +86,13 @@ impl HttpApi {
                 }
             },
             "/pods" | "/runningpods" => (JSON, self.pods()),
-            "/metrics" => {
-                // Without the engine, the agent's own metrics are all the more important.
-                let volumes = self
-                    .sampler
-                    .disks
-                    .volumes(&*self.runtime, &self.volumes)
-                    .await
-                    .unwrap_or_default();
-                let volumes = metrics::volumes(&volumes, self.node.now_ms());
-                let traffic = self.traffic.metrics().await.unwrap_or_default();
-                (PROMETHEUS, METRICS.render() + &volumes + &traffic)
-            }
+            "/metrics" => return self.agent_metrics().await,
+            "/metrics/probes" => (PROMETHEUS, PROBES.render()),
+            "/metrics/slis" => (PROMETHEUS, agent::health_checks()),
             "/stats/summary" | "/metrics/resource" | "/metrics/cadvisor" => {
-                let mut usage = self.sampler.take(&self.node, &*self.runtime).await;
-                // Upstream's parameter. The API asks this way, for `kubectl top` and
-                // HorizontalPodAutoscalers.
-                let is_short = request.uri().query() == Some("only_cpu_and_memory=true");
-                if let Ok(usage) = &mut usage
-                    && !is_short
-                    && path != "/metrics/resource"
-                    && let Err(error) =
-                        self.sampler.disks.fill(&*self.runtime, &self.volumes, usage).await
-                {
-                    tracing::debug!(%error, "failed to measure disk usage");
-                }
-                match usage {
-                    Ok(usage) => match path.as_str() {
-                        "/stats/summary" => {
-                            (JSON, summary::summary(&self.node, &self.pressure, &usage).to_string())
-                        }
-                        "/metrics/resource" => (PROMETHEUS, metrics::resource(&usage)),
-                        _ => (PROMETHEUS, metrics::cadvisor(&self.node, &usage)),
-                    },
-                    Err(error) => {
-                        return respond(
-                            StatusCode::SERVICE_UNAVAILABLE,
-                            TEXT,
-                            format!("{error}\n"),
-                        );
-                    }
-                }
+                return self.usage(&path, &query).await;
             }
+            "/configz" => return self.configz(),
             _ => return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
         };
         respond(StatusCode::OK, content_type, body)
@@ -144,6 +122,16 @@ impl<B> Body for B where
         + Send
         + 'static
 {
+}
+
+/// Whether a path is `parent` or lies below it.
+pub fn is_below(path: &str, parent: &str) -> bool {
+    path.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// A response in plain text.
+pub fn text(code: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
+    respond(code, TEXT, body)
 }
 
 fn respond(code: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> HttpResponse {

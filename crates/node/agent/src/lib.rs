@@ -1,11 +1,12 @@
 //! The agent, which makes a machine a node. It opens one stream to any server, learns which pods
 //! belong on this node, and makes the container engine and the network match.
 //!
-//! The agent listens only on behalf of pods: for health checks of load balancers, and for Service
-//! ports on 127.0.0.1. DNS, Ingresses and Gateways are served by its traffic process. On disk it
-//! keeps the cluster's id and members, the record of pulled images, CNI results, prepared devices,
-//! and volumes. Everything else about running pods is in the labels of their containers. It never
-//! stops a container because the control plane is unreachable.
+//! The agent listens at the kubelet port for monitoring tools, and on behalf of pods: for health
+//! checks of load balancers, and for Service ports on 127.0.0.1. DNS, Ingresses and Gateways are
+//! served by its traffic process. On disk it keeps the cluster's id and members, the record of
+//! pulled images, CNI results, prepared devices, and volumes. Everything else about running pods is
+//! in the labels of their containers. It never stops a container because the control plane is
+//! unreachable.
 //!
 //! `components` builds the parts and connects them. The store, consensus and scheduling are not in
 //! this crate.
@@ -24,7 +25,9 @@ pub mod hollow;
 mod http_api;
 mod images;
 mod kubelet_dir;
+mod kubelet_port;
 mod machine;
+mod metrics;
 mod network;
 mod node;
 mod node_address;
@@ -34,6 +37,7 @@ mod pod;
 mod pods;
 mod probes;
 mod reachability;
+mod registration;
 mod session;
 mod stats;
 mod streams;
@@ -54,7 +58,9 @@ pub use images::credentials::provider::config::{CredentialProvider, Error as Pro
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
+pub use node_status::external_addresses;
 pub use pods::Grace;
+pub use registration::parse as parse_registration;
 pub use session::assignments::{AssignmentUpdate, Assignments, OutOfSequence};
 pub use session::outbox::Outbox;
 use tokio::sync::{Notify, watch};
@@ -101,6 +107,11 @@ impl Agent {
         let node =
             node_info(&config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
         let agent = Components::from_config(&config, node);
+        if agent.node.writes_files {
+            metrics::initialize();
+            agent.streams.http_api.config.get_or_init(|| Box::new(config.clone()));
+        }
+        let _kubelet_port = kubelet_port::start(&config, &agent).await;
         let supervisor = agent.traffic.start(&config, &agent.node.cluster_id).await?;
         agent.network.pod_network.prepare().await;
         let pods = PodManager::new(Arc::clone(&agent.workers));

@@ -1,7 +1,7 @@
 //! Builds the Node object that the agent registers, and reports changes of its status.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use crate::config::{AgentConfig, Capacity};
 use crate::csi::CsiDrivers;
 use crate::devices::plugins::{DeviceCounts, DevicePlugins};
+use crate::error::Error;
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
@@ -52,6 +53,8 @@ pub struct StatusReporter {
     pub traffic: Arc<Traffic>,
     pub network: Arc<NetworkManager>,
     pub is_shutting_down: watch::Sender<bool>,
+    /// The open kubelet port; 0 if there is none.
+    pub kubelet_port: watch::Sender<u16>,
     pub reachability: watch::Sender<Option<Reachability>>,
     pub assignments_stall: watch::Sender<Option<String>>,
 }
@@ -90,6 +93,7 @@ impl StatusReporter {
             ingress: self.traffic.ingress_condition(),
             ip: self.node.ip(),
             ipv6: self.network.node_ipv6(),
+            kubelet_port: *self.kubelet_port.borrow(),
             reachability: self.reachability.borrow().clone(),
             assignments_stall: self.assignments_stall.borrow().clone(),
         }
@@ -110,6 +114,7 @@ impl StatusReporter {
         let mut network = self.network.error.subscribe();
         let mut addresses = self.node.addresses.subscribe();
         let mut reachability = self.reachability.subscribe();
+        let mut kubelet_port = self.kubelet_port.subscribe();
         let mut traffic = self.traffic.report.subscribe();
         if last.ingress != self.traffic.ingress_condition() {
             traffic.mark_changed();
@@ -124,6 +129,7 @@ impl StatusReporter {
                 Ok(()) = network.changed() => {}
                 Ok(()) = addresses.changed() => {}
                 Ok(()) = reachability.changed() => {}
+                Ok(()) = kubelet_port.changed() => {}
             }
             let images = (!n_checks.is_multiple_of(IMAGES_EVERY)).then(|| last.images.clone());
             let now = self.health(last.info.clone(), images).await;
@@ -170,6 +176,9 @@ impl StatusReporter {
         let mut addresses = vec![json!({ "type": "InternalIP", "address": health.ip.to_string() })];
         let ipv6 = health.ipv6.map(|ip| ip.to_string());
         addresses.extend(ipv6.map(|ip| json!({ "type": "InternalIP", "address": ip })));
+        for ip in &self.node.external_addresses {
+            addresses.push(json!({ "type": "ExternalIP", "address": ip.to_string() }));
+        }
         addresses.push(json!({ "type": "Hostname", "address": self.node.name }));
         let or_default =
             |text: &str, other: &str| if text.is_empty() { other } else { text }.to_owned();
@@ -190,13 +199,32 @@ impl StatusReporter {
                 "systemUUID": if hollow { self.node.name.clone() } else { machine::machine_id() },
             },
             "conditions": conditions(health, self.traffic.ingress_condition(), now_ms),
-            "daemonEndpoints": { "kubeletEndpoint": { "Port": 0 } },
+            "daemonEndpoints": { "kubeletEndpoint": { "Port": health.kubelet_port } },
             "declaredFeatures": DECLARED_FEATURES,
             "images": health.images.iter().map(image).collect::<Vec<_>>(),
             "runtimeHandlers": runtime_handlers(&health.info),
             "volumesInUse": health.volumes_in_use,
         }))
     }
+}
+
+/// Checks the config key `node-external-addresses`, and removes duplicates, which would make the
+/// Node invalid.
+pub fn external_addresses(configured: &[IpAddr]) -> Result<Vec<IpAddr>, Error> {
+    let mut addresses = Vec::new();
+    for ip in configured.iter().map(IpAddr::to_canonical) {
+        let is_link_local = match ip {
+            IpAddr::V4(ip) => ip.is_link_local(),
+            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        };
+        if is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() {
+            return Err(Error::InvalidExternalAddress(ip));
+        }
+        if !addresses.contains(&ip) {
+            addresses.push(ip);
+        }
+    }
+    Ok(addresses)
 }
 
 /// The features that Kubernetes 1.37 expects a node to declare before it is asked to use them.
@@ -219,6 +247,7 @@ pub struct Health {
     pub ip: Ipv4Addr,
     /// The node's IPv6 address, once the cluster is known to be dual-stack.
     pub ipv6: Option<Ipv6Addr>,
+    pub kubelet_port: u16,
     /// `None` on a hollow node.
     pub reachability: Option<Reachability>,
     /// Why the node gets no assignments; `None` while it does.
@@ -330,6 +359,18 @@ mod tests {
         };
         let expected = [handler("", true), handler("runc", true), handler("runsc", false)];
         assert_eq!(runtime_handlers(&info), expected);
+    }
+
+    #[test]
+    fn external_addresses_must_be_reachable() {
+        let check = |texts: &[&str]| {
+            external_addresses(&texts.iter().map(|it| it.parse().unwrap()).collect::<Vec<_>>())
+        };
+        let distinct = check(&["203.0.113.1", "::ffff:203.0.113.1", "2001:db8::1"]).unwrap();
+        assert_eq!(distinct.len(), 2);
+        for address in ["127.0.0.1", "0.0.0.0", "169.254.0.1", "fe80::1", "224.0.0.1"] {
+            assert!(check(&[address]).is_err(), "{address}");
+        }
     }
 
     #[tokio::test]

@@ -46,6 +46,7 @@ use crate::streams::StreamServer;
 use crate::task::{AbortOnDrop, stopped};
 use crate::traffic::Traffic;
 use crate::volumes::tokens::TokenManager;
+use crate::{metrics, registration};
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// Statuses and events that arrive within this time are sent together. A pod's status is sent at
@@ -353,6 +354,9 @@ impl SessionRunner<'_> {
     fn assigned(&mut self, complete: bool, objects: ChangedObjects) {
         let changed = self.deps.cache.apply_assignment(complete, objects);
         self.pods.assigned(changed);
+        if changed.pods && self.deps.node.writes_files {
+            metrics::forget_removed_pods(&self.deps.cache);
+        }
         let SessionDeps { cache, tokens, .. } = &self.deps;
         if changed.services
             && let Some(digest) = services::authorities(cache)
@@ -382,6 +386,7 @@ impl SessionRunner<'_> {
             }
         }));
         if self.tasks.is_empty() {
+            registration::warn_if_not_applied(self.config, &self.deps.cache);
             let slow = Arc::clone(&self.pods).relist_periodically();
             self.tasks.push(AbortOnDrop(spawn(TaskKind::Agent, slow)));
         }

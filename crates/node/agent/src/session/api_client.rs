@@ -3,13 +3,18 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use k8s_openapi::Resource;
+use kontiki_base::metrics::FAMILIES;
+use kontiki_internal_proto::node::node_service_client::NodeServiceClient;
+use kontiki_internal_proto::node::{ReviewCertificateRequest, ReviewCertificateResponse};
 use kontiki_proto::api::object_service_client::ObjectServiceClient;
 use kontiki_proto::api::{ApplyRequest, CreateRequest, GetRequest, ListRequest, ObjectRef};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -30,12 +35,12 @@ pub enum Error {
 }
 
 #[derive(Default)]
-pub struct ApiClient(Mutex<Option<ObjectServiceClient<Channel>>>);
+pub struct ApiClient(Mutex<Option<Channel>>);
 
 impl ApiClient {
     /// Called when a session opens.
     pub fn connected(&self, channel: Channel) {
-        *self.0.lock() = Some(ObjectServiceClient::new(channel));
+        *self.0.lock() = Some(channel);
     }
 
     /// Called when the session ends.
@@ -44,7 +49,40 @@ impl ApiClient {
     }
 
     pub fn client(&self) -> Result<ObjectServiceClient<Channel>, Error> {
+        self.channel().map(ObjectServiceClient::new)
+    }
+
+    fn channel(&self) -> Result<Channel, Error> {
         self.0.lock().clone().ok_or(Error::Disconnected)
+    }
+
+    /// Sends a review of version `v1`, such as a TokenReview, and returns its status.
+    pub async fn review(
+        &self,
+        group: &str,
+        kind: &str,
+        resource: &str,
+        spec: Value,
+    ) -> Result<Value, Error> {
+        let review = json!({"apiVersion": format!("{group}/v1"), "kind": kind, "spec": spec});
+        let request = CreateRequest {
+            r#ref: Some(reference(group, resource, "")),
+            json: review.to_string().into(),
+            options: None,
+        };
+        let answer = in_time("POST", self.client()?.create(request)).await?;
+        let mut review: Value = serde_json::from_slice(&answer.object.unwrap_or_default().json)?;
+        Ok(review.get_mut("status").map(Value::take).unwrap_or_default())
+    }
+
+    /// Asks for the user of a client certificate. Replicas of earlier releases refuse this call.
+    pub async fn review_certificate(
+        &self,
+        certificate_der: Bytes,
+    ) -> Result<ReviewCertificateResponse, Error> {
+        let mut client = NodeServiceClient::new(self.channel()?);
+        let request = ReviewCertificateRequest { certificate_der };
+        in_time("POST", client.review_certificate(request)).await
     }
 
     /// Gets a cluster-scoped object of version `v1` of its group, or `None` if it does not exist.
@@ -56,7 +94,7 @@ impl ApiClient {
     ) -> Result<Option<T>, Error> {
         let request =
             GetRequest { r#ref: Some(reference(group, resource, name)), allow_stale: false };
-        match self.client()?.get(request).await {
+        match recorded("GET", self.client()?.get(request)).await {
             Ok(answer) => {
                 let object = answer.into_inner().object.unwrap_or_default();
                 Ok(Some(kontiki_base::json::from_slice(&object.json)?))
@@ -83,7 +121,7 @@ impl ApiClient {
                 ..Default::default()
             }),
         };
-        self.client()?.apply(request).await?;
+        recorded("PATCH", self.client()?.apply(request)).await?;
         Ok(())
     }
 }
@@ -118,7 +156,7 @@ impl Objects for ApiClient {
     ) -> Result<Option<T>, Error> {
         let request =
             GetRequest { r#ref: Some(typed_reference::<T>(namespace, name)), allow_stale: false };
-        match in_time(self.client()?.get(request)).await {
+        match in_time("GET", self.client()?.get(request)).await {
             Ok(answer) => {
                 Ok(Some(kontiki_base::json::from_slice(&answer.object.unwrap_or_default().json)?))
             }
@@ -145,7 +183,7 @@ impl Objects for ApiClient {
                 page_token,
                 ..ListRequest::default()
             };
-            let page = in_time(self.client()?.list(request)).await?;
+            let page = in_time("GET", self.client()?.list(request)).await?;
             for object in page.objects {
                 found.push(kontiki_base::json::from_slice(&object.json)?);
             }
@@ -169,15 +207,39 @@ impl Objects for ApiClient {
                 ..Default::default()
             }),
         };
-        let answer = in_time(self.client()?.create(request)).await?;
+        let answer = in_time("POST", self.client()?.create(request)).await?;
         Ok(kontiki_base::json::from_slice(&answer.object.unwrap_or_default().json)?)
     }
 }
 
+/// Counts and times a call, under the method and the status code that it would have in REST.
+async fn recorded<T>(
+    method: &'static str,
+    call: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<T, tonic::Status> {
+    let started = Instant::now();
+    let result = call.await;
+    let code = match result.as_ref().map_or_else(tonic::Status::code, |_| Code::Ok) {
+        Code::Ok => "200",
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => "400",
+        Code::Unauthenticated => "401",
+        Code::PermissionDenied => "403",
+        Code::NotFound | Code::Unimplemented => "404",
+        Code::AlreadyExists | Code::Aborted => "409",
+        Code::ResourceExhausted => "429",
+        Code::Unavailable => "503",
+        _ => "500",
+    };
+    FAMILIES.client_requests.with_labels(&[code, method]).inc();
+    FAMILIES.client_request_duration.with_labels(&[method]).observe(started.elapsed());
+    result
+}
+
 async fn in_time<T>(
+    method: &'static str,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, Error> {
-    let answer = tokio::time::timeout(TIMEOUT, call).await;
+    let answer = tokio::time::timeout(TIMEOUT, recorded(method, call)).await;
     Ok(answer.map_err(|_| Error::Timeout)??.into_inner())
 }
 

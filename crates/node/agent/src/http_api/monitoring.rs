@@ -1,0 +1,127 @@
+//! The paths that monitoring tools scrape: metrics, statistics and the configuration.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use kontiki_base::metrics::METRICS;
+use kontiki_base::task::{TaskKind, spawn};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::{HttpApi, HttpResponse, JSON, PROMETHEUS, respond, text};
+use crate::config::Threshold;
+use crate::stats::{Usage, agent, metrics, summary};
+
+/// How long a scrape waits for disks and for the runtime's list of containers. Prometheus gives up
+/// after 10 seconds by default.
+const PATIENCE: Duration = Duration::from_secs(4);
+/// How long a measurement may go on after its scrape, so that the next one finds it cached.
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The result of a measurement; `None` if it fails or is too slow for this scrape.
+async fn unless_slow<T: Send + 'static>(
+    measure: impl Future<Output = kontiki_runtime::Result<T>> + Send + 'static,
+) -> Option<T> {
+    let task = spawn(TaskKind::Request, timeout(MEASUREMENT_TIMEOUT, measure));
+    let measured = timeout(PATIENCE, task).await.ok()?.ok()?.ok()?;
+    measured.inspect_err(|error| tracing::debug!(%error, "failed to measure disk usage")).ok()
+}
+
+impl HttpApi {
+    /// `/metrics`. Without the runtime, the agent's own metrics are all the more important, so its
+    /// failures only leave out what depends on it.
+    pub(super) async fn agent_metrics(&self) -> HttpResponse {
+        let (sampler, runtime) = (Arc::clone(&self.sampler), Arc::clone(&self.runtime));
+        let manager = Arc::clone(&self.volumes);
+        let (volumes, listed, traffic) = tokio::join!(
+            unless_slow(async move { sampler.disks.volumes(&*runtime, &manager).await }),
+            timeout(PATIENCE, self.runtime.list(self.node.label_selector())),
+            self.traffic.metrics(),
+        );
+        let mut body = METRICS.render();
+        body.push_str(&agent::process(&self.node, self.config.get().map(|it| &**it)));
+        if let Ok(Ok(listed)) = listed {
+            body.push_str(&agent::workloads(&self.cache, &listed));
+        }
+        body.extend(volumes.map(|volumes| metrics::volumes(&volumes, self.node.now_ms())));
+        body.extend(traffic);
+        respond(StatusCode::OK, PROMETHEUS, body)
+    }
+
+    /// `/stats/summary`, `/metrics/resource` or `/metrics/cadvisor`.
+    pub(super) async fn usage(&self, path: &str, query: &str) -> HttpResponse {
+        let mut usage = match self.sampler.take(&self.node, &*self.runtime).await {
+            Ok(usage) => usage,
+            Err(error) => return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+        };
+        match path {
+            "/metrics/resource" => respond(StatusCode::OK, PROMETHEUS, metrics::resource(&usage)),
+            "/metrics/cadvisor" => {
+                let mut usage = self.with_disks_unless_slow(usage).await;
+                usage.read_accounting();
+                respond(StatusCode::OK, PROMETHEUS, metrics::cadvisor(&self.node, &usage))
+            }
+            _ => {
+                // The API asks this way, for `kubectl top` and HorizontalPodAutoscalers.
+                let is_short = query.split('&').any(|it| it == "only_cpu_and_memory=true");
+                if !is_short
+                    && let Err(error) =
+                        self.sampler.disks.fill(&*self.runtime, &self.volumes, &mut usage).await
+                {
+                    tracing::debug!(%error, "failed to measure disk usage");
+                }
+                let summary = summary::summary(&self.node, &self.pressure, &usage);
+                respond(StatusCode::OK, JSON, summary.to_string())
+            }
+        }
+    }
+
+    async fn with_disks_unless_slow(&self, usage: Usage) -> Usage {
+        let (sampler, runtime) = (Arc::clone(&self.sampler), Arc::clone(&self.runtime));
+        let (volumes, mut filled) = (Arc::clone(&self.volumes), usage.clone());
+        let measure = async move {
+            let outcome = sampler.disks.fill(&*runtime, &volumes, &mut filled).await;
+            outcome.map(|()| filled)
+        };
+        unless_slow(measure).await.unwrap_or(usage)
+    }
+
+    /// `/configz`: the agent's settings that a `KubeletConfiguration` has too.
+    pub(super) fn configz(&self) -> HttpResponse {
+        let threshold = |threshold: Threshold| match threshold {
+            Threshold::Bytes(bytes) => bytes.to_string(),
+            Threshold::Percent(percent) => format!("{percent}%"),
+        };
+        let mut settings = json!({
+            "apiVersion": "kubelet.config.k8s.io/v1beta1",
+            "kind": "KubeletConfiguration",
+            "authentication": {"anonymous": {"enabled": false}, "webhook": {"enabled": true}},
+            "authorization": {"mode": "Webhook"},
+            "readOnlyPort": 0,
+            "rotateCertificates": true,
+            "port": *self.kubelet_port.borrow(),
+            "maxPods": self.node.capacity.pods,
+            "allowedUnsafeSysctls": self.node.unsafe_sysctls,
+            "evictionHard": {
+                "memory.available": threshold(self.node.thresholds.memory),
+                "nodefs.available": threshold(self.node.thresholds.disk),
+            },
+        });
+        let cluster = self.network.settings();
+        settings["clusterDomain"] = cluster.domain.into();
+        settings["clusterDNS"] = cluster.dns.iter().map(ToString::to_string).collect();
+        if let Some(config) = self.config.get() {
+            settings["shutdownGracePeriod"] = format!("{}s", config.shutdown_grace_s).into();
+            settings["systemReserved"] = json!({
+                "cpu": format!("{}m", config.reserved.cpu_milli),
+                "memory": config.reserved.memory_bytes.to_string(),
+                "ephemeral-storage": config.reserved.ephemeral_storage_bytes.to_string(),
+            });
+            if let Some(static_pods) = &config.static_pods {
+                settings["staticPodPath"] = static_pods.dir.display().to_string().into();
+            }
+        }
+        respond(StatusCode::OK, JSON, json!({"kubeletconfig": settings}).to_string())
+    }
+}
