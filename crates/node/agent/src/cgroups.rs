@@ -14,6 +14,7 @@
 //! Containers are never moved, so those of an older agent stay where the engine has put them. An
 //! agent that cannot reach the engine's cgroups runs its pods that way too.
 
+pub mod accounting;
 mod hierarchy;
 mod limits;
 mod systemd;
@@ -321,6 +322,11 @@ impl Cgroups {
         }
         // A failure may leave some of the limits written.
         self.state.lock().applied.remove(group);
+        let _timer = crate::metrics::time_cgroup_change(if tree.exists(group) {
+            "update"
+        } else {
+            "create"
+        });
         tree.apply(group, limits).await?;
         self.state.lock().applied.insert(group.clone(), limits);
         Ok(())
@@ -389,6 +395,7 @@ impl Cgroups {
                 continue;
             }
             self.state.lock().applied.remove(orphan);
+            let _timer = crate::metrics::time_cgroup_change("destroy");
             if let Err(error) = tree.remove(orphan).await {
                 tracing::debug!(%error, "failed to remove the cgroup of a pod; retrying");
             }

@@ -4,6 +4,7 @@
 //! `services` translates the objects, and `kontiki-network` programs the kernel.
 
 mod announcements;
+mod external_addresses;
 #[cfg(test)]
 mod scaling_tests;
 pub(crate) mod services;
@@ -162,6 +163,7 @@ struct NetworkSyncer {
     configured: Option<NodeNetwork>,
     slices: Slices<Ipv4Addr>,
     ipv6_slices: Slices<Ipv6Addr>,
+    translated: external_addresses::Translated,
     /// Whether the last update succeeded.
     is_synced: bool,
     /// Whether nodes or the DNS server may have changed since the start of the last configuration.
@@ -192,6 +194,7 @@ impl NetworkSyncer {
             configured: None,
             slices: Slices::default(),
             ipv6_slices: Slices::default(),
+            translated: external_addresses::Translated::default(),
             is_synced: true,
             needs_configuration: false,
             assigned: None,
@@ -370,15 +373,21 @@ impl NetworkSyncer {
         Ok(())
     }
 
-    async fn apply_services(&mut self, delta: NetworkDelta) -> Result<()> {
+    async fn apply_services(&mut self, mut delta: NetworkDelta) -> Result<()> {
+        let node = &self.network.node;
+        self.translated.follow(node, &self.network.cache, &mut delta);
         let (cache, name) = (&self.network.cache, &self.network.node.name);
         let complete = delta.complete;
-        let ipv6 = if self.network.is_dual_stack() {
+        let mut ipv6 = if self.network.is_dual_stack() {
             self.ipv6_slices.follow(delta.clone(), cache, name)
         } else {
             Vec::new()
         };
-        let changes = self.slices.follow(delta, cache, name);
+        let mut changes = self.slices.follow(delta, cache, name);
+        external_addresses::add_internal(&mut changes, node.ip(), &node.external_addresses);
+        if let Some(ip) = node.ipv6() {
+            external_addresses::add_internal(&mut ipv6, ip, &node.external_addresses);
+        }
         if !complete && changes.is_empty() && self.is_synced {
             return Ok(());
         }

@@ -286,6 +286,7 @@ impl PodManager {
     /// Removes this node's containers that belong to no assigned pod. Must only be called after a
     /// complete assignment.
     pub async fn sweep(&self) -> Result<(), RuntimeError> {
+        let _timer = crate::metrics::time_relist();
         let selector = self.deps.node.label_selector();
         for container in self.deps.runtime.list(selector).await? {
             if let Some(uid) = container.labels.get(labels::POD_UID)

@@ -35,6 +35,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
             ip: [192, 0, 2, 1].into(),
             ipv6: None,
         }),
+        external_addresses: Vec::new(),
         capacity,
         allocatable: capacity,
         thresholds: Thresholds::default(),

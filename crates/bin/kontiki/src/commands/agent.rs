@@ -257,7 +257,10 @@ fn node(config: &AgentConfig) -> Result<Node> {
         node_ip: config.node_address,
         node_ipv6: config.node_ipv6_address,
         node_interface: config.node_interface.clone(),
+        external_addresses: kontiki_agent::external_addresses(&config.node_external_addresses)?,
         labels: labels(&config.labels)?,
+        registration: kontiki_agent::parse_registration(&config.taints, &config.roles)?,
+        kubelet_port: config.kubelet_port,
         capacity: None,
         reserved: reserved_with_replicas(config)?,
         static_pods: Some(StaticPodConfig {

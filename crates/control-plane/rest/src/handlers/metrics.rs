@@ -8,14 +8,11 @@ use http::{Method, StatusCode};
 use kontiki_apimachinery::version::{MINOR, VERSION};
 use kontiki_apiserver::metric_labels;
 use kontiki_base::metrics::{METRICS, Request};
-use kontiki_base::procfs;
+use kontiki_base::procfs::{self, cpu_seconds};
 
 use crate::encoding::respond::{self, Response};
 use crate::health::Check;
 use crate::routing::route::ParsedRequest;
-
-/// The unit of CPU times in /proc, on every architecture that Linux reports them for.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(super) fn labels<'a>(parsed: &'a ParsedRequest, parts: &Parts) -> Request<'a> {
     let target = parsed.target();
@@ -103,13 +100,6 @@ pub(super) async fn serve_slis(checks: &[Check]) -> Response {
     let mut text = String::new();
     write(&mut text, ["kubernetes_healthcheck", "gauge", "1 if a health check passes."], samples);
     respond(text)
-}
-
-fn cpu_seconds(stat: &str) -> Option<f64> {
-    // The program's name comes before these fields, in parentheses, and may contain anything.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut ticks = || fields.next()?.parse::<f64>().ok();
-    Some((ticks()? + ticks()?) / TICKS_PER_SECOND)
 }
 
 fn resident_bytes(status: &str) -> Option<f64> {

@@ -21,7 +21,7 @@ pub fn of_container(container: &Container) -> Option<Stats> {
 /// The cgroup of a container, from the `/proc/PID/cgroup` of its first process. That process may be
 /// further down, in a cgroup that the container has created. The id also proves that the pid means
 /// the same process to the agent as to the engine.
-fn container_path(memberships: &str, id: &str) -> Option<PathBuf> {
+pub(super) fn container_path(memberships: &str, id: &str) -> Option<PathBuf> {
     if id.len() != ID_DIGITS {
         return None;
     }

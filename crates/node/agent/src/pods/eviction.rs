@@ -16,6 +16,7 @@ use self::rank::Candidate;
 use crate::events::EventRecorder;
 use crate::http_api::StatsSampler;
 use crate::images::{ImageManager, gc};
+use crate::metrics::{LIMIT_SIGNAL, eviction_signal, pod_evicted};
 use crate::node::NodeInfo;
 use crate::node_pressure::{NodePressure, ResourceLevel, check, quantity, storage};
 use crate::pod::{PodExt as _, is_critical};
@@ -67,7 +68,7 @@ impl EvictionManager {
         let mut any = false;
         for pod in pods.active() {
             if let Some(message) = disk::over_limit(&self.node, &*self.runtime, &pod).await {
-                any |= self.evict(pods, &pod, message);
+                any |= self.evict(pods, &pod, message, LIMIT_SIGNAL);
             }
         }
         any
@@ -104,6 +105,7 @@ impl EvictionManager {
 
     fn evict_first(&self, pods: &PodManager, all: Vec<Candidate>, level: ResourceLevel) {
         let resource = level.resource;
+        let signal = eviction_signal(resource);
         for candidate in all {
             let message = format!(
                 "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. \
@@ -113,13 +115,13 @@ impl EvictionManager {
                 quantity(candidate.used),
                 quantity(candidate.request(resource)),
             );
-            if self.evict(pods, &candidate.pod, message) {
+            if self.evict(pods, &candidate.pod, message, signal) {
                 return;
             }
         }
     }
 
-    fn evict(&self, pods: &PodManager, pod: &Pod, message: String) -> bool {
+    fn evict(&self, pods: &PodManager, pod: &Pod, message: String, signal: &str) -> bool {
         if is_critical(pod) {
             return false;
         }
@@ -127,6 +129,7 @@ impl EvictionManager {
         tracing::warn!(pod = pod.name(), namespace = pod.namespace(), message, "evicting a pod");
         let eviction = Eviction { reason: EVICTED, message, grace_s: GRACE_S };
         pods.evict(pod.uid(), eviction);
+        pod_evicted(signal);
         true
     }
 }

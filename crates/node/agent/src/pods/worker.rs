@@ -242,6 +242,7 @@ impl Worker {
     /// Reconciles the pod once. Returns how long to wait before the next time, or `None` when the
     /// pod is gone.
     async fn reconcile(&mut self, relist: bool) -> Result<Option<Duration>, RuntimeError> {
+        let _timer = crate::metrics::time_pod_sync();
         self.follow_host_address();
         self.refresh(relist).await?;
         if self.is_halting {
@@ -493,6 +494,10 @@ impl Worker {
             is_terminating: self.is_terminating(),
             now_ms: self.unix_ms(),
         });
+        if self.last.phase() == PodPhase::Pending && status.phase() == PodPhase::Running {
+            let elapsed_ms = self.now_ms().saturating_sub(self.created_ms);
+            crate::metrics::pod_started(Duration::from_millis(elapsed_ms));
+        }
         self.state.is_terminal |= status.phase().is_terminal();
         if self.state.is_terminal || terminated {
             self.deps.admitter.release(self.pod.uid());

@@ -134,6 +134,7 @@ impl Node {
             // The feed is requested even without the network, so that NetworkPolicies cost as much
             // as for an agent.
             feed: Some(self.tracker.request()),
+            registration: None,
         }
     }
 

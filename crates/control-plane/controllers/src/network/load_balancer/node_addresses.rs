@@ -15,7 +15,7 @@ use crate::network::service_endpoints::SERVICE_NAME;
 /// The label that excludes a node from load balancing.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// The internal addresses of the nodes that are eligible for all Services, sorted, each with the
+/// The addresses of the nodes that are eligible for all Services, sorted, each with the
 /// name of its node.
 pub(super) struct NodeAddresses<'a> {
     ipv4: Vec<(&'a str, &'a str)>,
@@ -28,7 +28,7 @@ impl<'a> NodeAddresses<'a> {
             let mut addresses: Vec<(&'a str, &'a str)> = nodes
                 .iter()
                 .filter(|node| takes_traffic(node) && node.object.header.label(EXCLUDED).is_none())
-                .filter_map(|node| Some((internal_ip(node, is_ipv6)?, node.name())))
+                .filter_map(|node| Some((preferred_ip(node, is_ipv6)?, node.name())))
                 .collect();
             addresses.sort_unstable();
             addresses
@@ -90,11 +90,30 @@ pub(super) fn serving_nodes(view: &View<'_>, service: &Stored<Service>) -> BTree
     ready.filter_map(|endpoint| endpoint.node_name.clone()).collect()
 }
 
-fn internal_ip(node: &Node, is_ipv6: bool) -> Option<&str> {
+/// A node's external address of one family, or else its internal one.
+fn preferred_ip(node: &Node, is_ipv6: bool) -> Option<&str> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let internal = addresses
-        .iter()
-        .filter(|it| it.type_ == "InternalIP")
-        .find(|it| it.address.contains(':') == is_ipv6)?;
-    Some(&internal.address)
+    let of_type = |kind: &str| {
+        addresses.iter().find(|it| it.type_ == kind && it.address.contains(':') == is_ipv6)
+    };
+    Some(&of_type("ExternalIP").or_else(|| of_type("InternalIP"))?.address)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn external_address_is_preferred_within_its_family() {
+        let node = json!({"metadata": {}, "status": {"addresses": [
+            {"type": "InternalIP", "address": "10.0.0.1"},
+            {"type": "InternalIP", "address": "fd00::1"},
+            {"type": "ExternalIP", "address": "203.0.113.1"},
+        ]}});
+        let node: Node = kontiki_base::json::from_value(&node).unwrap();
+        assert_eq!(preferred_ip(&node, false), Some("203.0.113.1"));
+        assert_eq!(preferred_ip(&node, true), Some("fd00::1"));
+    }
 }

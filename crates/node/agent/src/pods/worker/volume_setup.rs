@@ -63,12 +63,16 @@ impl Worker {
             self.wait_for_volumes(spec);
             return false;
         } else {
-            match self.mount_nfs_volumes(spec).await {
+            let started = tokio::time::Instant::now();
+            let prepared = match self.mount_nfs_volumes(spec).await {
                 None => return false,
                 Some(Err(error)) => Err(error.into()),
                 Some(Ok(())) if self.volumes.is_ready => self.write_volumes().await,
                 Some(Ok(())) => self.prepare_pod().await,
-            }
+            };
+            let has_failed = matches!(prepared, Err(Error::Mount(_)));
+            crate::metrics::volumes_mounted(started.elapsed(), !has_failed);
+            prepared
         };
         if let Err(error) = prepared {
             let reason = match error {
