@@ -192,7 +192,12 @@ async fn check_failure_reasons(kubectl: &Kubectl) {
         last.is_object().then(|| last.clone())
     })
     .await;
-    assert_eq!((&ended["reason"], &ended["exitCode"]), (&json!("ContainerCannotRun"), &json!(127)));
+    let (reason, code) = if kontiki_tests::runtime::is_docker() {
+        ("ContainerCannotRun", 127)
+    } else {
+        ("StartError", 128)
+    };
+    assert_eq!((&ended["reason"], &ended["exitCode"]), (&json!(reason), &json!(code)));
     event(kubectl, "no-command", "Failed", "no such file or directory").await;
     eventually("the restart is backed off", || async {
         let pod = pod(kubectl, "no-command").await?;

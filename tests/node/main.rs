@@ -34,6 +34,7 @@ mod registry;
 mod restarts;
 mod rolling_update;
 mod run_once;
+mod sandboxes;
 mod streams;
 mod upgrade;
 mod volume_backups;

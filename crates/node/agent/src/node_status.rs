@@ -36,6 +36,9 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// the control plane considers a silent node lost, since nothing is reported before the engine has
 /// answered.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the node stays ready after the runtime's last answer, as with a kubelet. A restart of
+/// the runtime would otherwise take all pods of the node out of service.
+const RUNTIME_GRACE: Duration = Duration::from_secs(30);
 /// Images are listed only at every sixth check, because they seldom change.
 const IMAGES_EVERY: u64 = 6;
 /// The maximum number of reported images (kubelet's `nodeStatusMaxImages`).
@@ -63,7 +66,9 @@ impl StatusReporter {
     pub async fn health(&self, last: Info, images: Option<Vec<Image>>) -> Health {
         let is_shutting_down = *self.is_shutting_down.borrow();
         let down = |reason: String| (last, Some(format!("container runtime is down: {reason}")));
-        let (info, not_ready) = match timeout(ENGINE_TIMEOUT, self.runtime.info()).await {
+        let answer = timeout(ENGINE_TIMEOUT, self.runtime.info()).await;
+        let is_runtime_down = !matches!(answer, Ok(Ok(_)));
+        let (info, not_ready) = match answer {
             Ok(Ok(info)) if is_shutting_down => (info, Some("node is shutting down".to_owned())),
             Ok(Ok(info)) => (info, self.network.error.borrow().clone()),
             Ok(Err(error)) => down(error.to_string()),
@@ -80,6 +85,7 @@ impl StatusReporter {
         let (memory_pressure, disk_pressure) = node_pressure::check(&self.node, &self.pressure);
         Health {
             not_ready,
+            is_runtime_down,
             memory_pressure,
             disk_pressure,
             info,
@@ -119,6 +125,7 @@ impl StatusReporter {
         if last.ingress != self.traffic.ingress_condition() {
             traffic.mark_changed();
         }
+        let mut answered = tokio::time::Instant::now();
         for n_checks in 1_u64.. {
             tokio::select! {
                 () = tokio::time::sleep(PERIOD) => {}
@@ -132,7 +139,12 @@ impl StatusReporter {
                 Ok(()) = kubelet_port.changed() => {}
             }
             let images = (!n_checks.is_multiple_of(IMAGES_EVERY)).then(|| last.images.clone());
-            let now = self.health(last.info.clone(), images).await;
+            let mut now = self.health(last.info.clone(), images).await;
+            if !now.is_runtime_down {
+                answered = tokio::time::Instant::now();
+            } else if answered.elapsed() < RUNTIME_GRACE {
+                now.not_ready.clone_from(&last.not_ready);
+            }
             if now != last {
                 if let Some(reason) = &now.not_ready {
                     tracing::warn!(reason, "node is not ready");
@@ -235,6 +247,7 @@ const DECLARED_FEATURES: [&str; 1] = ["InPlacePodVerticalScalingInitContainers"]
 pub struct Health {
     /// Why the node is not ready; `None` when it is.
     pub not_ready: Option<String>,
+    pub is_runtime_down: bool,
     pub memory_pressure: bool,
     pub disk_pressure: bool,
     pub info: Info,
@@ -281,8 +294,7 @@ fn runtime_handlers(info: &Info) -> Vec<Value> {
     let handler = |name: &String| {
         let features = json!({
             "recursiveReadOnlyMounts": info.recursive_read_only.contains(name),
-            // The engine maps users for all of its containers or for none.
-            "userNamespaces": false,
+            "userNamespaces": info.user_namespaces.contains(name),
         });
         json!({"name": name, "features": features})
     };
@@ -351,10 +363,11 @@ mod tests {
         let info = Info {
             runtimes: names(&["runsc", "runc", ""]),
             recursive_read_only: names(&["", "runc"]),
+            user_namespaces: names(&["", "runc"]),
             ..Info::default()
         };
-        let handler = |name: &str, can_recurse: bool| {
-            let features = json!({"recursiveReadOnlyMounts": can_recurse, "userNamespaces": false});
+        let handler = |name: &str, is_runc: bool| {
+            let features = json!({"recursiveReadOnlyMounts": is_runc, "userNamespaces": is_runc});
             json!({"name": name, "features": features})
         };
         let expected = [handler("", true), handler("runc", true), handler("runsc", false)];

@@ -148,7 +148,10 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
     loop {
         let began = Instant::now();
         let result = tokio::time::timeout(timeout, check::probe_once(&target, &probe)).await;
-        let outcome = result.unwrap_or(Err(Error::Timeout(timeout)));
+        let outcome = match result {
+            Ok(outcome) => outcome,
+            Err(_) => Err(explain_timeout(&target, &probe, timeout).await),
+        };
         let ok = outcome.is_ok();
         let counts = !outcome.as_ref().is_err_and(Error::is_inconclusive);
         if counts {
@@ -192,6 +195,19 @@ fn count_result(
     PROBES.results.with_labels(&[namespace, pod, uid, container, kind.as_str(), result]).inc();
     if outcome.is_ok() {
         PROBES.duration.with_labels(&[namespace, pod, container, kind.as_str()]).observe(duration);
+    }
+}
+
+/// The error of a probe that has timed out. A command says nothing about its container if the
+/// runtime does not answer either, as while it restarts behind a socket that systemd keeps open.
+async fn explain_timeout(target: &ProbeTarget, probe: &Probe, timeout: Duration) -> Error {
+    if probe.exec.is_none() {
+        return Error::Timeout(timeout);
+    }
+    match tokio::time::timeout(timeout, target.runtime.inspect(&target.container_id)).await {
+        Ok(Ok(_)) => Error::Timeout(timeout),
+        Ok(Err(error)) => error.into(),
+        Err(_) => kontiki_runtime::Error::Unreachable("it did not respond in time".into()).into(),
     }
 }
 
