@@ -1,29 +1,31 @@
 //! Measures the disk usage of a pod and compares it with its limits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Volume};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kontiki_apimachinery::quantity::memory_bytes;
-use kontiki_runtime::{Runtime, labels};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
+use kontiki_apimachinery::pod::{resources, totals};
+use kontiki_apimachinery::quantity::{Format, Quantity};
+use kontiki_runtime::{Runtime, Summary, labels};
 
 use crate::containers::container_resources::limit_of;
 use crate::node::NodeInfo;
-use crate::pod::PodExt as _;
+use crate::pod::{PodExt as _, is_sidecar};
 use crate::volumes::dirs::VOLUMES;
 
 /// The maximum number of files and directories that are counted in a volume.
 const ENTRIES: usize = 1_000_000;
+const RESOURCE: &str = "ephemeral-storage";
 
 #[derive(Debug, Default)]
 pub(super) struct DiskUsage {
     /// Volumes of kind `emptyDir`, by name.
     volumes: BTreeMap<String, u64>,
-    /// Writable layers and logs, by container name.
+    /// Writable layers and logs of the running containers, by name.
     containers: BTreeMap<String, u64>,
 }
 
@@ -37,13 +39,20 @@ pub(super) async fn used(node: &NodeInfo, runtime: &dyn Runtime, pod: &Arc<Pod>)
     let mut containers = BTreeMap::new();
     let found = runtime.list(node.pod_label_selector(pod.uid())).await;
     for summary in found.unwrap_or_default() {
-        let name = summary.labels.get(labels::CONTAINER).cloned();
-        let disk = runtime.disk(&summary.id).await.unwrap_or_default();
-        *containers.entry(name.unwrap_or_default()).or_default() +=
-            disk.root_bytes + disk.log_bytes;
+        if let Some(name) = measured_name(&summary) {
+            let disk = runtime.disk(&summary.id).await.unwrap_or_default();
+            containers.insert(name.to_owned(), disk.root_bytes + disk.log_bytes);
+        }
     }
     let volumes = volumes(node, pod).await;
     DiskUsage { volumes, containers }
+}
+
+/// The name of a container that counts for its pod. As with a kubelet, exited containers do not:
+/// the agent keeps them for their logs, and the pod cannot free their space.
+fn measured_name(summary: &Summary) -> Option<&str> {
+    let name = summary.labels.get(labels::CONTAINER)?.as_str();
+    (summary.running && name != labels::PAUSE).then_some(name)
 }
 
 async fn volumes(node: &NodeInfo, pod: &Arc<Pod>) -> BTreeMap<String, u64> {
@@ -66,13 +75,14 @@ async fn volumes(node: &NodeInfo, pod: &Arc<Pod>) -> BTreeMap<String, u64> {
 }
 
 /// The disk usage of all files below a directory, without following links or entering other file
-/// systems.
+/// systems. A file with several hard links counts once.
 pub fn size(dir: &Path) -> u64 {
     const BLOCK: u64 = 512;
     let Ok(top) = fs::symlink_metadata(dir) else {
         return 0;
     };
     let (mut bytes, mut n_entries) = (0, 0);
+    let mut linked = BTreeSet::new();
     let mut left = vec![dir.to_owned()];
     while let Some(dir) = left.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
@@ -83,7 +93,8 @@ pub fn size(dir: &Path) -> u64 {
             let Ok(found) = entry.metadata() else {
                 continue;
             };
-            if found.dev() == top.dev() {
+            let has_links = !found.is_dir() && found.nlink() > 1;
+            if found.dev() == top.dev() && (!has_links || linked.insert(found.ino())) {
                 bytes += found.blocks() * BLOCK;
                 if found.is_dir() {
                     left.push(entry.path());
@@ -101,58 +112,135 @@ pub(super) async fn over_limit(
     runtime: &dyn Runtime,
     pod: &Arc<Pod>,
 ) -> Option<String> {
-    let bytes = |limit: &Quantity| memory_bytes(&limit.0).unwrap_or(0).max(0) as u64;
-    let limited = |volume: &Volume| {
-        let limit = volume.empty_dir.as_ref()?.size_limit.clone()?;
-        (bytes(&limit) > 0).then_some((volume.name.clone(), limit))
-    };
-    let all = pod.spec().volumes.iter().flatten();
-    let volume_limits: Vec<(String, Quantity)> = all.filter_map(limited).collect();
-    let container_limit = |container: &Container| {
-        let limit = limit_of(&container.resources, "ephemeral-storage")?;
-        Some((container.name.clone(), limit.clone()))
-    };
-    let containers = pod.spec().containers.iter();
-    let container_limits: Vec<_> = containers.filter_map(container_limit).collect();
-    if volume_limits.is_empty() && container_limits.is_empty() {
-        return None;
-    }
-    let usage = if container_limits.is_empty() {
+    let limits = Limits::of(pod);
+    let usage = if limits.pod.is_some() {
+        used(node, runtime, pod).await
+    } else if !limits.volumes.is_empty() {
         DiskUsage { volumes: volumes(node, pod).await, ..DiskUsage::default() }
     } else {
-        used(node, runtime, pod).await
+        return None;
     };
-    let is_over = |all: &BTreeMap<String, u64>, (name, limit): &(String, Quantity)| {
-        all.get(name).is_some_and(|used| *used > bytes(limit))
-    };
-    if let Some((name, limit)) = volume_limits.iter().find(|it| is_over(&usage.volumes, it)) {
-        let limit = &limit.0;
-        return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. "));
+    limits.violation(&usage)
+}
+
+struct Limits {
+    volumes: Vec<(String, Quantity)>,
+    /// The peak of the containers' limits over the pod's life. It is set if any container has one.
+    pod: Option<Quantity>,
+    /// Sidecars and regular containers. Other init containers only have the pod's limit.
+    containers: Vec<(String, Quantity)>,
+}
+
+impl Limits {
+    fn of(pod: &Pod) -> Self {
+        let named = |name: &str, limit: &RawQuantity| {
+            let limit = resources::parse(limit).filter(|limit| *limit > quantity(0))?;
+            Some((name.to_owned(), limit))
+        };
+        let spec = pod.spec();
+        let volumes = spec.volumes.iter().flatten().filter_map(|volume| {
+            named(&volume.name, volume.empty_dir.as_ref()?.size_limit.as_ref()?)
+        });
+        let sidecars = pod.init_containers().iter().filter(|container| is_sidecar(container));
+        let containers = sidecars.chain(&spec.containers).filter_map(|container| {
+            named(&container.name, limit_of(&container.resources, RESOURCE)?)
+        });
+        Self {
+            volumes: volumes.collect(),
+            pod: totals::limits(spec).remove(RESOURCE),
+            containers: containers.collect(),
+        }
     }
-    let all_limited = container_limits.len() == pod.spec().containers.len();
-    let pod_limit: u64 = container_limits.iter().map(|(_, limit)| bytes(limit)).sum();
-    if all_limited && usage.total() > pod_limit {
-        return Some(format!(
-            "Pod ephemeral local storage usage exceeds the total limit of containers {pod_limit}. "
-        ));
+
+    fn violation(&self, usage: &DiskUsage) -> Option<String> {
+        if let Some((name, limit)) = first_exceeded(&self.volumes, &usage.volumes) {
+            return Some(format!(
+                "Usage of EmptyDir volume {name:?} exceeds the limit \"{limit}\". "
+            ));
+        }
+        if let Some(limit) = self.pod.filter(|limit| quantity(usage.total()) > *limit) {
+            return Some(format!(
+                "Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "
+            ));
+        }
+        let (name, limit) = first_exceeded(&self.containers, &usage.containers)?;
+        Some(format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". "))
     }
-    let mut over = container_limits.iter();
-    let (name, limit) = over.find(|it| is_over(&usage.containers, it))?;
-    let limit = &limit.0;
-    Some(format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "))
+}
+
+fn first_exceeded<'a>(
+    limits: &'a [(String, Quantity)],
+    used: &BTreeMap<String, u64>,
+) -> Option<&'a (String, Quantity)> {
+    limits.iter().find(|(name, limit)| used.get(name).is_some_and(|used| quantity(*used) > *limit))
+}
+
+fn quantity(bytes: u64) -> Quantity {
+    Quantity::from_units(i64::try_from(bytes).unwrap_or(i64::MAX), Format::BinarySi)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::testing::TempDir;
 
+    fn limited(name: &str, limit: &str) -> Value {
+        json!({"name": name, "resources": {"limits": {RESOURCE: limit}}})
+    }
+
+    /// The verdict on a pod whose containers and whose volume `v` use this many MiB.
+    fn verdict(spec: &Value, containers: &[(&str, u64)], volume: u64) -> Option<String> {
+        let pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let containers = containers.iter().map(|(name, used)| ((*name).to_owned(), used << 20));
+        let volumes = [("v".to_owned(), volume << 20)].into();
+        Limits::of(&pod).violation(&DiskUsage { volumes, containers: containers.collect() })
+    }
+
     #[test]
-    fn size_is_recursive_and_ignores_symlinks() {
+    fn pod_limit_is_the_peak_of_init_containers_and_the_sum_with_sidecars() {
+        let mut spec = json!({"containers": [limited("main", "10Mi")], "initContainers": [limited("init", "100Mi")]});
+        assert_eq!(verdict(&spec, &[("main", 1)], 99), None);
+        assert!(verdict(&spec, &[("main", 1)], 100).unwrap().ends_with("containers 100Mi. "));
+        spec["initContainers"][0]["restartPolicy"] = "Always".into();
+        assert_eq!(verdict(&spec, &[("main", 10), ("init", 100)], 0), None);
+        assert!(verdict(&spec, &[("init", 100)], 11).unwrap().ends_with("containers 110Mi. "));
+        let message = "Container init exceeded its local ephemeral storage limit \"100Mi\". ";
+        assert_eq!(verdict(&spec, &[("init", 101)], 0).unwrap(), message);
+    }
+
+    #[test]
+    fn one_limited_container_limits_its_pod() {
+        let spec = json!({"containers": [limited("main", "10Mi"), {"name": "other"}]});
+        assert!(verdict(&spec, &[("other", 11)], 0).unwrap().starts_with("Pod ephemeral"));
+    }
+
+    #[test]
+    fn volume_limit_of_zero_means_none() {
+        let spec = |limit: &str| json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {"sizeLimit": limit}}]});
+        assert_eq!(verdict(&spec("0"), &[], 2), None);
+        let message = "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ";
+        assert_eq!(verdict(&spec("1Mi"), &[], 2).unwrap(), message);
+    }
+
+    #[test]
+    fn exited_containers_and_sandboxes_are_not_measured() {
+        let is_measured = |name: &str, running: bool| {
+            let labels = [(labels::CONTAINER.to_owned(), name.to_owned())].into();
+            measured_name(&Summary { id: "id".into(), labels, running }).is_some()
+        };
+        assert!(is_measured("main", true));
+        assert!(!is_measured("main", false) && !is_measured(labels::PAUSE, true));
+    }
+
+    #[test]
+    fn size_is_recursive_and_ignores_links() {
         let dir = TempDir::new();
         fs::create_dir_all(dir.join("a/b")).unwrap();
         fs::write(dir.join("a/b/file"), vec![1; 100_000]).unwrap();
         std::os::unix::fs::symlink("/usr", dir.join("link")).unwrap();
+        fs::hard_link(dir.join("a/b/file"), dir.join("same")).unwrap();
         let bytes = size(&dir);
         assert!((100_000..200_000).contains(&bytes), "{bytes}");
     }
