@@ -189,6 +189,11 @@ impl CsiDrivers {
     }
 }
 
+/// Whether a directory of a pod's CSI volumes belongs to a driver.
+pub fn is_published(dir: &Path) -> bool {
+    dir.join(RECORD_FILE).exists()
+}
+
 fn read_record(dir: &Path) -> Option<VolumeRecord> {
     files::read_json(&dir.join(RECORD_FILE)).ok()
 }

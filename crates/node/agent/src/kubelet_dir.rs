@@ -1,5 +1,5 @@
-//! The kubelet's root directory, parts of which the pods of CSI drivers and device plugins mount
-//! from the host.
+//! The kubelet's root directory, parts of which CSI drivers, device plugins, and backup and
+//! monitoring tools mount from the host.
 //!
 //! All agents of a machine share the directory, possibly with a kubelet. Empty files in `.kontiki`
 //! record which agents use it and which directories and mounts they have added, so that the last
@@ -8,21 +8,27 @@
 use std::path::Path;
 use std::{fs, io};
 
-use kontiki_runtime::Mount;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use crate::files::{self, PathError, with_path};
 use crate::node::NodeInfo;
-use crate::volumes::dirs::make_dir;
+use crate::volumes::dirs::{MountTable, has_mounts_inside, make_dir};
 
 pub const DEVICE_PLUGINS: &str = "device-plugins";
 pub const PLUGINS_REGISTRY: &str = "plugins_registry";
+pub const PODS: &str = "pods";
+pub const POD_RESOURCES: &str = "pod-resources";
+/// The name of the agent's socket in [`DEVICE_PLUGINS`] and in [`POD_RESOURCES`].
+pub const SOCKET: &str = "kubelet.sock";
 /// The directories that a kubelet creates, and manifests therefore expect.
-const DIRS: [&str; 4] = ["pods", "plugins", PLUGINS_REGISTRY, DEVICE_PLUGINS];
+const DIRS: [&str; 5] = [PODS, "plugins", PLUGINS_REGISTRY, DEVICE_PLUGINS, POD_RESOURCES];
 const RECORDS: &str = ".kontiki";
 const MOUNTED: &str = "mounted";
+/// The prefixes of an agent's records.
+const AGENT: &str = "agent-";
+const PROPAGATING: &str = "propagating-";
+pub const KUBELET_STATE: &str = "cpu_manager_state";
 
 /// A short name for an agent that is unique on its machine, and safe in the names of files and
 /// units.
@@ -37,9 +43,26 @@ fn record(root: &Path, name: &str) -> Result<(), PathError> {
     written.map_err(with_path(&path))
 }
 
+fn own_record(prefix: &str, node: &NodeInfo) -> String {
+    format!("{prefix}{}", owner_id(node))
+}
+
+/// Locks the directory against the other threads and agents of the machine, until the file is
+/// dropped.
+fn lock(root: &Path) -> io::Result<fs::File> {
+    let dir = fs::File::open(root)?;
+    dir.lock()?;
+    Ok(dir)
+}
+
+/// Whether [`enter`] was able to write to the directory.
+pub fn has_entered(root: &Path, node: &NodeInfo) -> bool {
+    root.join(RECORDS).join(own_record(AGENT, node)).exists()
+}
+
 /// Creates the directories that are missing.
 pub fn enter(root: &Path, node: &NodeInfo) -> Result<(), PathError> {
-    record(root, &format!("agent-{}", owner_id(node)))?;
+    record(root, &own_record(AGENT, node))?;
     for name in DIRS {
         let dir = root.join(name);
         if !dir.exists() {
@@ -50,22 +73,36 @@ pub fn enter(root: &Path, node: &NodeInfo) -> Result<(), PathError> {
     Ok(())
 }
 
+/// Whether a kubelet has used the directory. Every kubelet writes this file when it starts.
+pub fn has_kubelet(root: &Path) -> bool {
+    root.join(KUBELET_STATE).exists()
+}
+
 /// Removes the mount and the empty directories that agents have added, unless another agent still
-/// uses the kubelet's directory.
+/// needs them.
 pub fn leave(root: &Path, node: &NodeInfo) -> io::Result<()> {
     let records = root.join(RECORDS);
-    let own = records.join(format!("agent-{}", owner_id(node)));
-    if !own.exists() {
+    if !has_entered(root, node) {
         return Ok(());
     }
-    fs::remove_file(own)?;
-    let is_agent = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with("agent-");
-    if files::list(&records).any(|record| record.file_name().is_some_and(is_agent)) {
-        return Ok(());
-    }
-    if records.join(MOUNTED).exists() {
+    let _lock = lock(root)?;
+    // The record only exists if a container has needed propagation.
+    let _ = fs::remove_file(records.join(own_record(PROPAGATING, node)));
+    fs::remove_file(records.join(own_record(AGENT, node)))?;
+    let is_recorded = |prefix: &str| {
+        let has_prefix = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(prefix);
+        files::list(&records).any(|record| record.file_name().is_some_and(has_prefix))
+    };
+    let has_others = is_recorded(AGENT);
+    // An agent that was killed and never cleaned up must not keep an unused mount forever.
+    let is_needed = has_others && (is_recorded(PROPAGATING) || has_mounts_inside(root)?);
+    if !is_needed && records.join(MOUNTED).exists() {
         // This fails if the machine has been rebooted since, which leaves nothing to do.
         let _ = umount2(root, MntFlags::MNT_DETACH);
+        fs::remove_file(records.join(MOUNTED))?;
+    }
+    if has_others {
+        return Ok(());
     }
     for name in DIRS {
         if records.join(format!("created-{name}")).exists() {
@@ -78,46 +115,31 @@ pub fn leave(root: &Path, node: &NodeInfo) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the directory a shared mount if one of a container's `mounts` needs that. A CSI driver's
-/// mounts only reach the host through a shared mount, and the engine refuses any other. systemd
-/// shares all mounts, but other init systems do not.
-pub fn share_for(root: &Path, mounts: &[Mount]) -> Result<(), PathError> {
-    static SHARING: Mutex<()> = Mutex::new(());
-    let propagates =
-        |it: &Mount| !it.propagation.is_empty() && Path::new(&it.source).starts_with(root);
-    if !mounts.iter().any(propagates) {
-        return Ok(());
-    }
-    let _guard = SHARING.lock();
-    let failed = with_path(root);
-    let dir = root.canonicalize().map_err(failed)?;
-    let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed)?;
+/// Makes the directory a shared mount. Mounts only propagate between the host and containers
+/// through such a mount, and runtimes refuse any other. systemd shares all mounts, but other init
+/// systems do not.
+///
+/// Returns a lock that keeps other agents from removing the mount.
+pub fn share(root: &Path) -> io::Result<fs::File> {
+    let locked = lock(root)?;
+    let (dir, table) = (root.canonicalize()?, MountTable::read()?);
     let none = None::<&str>;
-    match containing_mount(&table, &dir) {
-        Some((_, true)) => return Ok(()),
-        Some((point, false)) if point == dir => {}
+    match table.containing(&dir) {
+        Some(entry) if entry.is_shared => return Ok(locked),
+        Some(entry) if entry.point == dir => {}
         _ => {
-            record(root, MOUNTED)?;
-            let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
-            mount(Some(&dir), &dir, none, flags, none).map_err(|errno| failed(errno.into()))?;
+            record(root, MOUNTED).map_err(io::Error::other)?;
+            mount(Some(&dir), &dir, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
         }
     }
-    let flags = MsFlags::MS_SHARED | MsFlags::MS_REC;
-    mount(none, &dir, none, flags, none).map_err(|errno| failed(errno.into()))
+    mount(none, &dir, none, MsFlags::MS_SHARED | MsFlags::MS_REC, none)?;
+    Ok(locked)
 }
 
-/// The mount point that contains a directory, and whether it is shared, from a `mountinfo` table
-/// (`proc(5)`).
-fn containing_mount<'a>(table: &'a str, dir: &Path) -> Option<(&'a Path, bool)> {
-    let mounts = table.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(4).take_while(|field| *field != "-");
-        let point = Path::new(fields.next()?);
-        Some((point, fields.any(|field| field.starts_with("shared:"))))
-    });
-    // Of several mounts at the same point, the last one is visible.
-    mounts
-        .filter(|(point, _)| dir.starts_with(point))
-        .max_by_key(|(point, _)| point.as_os_str().len())
+/// Shares the directory until this agent leaves, for a container with mount propagation.
+pub fn share_with_containers(root: &Path, node: &NodeInfo) -> Result<(), PathError> {
+    let _lock = share(root).map_err(with_path(root))?;
+    record(root, &own_record(PROPAGATING, node))
 }
 
 #[cfg(test)]
@@ -147,15 +169,5 @@ mod tests {
         let mut left: Vec<_> = files::list(&root).collect();
         left.sort();
         assert_eq!(left, [root.join("plugins"), root.join("pods")]);
-    }
-
-    #[test]
-    fn innermost_mount_decides_whether_a_directory_is_shared() {
-        let table = "22 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n\
-                     23 22 8:2 / /var rw shared:2 - ext4 /dev/sda2 rw\n\
-                     24 23 8:3 / /var rw master:2 - ext4 shared:3 rw\n";
-        let found = |dir: &str| containing_mount(table, Path::new(dir)).unwrap();
-        assert_eq!(found("/variant"), (Path::new("/"), true));
-        assert_eq!(found("/var/lib/kubelet"), (Path::new("/var"), false));
     }
 }

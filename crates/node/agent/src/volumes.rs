@@ -1,5 +1,5 @@
 //! The volumes of pods. Each volume type has its own module; most are directories in the agent's
-//! data directory.
+//! data directory, which `mirrors` also shows in the kubelet's directory.
 
 pub(crate) mod atomic_writer;
 pub(crate) mod backup;
@@ -14,6 +14,7 @@ pub(crate) mod host_path;
 pub(crate) mod image_volume;
 mod keys;
 pub(crate) mod local_path;
+mod mirrors;
 pub(crate) mod nfs;
 pub(crate) mod ownership;
 pub(crate) mod pod_certificates;
@@ -81,6 +82,7 @@ impl VolumeManager {
             let ensured = self.ensure_one(pod, &mut projection, volume).await;
             all = all.and(ensured.map_err(|error| VolumeError::new(&volume.name, error)));
         }
+        self.ensure_mirrors(pod);
         all
     }
 

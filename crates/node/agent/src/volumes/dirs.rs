@@ -53,21 +53,56 @@ pub fn is_mount_point(dir: &Path) -> io::Result<bool> {
     Ok(mounts_below(&parent)?.contains(&parent.join(name)))
 }
 
+/// Whether anything is mounted below a directory, other than at the directory itself.
+pub fn has_mounts_inside(dir: &Path) -> io::Result<bool> {
+    let dir = dir.canonicalize()?;
+    Ok(mounts_below(&dir)?.iter().any(|point| *point != dir))
+}
+
 /// The mount points at or below a directory, parents first.
 fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let Ok(dir) = dir.canonicalize() else {
         return Ok(Vec::new());
     };
-    let table = fs::read_to_string("/proc/self/mountinfo")?;
-    let mut points: Vec<PathBuf> = points(&table).filter(|at| at.starts_with(&dir)).collect();
+    let all = MountTable::read()?.0.into_iter().map(|entry| entry.point);
+    let mut points: Vec<PathBuf> = all.filter(|at| at.starts_with(&dir)).collect();
     points.sort();
     Ok(points)
 }
 
-/// The mount points in a `mountinfo` table (`proc(5)`): the fifth field, with octal escapes.
-fn points(table: &str) -> impl Iterator<Item = PathBuf> {
-    let fields = table.lines().filter_map(|line| line.split(' ').nth(4));
-    fields.map(|field| PathBuf::from(unescaped(field)))
+/// The mounts of the agent's namespace.
+pub struct MountTable(Vec<MountEntry>);
+
+pub struct MountEntry {
+    pub point: PathBuf,
+    pub is_read_only: bool,
+    pub is_shared: bool,
+}
+
+impl MountTable {
+    pub fn read() -> io::Result<Self> {
+        Ok(Self::parse(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?)))
+    }
+
+    /// Parses `mountinfo` (`proc(5)`). The fifth field is the mount point, with octal escapes. The
+    /// options and the optional fields follow it.
+    fn parse(table: &str) -> Self {
+        let entry = |line: &str| {
+            let mut fields = line.split(' ').skip(4).take_while(|field| *field != "-");
+            Some(MountEntry {
+                point: unescaped(fields.next()?).into(),
+                is_read_only: fields.next()?.split(',').any(|option| option == "ro"),
+                is_shared: fields.any(|field| field.starts_with("shared:")),
+            })
+        };
+        Self(table.lines().filter_map(entry).collect())
+    }
+
+    /// The mount that contains a canonical path. Of several at one point, the last is visible.
+    pub fn containing(&self, path: &Path) -> Option<&MountEntry> {
+        let around = self.0.iter().filter(|entry| path.starts_with(&entry.point));
+        around.max_by_key(|entry| entry.point.as_os_str().len())
+    }
 }
 
 fn unescaped(field: &str) -> String {
@@ -107,8 +142,24 @@ mod tests {
     fn mountinfo_escapes_are_decoded() {
         let table = "22 1 0:20 / /proc rw - proc proc rw\n\
                      40 22 0:30 / /tmp/a\\040b\\134c rw,nosuid shared:1 - tmpfs tmpfs rw\n";
-        let found: Vec<PathBuf> = points(table).collect();
+        let found: Vec<PathBuf> =
+            MountTable::parse(table).0.into_iter().map(|it| it.point).collect();
         assert_eq!(found, [Path::new("/proc"), Path::new("/tmp/a b\\c")]);
+    }
+
+    #[test]
+    fn innermost_mount_decides_whether_a_directory_is_shared_or_read_only() {
+        let table = MountTable::parse(
+            "22 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw,errors=remount-ro\n\
+             23 22 8:2 / /var rw shared:2 - ext4 /dev/sda2 rw\n\
+             24 23 8:3 / /var ro,nosuid master:2 - ext4 shared:3 rw\n",
+        );
+        let found = |dir: &str| {
+            let entry = table.containing(Path::new(dir)).unwrap();
+            (entry.point.to_str().unwrap(), entry.is_shared, entry.is_read_only)
+        };
+        assert_eq!(found("/variant"), ("/", true, false));
+        assert_eq!(found("/var/lib/kubelet"), ("/var", false, true));
     }
 
     #[test]
