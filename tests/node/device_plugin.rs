@@ -25,6 +25,7 @@ use crate::busybox::{IMAGE, load_busybox, run_in};
 use crate::workload::pod;
 
 const DIR: &str = "/var/lib/kubelet/device-plugins";
+const POD_RESOURCES: &str = "/var/lib/kubelet/pod-resources/kubelet.sock";
 const ENDPOINT: &str = "kontiki-test.sock";
 const RESOURCE: &str = "test.kontiki.io/zero";
 
@@ -96,6 +97,40 @@ struct DeviceSpec {
     host_path: String,
     #[prost(string, tag = "3")]
     permissions: String,
+}
+
+#[derive(Message)]
+struct ListPodResourcesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pod_resources: Vec<PodResources>,
+}
+
+#[derive(Message)]
+struct PodResources {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(message, repeated, tag = "3")]
+    containers: Vec<ContainerResources>,
+}
+
+#[derive(Message)]
+struct ContainerResources {
+    #[prost(message, repeated, tag = "2")]
+    devices: Vec<ContainerDevices>,
+}
+
+#[derive(Message)]
+struct AllocatableResourcesResponse {
+    #[prost(message, repeated, tag = "1")]
+    devices: Vec<ContainerDevices>,
+}
+
+#[derive(Message)]
+struct ContainerDevices {
+    #[prost(string, tag = "1")]
+    resource_name: String,
+    #[prost(string, repeated, tag = "2")]
+    device_ids: Vec<String>,
 }
 
 fn grpc_frame(message: &[u8]) -> Bytes {
@@ -200,6 +235,34 @@ async fn start_plugin(cluster: &LocalCluster) {
     assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
 }
 
+/// Calls a method of the pod resources API whose request is empty.
+async fn call_pod_resources<A: Message + Default>(method: &str) -> A {
+    let stream = UnixStream::connect(POD_RESOURCES).await.unwrap();
+    let handshake =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.unwrap();
+    spawn(TaskKind::Command, async move { drop(connection.await) });
+    let request = Request::post(format!("http://localhost/v1.PodResourcesLister/{method}"))
+        .header("content-type", "application/grpc")
+        .body(Full::new(grpc_frame(&[])));
+    let response = sender.send_request(request.unwrap()).await.unwrap();
+    A::decode(response.into_body().collect().await.unwrap().to_bytes().slice(5..)).unwrap()
+}
+
+async fn check_pod_resources() {
+    let ids = |devices: &[ContainerDevices]| -> Vec<String> {
+        assert!(devices.iter().all(|it| it.resource_name == RESOURCE));
+        devices.iter().flat_map(|it| it.device_ids.clone()).collect()
+    };
+    let listed: ListPodResourcesResponse = call_pod_resources("List").await;
+    for (name, id) in [("first", "a"), ("second", "b")] {
+        let pod = listed.pod_resources.iter().find(|pod| pod.name == name).unwrap();
+        assert_eq!(ids(&pod.containers[0].devices), [id]);
+    }
+    let all: AllocatableResourcesResponse = call_pod_resources("GetAllocatableResources").await;
+    assert_eq!(ids(&all.devices), ["a", "b"]);
+}
+
 /// Creates a pod that needs one device. Without a `node`, the scheduler has to find one that has
 /// it.
 async fn create(kubectl: &Kubectl, name: &str, node: Option<&str>) {
@@ -254,6 +317,7 @@ async fn device_plugin_provides_each_device_to_one_pod_across_agent_restarts() {
     .await;
     start_plugin(&cluster).await;
     assert_eq!(devices_of(&kubectl, "second").await, "b");
+    check_pod_resources().await;
 
     create(&kubectl, "too-many", Some("node-1")).await;
     let rejected = wait_for_phase(&kubectl, "too-many", "Failed").await;
@@ -264,4 +328,5 @@ async fn device_plugin_provides_each_device_to_one_pod_across_agent_restarts() {
 
     cluster.run_ok(&["down", "--purge"]);
     assert!(!Path::new(DIR).join("kubelet.sock").exists());
+    assert!(!Path::new(POD_RESOURCES).exists());
 }

@@ -5,12 +5,15 @@
 //! Prepared devices are recorded in the pod's directory, so that they survive a restart of the
 //! agent. Containers get them by their Container Device Interface (CDI) names.
 //!
-//! Device plugins, the older way to provide devices, are in `plugins`.
+//! Device plugins, the older way to provide devices, are in `plugins`. `pod_resources` tells
+//! other programs about the devices of both kinds.
 //!
 //! Not supported: device health, and removing the ResourceSlices of a driver that is gone.
 
 mod drivers;
+mod grpc_socket;
 pub mod plugins;
+pub mod pod_resources;
 #[cfg(test)]
 mod tests;
 
@@ -81,6 +84,13 @@ struct PreparedDevice {
     /// The requests of the claim that the device satisfies; empty means all.
     requests: Vec<String>,
     ids: Vec<String>,
+    /// Earlier releases recorded neither the pool nor the name.
+    #[serde(default)]
+    pool: String,
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    share_id: Option<String>,
 }
 
 pub async fn prepare(
@@ -152,7 +162,11 @@ fn split_by_driver(
     Ok(drivers.into_iter().map(part).collect())
 }
 
-pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
+/// The pod's names for the claims that a container uses, each with the request that it selects.
+fn container_claims<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+) -> Vec<(&'a str, Option<&'a String>)> {
     let resources = container.resources.as_ref();
     let named = resources.into_iter().flat_map(|it| it.claims.iter().flatten());
     let mut claims: Vec<_> =
@@ -160,6 +174,11 @@ pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
     let mappings = extended::claim_status(pod).into_iter().flat_map(|it| &it.request_mappings);
     let own = mappings.filter(|mapping| mapping.container_name == container.name);
     claims.extend(own.map(|mapping| (EXTENDED_ENTRY, Some(&mapping.request_name))));
+    claims
+}
+
+pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
+    let claims = container_claims(pod, container);
     if claims.is_empty() || !node.writes_files {
         return Vec::new();
     }

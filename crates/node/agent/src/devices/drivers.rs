@@ -81,8 +81,14 @@ pub(super) struct PrepareResult {
 pub(super) struct Device {
     #[prost(string, repeated, tag = "1")]
     pub request_names: Vec<String>,
+    #[prost(string, tag = "2")]
+    pub pool_name: String,
+    #[prost(string, tag = "3")]
+    pub device_name: String,
     #[prost(string, repeated, tag = "4")]
     pub cdi_device_ids: Vec<String>,
+    #[prost(string, optional, tag = "5")]
+    pub share_id: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -153,6 +159,9 @@ impl DraDrivers {
         let prepared = ready.devices.into_iter().map(|device| PreparedDevice {
             requests: device.request_names,
             ids: device.cdi_device_ids,
+            pool: device.pool_name,
+            name: device.device_name,
+            share_id: device.share_id,
         });
         Ok(prepared.collect())
     }

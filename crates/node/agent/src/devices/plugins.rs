@@ -7,10 +7,9 @@
 //! the plugin meanwhile. The names of the resources are recorded too, so that a restarted agent
 //! waits for their plugins instead of starting pods without devices.
 //!
-//! Not supported: NUMA topology hints, and the pod resources API.
+//! Not supported: NUMA topology hints.
 
 mod allocation;
-mod authority;
 mod messages;
 mod record;
 mod server;
@@ -20,7 +19,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
@@ -30,7 +28,7 @@ use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::client::Grpc;
@@ -133,7 +131,7 @@ pub struct DevicePlugins {
     /// Held while the devices of a pod are chosen and recorded.
     allocating: tokio::sync::Mutex<()>,
     /// Whether this agent serves device plugins. Only one agent per machine does.
-    is_serving: AtomicBool,
+    is_serving: watch::Sender<bool>,
     /// Notified when [`Self::counts`] may have changed.
     pub changed: Notify,
 }
@@ -193,7 +191,7 @@ impl DevicePlugins {
             dir: kubelet_dir.join(crate::kubelet_dir::DEVICE_PLUGINS),
             resources: Mutex::new(names.map(|name| (name, Resource::new())).collect()),
             allocating: tokio::sync::Mutex::default(),
-            is_serving: AtomicBool::new(false),
+            is_serving: watch::Sender::new(false),
             changed: Notify::new(),
         }
     }
@@ -211,7 +209,23 @@ impl DevicePlugins {
     }
 
     pub fn is_serving(&self) -> bool {
-        self.is_serving.load(Ordering::Relaxed)
+        *self.is_serving.borrow()
+    }
+
+    /// Waits until [`Self::is_serving`] has this value.
+    pub async fn wait_until_serving(&self, expected: bool) {
+        let mut receiver = self.is_serving.subscribe();
+        // The sender outlives this call.
+        let _ = receiver.wait_for(|is_serving| *is_serving == expected).await;
+    }
+
+    /// The resource and the id of each healthy device, whether or not a pod has it.
+    pub fn healthy_devices(&self) -> Vec<(String, String)> {
+        let mut devices = Vec::new();
+        for (name, resource) in self.resources.lock().iter() {
+            devices.extend(resource.healthy.iter().map(|id| (name.clone(), id.clone())));
+        }
+        devices
     }
 
     /// Connects to a plugin and follows its devices. It replaces an earlier plugin of the same

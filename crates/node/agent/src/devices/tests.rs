@@ -34,6 +34,9 @@ fn ready() -> PrepareResult {
     let device = |name: &str| Device {
         request_names: vec![name.to_owned()],
         cdi_device_ids: vec![format!("acme.com/gpu={name}")],
+        pool_name: "n1".to_owned(),
+        device_name: name.to_owned(),
+        share_id: None,
     };
     PrepareResult { devices: vec![device("big"), device("small/first")], error: String::new() }
 }
@@ -137,6 +140,8 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
     agent.devices.register(&socket, &info).unwrap();
     prepare(&first).await.unwrap();
     prepare(&second).await.unwrap();
+    let recorded = read(&agent.node, "u1").remove(0).devices.remove(0);
+    assert_eq!((recorded.pool.as_str(), recorded.name.as_str()), ("n1", "big"));
 
     let device_ids = |claims: Value| {
         let container = json!({"name": "main", "resources": {"claims": claims}});

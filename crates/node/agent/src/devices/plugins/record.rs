@@ -119,6 +119,11 @@ impl ContainerDevices {
         Self(all)
     }
 
+    /// The resource and the id of each device.
+    pub fn ids(&self) -> impl Iterator<Item = (String, String)> {
+        self.0.iter().flat_map(|it| it.ids.iter().map(|id| (it.resource.clone(), id.clone())))
+    }
+
     fn edits(&self) -> impl Iterator<Item = &ContainerEdits> {
         self.0.iter().map(|allocation| &allocation.edits)
     }

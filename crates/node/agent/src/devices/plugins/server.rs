@@ -5,39 +5,29 @@
 //! has registered, a link to that agent's record of resources keeps other agents from taking over
 //! while that agent restarts.
 
-use std::convert::Infallible;
+use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-use std::{fs, io};
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
-use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use futures::future::BoxFuture;
 use tokio::net::{UnixListener, UnixStream};
 use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::messages::RegisterRequest;
-use super::{DevicePlugins, Error, authority, record};
+use super::messages::{REGISTER, RegisterRequest};
+use super::{DevicePlugins, Error, record};
 use crate::csi::messages::Empty;
+use crate::devices::grpc_socket::{self, PERIOD};
 use crate::files::{self, with_path};
+use crate::kubelet_dir::{POD_RESOURCES, SOCKET};
 
-pub(super) const SOCKET: &str = "kubelet.sock";
 const OWNER_LINK: &str = "kontiki-owner";
-/// Interval at which the agent checks that its socket still exists, or tries again to get it.
-const PERIOD: Duration = Duration::from_secs(5);
-/// The most connections at a time. Further plugins wait until a connection has ended.
-const MAX_CONNECTIONS: usize = 64;
 /// A connection is closed after this time. A plugin only needs it for one call, but may leave it
 /// open.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
-const BUFFER_BYTES: usize = 4096;
 
 impl DevicePlugins {
     /// Accepts registrations until the agent stops.
@@ -46,9 +36,9 @@ impl DevicePlugins {
         loop {
             match self.listen().await {
                 Ok((listener, _lock)) => {
-                    self.is_serving.store(true, Ordering::Relaxed);
+                    self.is_serving.send_replace(true);
                     self.accept(&listener).await;
-                    self.is_serving.store(false, Ordering::Relaxed);
+                    self.is_serving.send_replace(false);
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
@@ -96,58 +86,35 @@ impl DevicePlugins {
         std::path::absolute(&path).unwrap_or(path)
     }
 
-    /// Removes the sockets and releases the directory, if this agent owns it. Call this after the
-    /// agent's containers are removed.
+    /// Removes the sockets, including that of the pod resources API, and releases the directory, if
+    /// this agent owns it. Call this after the agent's containers are removed.
     pub fn clean_up(&self) {
         let link = self.dir.join(OWNER_LINK);
         if fs::read_link(&link).is_ok_and(|owner| owner == self.own_record()) {
             remove_sockets(&self.dir);
+            remove_sockets(&self.dir.with_file_name(POD_RESOURCES));
             let _ = fs::remove_file(link);
         }
     }
 
     /// Serves connections until somebody removes the socket.
     async fn accept(self: &Arc<Self>, listener: &UnixListener) {
-        let mut connections = FuturesUnordered::new();
-        let mut checks = tokio::time::interval(PERIOD);
-        loop {
-            tokio::select! {
-                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, _)) => {
-                        connections.push(tokio::time::timeout(CONNECTION_LIFETIME, self.serve_connection(stream)));
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "failed to accept a connection of a device plugin");
-                        tokio::time::sleep(PERIOD).await;
-                    }
-                },
-                Some(_) = connections.next() => {}
-                _ = checks.tick() => if !self.dir.join(SOCKET).exists() {
-                    return;
-                },
-            }
-        }
+        let plugins = Arc::clone(self);
+        let handler =
+            move |request: grpc_socket::Request| -> BoxFuture<'static, grpc_socket::Response> {
+                Box::pin(Arc::clone(&plugins).route(request))
+            };
+        grpc_socket::serve(listener, &self.dir.join(SOCKET), CONNECTION_LIFETIME, &handler).await;
     }
 
-    async fn serve_connection(self: &Arc<Self>, stream: UnixStream) {
-        let (from_plugin, to_plugin) = stream.into_split();
-        let (replaced, to_server) = tokio::io::duplex(BUFFER_BYTES);
-        let plugins = Arc::clone(self);
-        let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
-            let plugins = Arc::clone(&plugins);
-            let register = tower::service_fn(move |request| Arc::clone(&plugins).handle(request));
-            async move {
-                let mut grpc = Grpc::new(ProstCodec::<Empty, RegisterRequest>::default());
-                Ok::<_, Infallible>(grpc.unary(register, request).await)
-            }
-        });
-        let io = TokioIo::new(tokio::io::join(replaced, to_plugin));
-        let served = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service);
-        let ended: io::Result<()> = tokio::select! {
-            served = served => served.map_err(io::Error::other),
-            copied = authority::replace_headers(from_plugin, to_server) => copied,
-        };
-        tracing::debug!(?ended, "a device plugin has closed its connection");
+    async fn route(self: Arc<Self>, request: grpc_socket::Request) -> grpc_socket::Response {
+        let path = request.uri().path();
+        if path != REGISTER {
+            return Status::unimplemented(format!("unknown method {path}")).into_http();
+        }
+        let register = tower::service_fn(move |request| Arc::clone(&self).handle(request));
+        let mut grpc = Grpc::new(ProstCodec::<Empty, RegisterRequest>::default());
+        grpc.unary(register, request).await
     }
 
     async fn handle(

@@ -22,6 +22,7 @@ use super::messages::{
 use super::*;
 use crate::components::Components;
 use crate::csi::messages::PluginInfo;
+use crate::devices::grpc_socket::authority;
 use crate::kubelet_dir;
 use crate::testing::{TempDir, agent_in};
 
@@ -167,7 +168,7 @@ impl Node {
             endpoint: endpoint.into(),
             resource_name: name.into(),
         };
-        let channel = connect(&self.plugins.dir.join(server::SOCKET)).await.unwrap();
+        let channel = connect(&self.plugins.dir.join(kubelet_dir::SOCKET)).await.unwrap();
         call(channel, messages::REGISTER, request).await
     }
 
@@ -222,6 +223,7 @@ async fn node_status_follows_the_devices_and_their_health() {
     let (plugin, _served) = node.add_plugin(&["a", "b"]).await;
     plugin.set_devices(&["a"], &["b", "c"]);
     node.wait_for_counts(3, 1).await;
+    assert_eq!(node.plugins.healthy_devices(), [(GPU.to_owned(), "a".to_owned())]);
     let status = node.plugins.counts().added_to(json!({"capacity": {"cpu": "2"}}));
     let expected = json!({"capacity": {"cpu": "2", GPU: "3"}, "allocatable": {GPU: "1"}});
     assert_eq!(status, expected);
@@ -337,7 +339,10 @@ async fn plugin_may_send_the_path_of_the_socket_as_authority() {
     };
     let message = request.encode_to_vec();
     let data = [&[0, 0, 0, 0, message.len() as u8], message.as_slice()].concat();
-    let headers = authority::header_block("%2Fvar%2Flib%2Fkubelet%2Fdevice-plugins%2Fkubelet.sock");
+    let headers = authority::header_block(
+        "%2Fvar%2Flib%2Fkubelet%2Fdevice-plugins%2Fkubelet.sock",
+        messages::REGISTER,
+    );
     let stream = [0, 0, 0, 1];
     // The preface, and then SETTINGS, HEADERS, CONTINUATION and DATA.
     let bytes = [
@@ -347,7 +352,8 @@ async fn plugin_may_send_the_path_of_the_socket_as_authority() {
         authority::frame(0x9, 0x4, stream, &headers[20..]),
         authority::frame(0x0, 0x1, stream, &data),
     ];
-    let mut connection = UnixStream::connect(node.plugins.dir.join(server::SOCKET)).await.unwrap();
+    let mut connection =
+        UnixStream::connect(node.plugins.dir.join(kubelet_dir::SOCKET)).await.unwrap();
     connection.write_all(&bytes.concat()).await.unwrap();
     node.wait_for_counts(1, 1).await;
 }
@@ -378,7 +384,7 @@ async fn only_one_agent_of_a_machine_serves_device_plugins() {
     assert!(is_taken().await, "the pods of the stopped agent may have devices");
     plugins.clean_up();
     assert_eq!(crate::files::list(&plugins.dir).count(), 0);
-    let kubelet = UnixListener::bind(plugins.dir.join(server::SOCKET)).unwrap();
+    let kubelet = UnixListener::bind(plugins.dir.join(kubelet_dir::SOCKET)).unwrap();
     assert!(is_taken().await);
     drop(kubelet);
     second.listen().await.unwrap();
