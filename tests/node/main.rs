@@ -23,6 +23,7 @@ mod ingress;
 mod install;
 mod isolated;
 mod kubelet;
+mod kubelet_dir;
 mod kubelet_port;
 mod large_objects;
 mod load;

@@ -131,6 +131,10 @@ impl Agent {
             )),
             AbortOnDrop(spawn(TaskKind::Agent, agent.eviction_manager().run(Arc::clone(&pods)))),
             AbortOnDrop(spawn(TaskKind::Agent, agent.plugin_watcher().run())),
+            AbortOnDrop(spawn(
+                TaskKind::Agent,
+                devices::pod_resources::serve(Arc::clone(&agent.workers)),
+            )),
             AbortOnDrop(spawn(TaskKind::Agent, static_pods)),
             AbortOnDrop(spawn(TaskKind::Agent, agent.workers.cgroups.clone().run())),
         ];

@@ -343,6 +343,7 @@ impl PodManager {
             return;
         }
         let workers = self.workers.lock();
+        self.deps.volumes.sweep_mirrors(|uid| workers.contains_key(uid));
         let entries = std::fs::read_dir(self.deps.node.data_dir.join("pods"));
         for entry in entries.into_iter().flatten().flatten() {
             let uid = entry.file_name().to_string_lossy().into_owned();
@@ -447,6 +448,8 @@ pub async fn remove_everything(deps: &WorkerDeps, grace: Grace) -> Result<(), Ru
     deps.log_links.clean();
     let dir = deps.node.data_dir.join("pods");
     if deps.node.writes_files {
+        let unmounted = deps.volumes.remove_all_mirrors();
+        unmounted.map_err(|error| RuntimeError::Refused(error.to_string()))?;
         csi::forget_all(&deps.node, &deps.volumes.csi)
             .map_err(|error| RuntimeError::Refused(error.to_string()))?;
         let removed = dirs::remove(&dir);

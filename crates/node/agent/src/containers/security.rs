@@ -161,7 +161,10 @@ fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, 
             let name = profile.localhost_profile.unwrap_or_default();
             let is_within =
                 Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
-            let path = node.data_dir.join(PROFILES).join(&name);
+            // Add-ons install their profiles where a kubelet reads them.
+            let [own, shared] = [node.data_dir.as_path(), Path::new(crate::csi::ROOT)]
+                .map(|dir| dir.join(PROFILES).join(&name));
+            let path = if own.exists() { own } else { shared };
             let text = if is_within && !name.is_empty() {
                 std::fs::read_to_string(&path)
             } else {

@@ -60,7 +60,7 @@ impl Worker {
             return Ok(spec);
         }
         spec.cgroup_parent = deps.cgroups.parent(&self.pod).await.map_err(cgroup_error)?;
-        kubelet_dir::share_for(deps.volumes.csi.root(), &spec.mounts).map_err(|error| {
+        deps.volumes.prepare_kubelet_mounts(&self.pod, &mut spec.mounts).map_err(|error| {
             RuntimeError::Refused(format!("failed to enable mount propagation for {error}"))
         })?;
         let name = spec.labels.get(labels::CONTAINER).map_or("", String::as_str);

@@ -32,6 +32,7 @@ impl Worker {
         if !self.deps.node.writes_files {
             return Ok(());
         }
+        self.deps.volumes.remove_mirrors(self.pod.uid());
         let pod_dir = self.deps.node.pod_dir(self.pod.uid());
         let mut dirs = [dirs::SUB_PATHS, dirs::VOLUMES].into_iter();
         dirs.try_for_each(|name| dirs::remove(&pod_dir.join(name)))

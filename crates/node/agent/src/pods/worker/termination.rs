@@ -247,6 +247,7 @@ impl Worker {
         self.deps.volumes.tokens.forget(&uid);
         self.deps.volumes.certificates.forget(&uid);
         if self.deps.node.writes_files {
+            self.deps.volumes.remove_mirrors(&uid);
             let dir = self.deps.node.pod_dir(&uid);
             if let Err(error) = dirs::remove(&dir) {
                 tracing::warn!(%error, dir = %dir.display(), "failed to remove a pod's directory");
