@@ -6,11 +6,11 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
 use std::time::Duration;
 
 use kontiki_base::random::{Random as _, SeededRandom};
 use kontiki_client::https::Client;
+use kontiki_runtime::labels;
 use kontiki_tests::{LocalCluster, env_or, eventually_within};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -46,21 +46,13 @@ async fn send(api: &Client, method: &str, path: &str, body: &Value) {
 /// Pod UID, container name, attempt, and whether the container is running.
 type Container = (String, String, String, bool);
 
-fn containers(cluster: &LocalCluster) -> Vec<Container> {
-    let filter = format!("label=kontiki.cluster={}", cluster.settings().cluster_id);
-    let format = r#"{{.Label "kontiki.pod-uid"}} {{.Label "kontiki.container"}} {{.Label "kontiki.attempt"}} {{.State}}"#;
-    let output = Command::new("docker")
-        .args(["ps", "-a", "--filter", &filter, "--format", format])
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let text = String::from_utf8(output.stdout).unwrap();
-    let lines = text.lines().map(|line| {
-        let mut words = line.split(' ').map(str::to_owned);
-        let mut next = || words.next().unwrap();
-        (next(), next(), next(), next() == "running")
+async fn containers(cluster: &LocalCluster) -> Vec<Container> {
+    let described = cluster.containers().await.into_iter().map(|it| {
+        let label = |key: &str| it.labels[key].clone();
+        let is_running = it.state.is_running();
+        (label(labels::POD_UID), label(labels::CONTAINER), label(labels::ATTEMPT), is_running)
     });
-    lines.collect()
+    described.collect()
 }
 
 /// Asserts that no container runs twice at once, and that no pod in `once` was restarted.
@@ -90,8 +82,8 @@ fn has_expected_status(pod: &Value, code: Option<u64>) -> bool {
 }
 
 /// Describes the first difference from the expected pods and their containers, if there is one.
-fn difference(cluster: &LocalCluster, pods: &[Value], expected: &Expected) -> Option<String> {
-    let all = containers(cluster);
+async fn difference(cluster: &LocalCluster, pods: &[Value], expected: &Expected) -> Option<String> {
+    let all = containers(cluster).await;
     let mut uids = BTreeSet::new();
     for pod in pods {
         let (name, uid) = (&pod["metadata"]["name"], pod["metadata"]["uid"].as_str().unwrap());
@@ -117,7 +109,7 @@ fn difference(cluster: &LocalCluster, pods: &[Value], expected: &Expected) -> Op
 async fn settle(cluster: &LocalCluster, api: &Client, expected: &Expected) {
     let printed = RefCell::new(String::new());
     eventually_within(TIMEOUT, "the pods have settled", || async {
-        let Some(difference) = difference(cluster, &list(api).await?, expected) else {
+        let Some(difference) = difference(cluster, &list(api).await?, expected).await else {
             return Some(());
         };
         if printed.replace(difference.clone()) != difference {
@@ -159,11 +151,11 @@ async fn agent_kills_leave_no_orphans_duplicates_or_lost_exit_codes() {
                 once.insert(pod["metadata"]["uid"].as_str().unwrap().to_owned());
             }
         }
-        assert_no_duplicates(&containers(&cluster), &once);
+        assert_no_duplicates(&containers(&cluster).await, &once);
         cluster.start_node("node-1");
         if cycle.is_multiple_of(CHECK_EVERY) || cycle == cycles {
             settle(&cluster, &api, &expected).await;
-            assert_no_duplicates(&containers(&cluster), &once);
+            assert_no_duplicates(&containers(&cluster).await, &once);
             eprintln!("{cycle} cycles passed");
         }
     }

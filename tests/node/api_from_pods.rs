@@ -42,7 +42,7 @@ async fn pod_reaches_the_api_after_leader_failover() {
     kubectl.apply(&manifest("web", 1, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", 1).await;
     let ip = service_ip(&kubectl).await;
-    let container = containers(&cluster).into_keys().next().unwrap();
+    let container = containers(&cluster).await.into_keys().next().unwrap();
     let probe = || async { livez(&cluster, &container, &ip) };
     assert_eq!(eventually("the API responds", probe).await, "ok");
 
@@ -97,7 +97,7 @@ async fn pod_authenticates_with_its_mounted_token() {
         let status = &pod["status"]["containerStatuses"][0];
         status["state"].get("running")?;
         let id = status["containerID"].as_str()?;
-        Some(id.strip_prefix("docker://")?.to_owned())
+        Some(id.split_once("://")?.1.to_owned())
     })
     .await;
     let (pid, ip) = (pid(&container), service_ip(&kubectl).await);

@@ -1,22 +1,7 @@
 //! A busybox image for tests that need a shell or network tools in a pod.
 
-use std::process::{Command, Stdio};
-
-use kontiki_tests::{Kubectl, run_checked};
-
-/// An image that holds only Debian's static busybox.
-pub const IMAGE: &str = "kontiki-test-busybox:v1";
-
-pub fn load_busybox() {
-    let mut tar = Command::new("tar")
-        .args(["-C", "/", "-c", "bin/busybox"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let archive = tar.stdout.take().unwrap();
-    run_checked(Command::new("docker").args(["import", "-", IMAGE]).stdin(archive));
-    assert!(tar.wait().unwrap().success());
-}
+use kontiki_tests::Kubectl;
+pub use kontiki_tests::runtime::{BUSYBOX_IMAGE as IMAGE, load_busybox};
 
 /// Runs a busybox applet in a pod.
 pub async fn run_in(kubectl: &Kubectl, pod: &str, applet: &[&str]) -> Option<String> {

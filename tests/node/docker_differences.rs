@@ -1,9 +1,10 @@
 //! Pods behave as under a kubelet where Docker alone would refuse them or treat them differently.
 
+use kontiki_tests::runtime::processes;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 
 use crate::busybox::{IMAGE, load_busybox, run_in};
-use crate::workload::{container_id, docker, pod};
+use crate::workload::{container_id, pod};
 
 const PODS: &str = r#"
 apiVersion: v1
@@ -119,7 +120,9 @@ async fn check_probe_leaves_no_process(kubectl: &Kubectl) {
     // The probe hangs once, and succeeds from then on.
     let id = ready(kubectl, "hanging").await;
     eventually("the hanging probe's processes are gone", || async {
-        (!docker(&["top", &id]).contains("9001")).then_some(())
+        let command = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
+        let is_left = processes(&id).iter().filter_map(command).any(|it| it.contains("9001"));
+        (!is_left).then_some(())
     })
     .await;
 }

@@ -8,6 +8,7 @@ mod security;
 use std::path::Path;
 use std::process::Command;
 
+use kontiki_tests::runtime::{is_docker, processes};
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
@@ -192,11 +193,8 @@ async fn check_failure_reasons(kubectl: &Kubectl) {
         last.is_object().then(|| last.clone())
     })
     .await;
-    let (reason, code) = if kontiki_tests::runtime::is_docker() {
-        ("ContainerCannotRun", 127)
-    } else {
-        ("StartError", 128)
-    };
+    let (reason, code) =
+        if is_docker() { ("ContainerCannotRun", 127) } else { ("StartError", 128) };
     assert_eq!((&ended["reason"], &ended["exitCode"]), (&json!(reason), &json!(code)));
     event(kubectl, "no-command", "Failed", "no such file or directory").await;
     eventually("the restart is backed off", || async {
@@ -227,9 +225,7 @@ async fn check_probe_timeout(kubectl: &Kubectl) {
     .await;
     let id = container_id(&pod(kubectl, "hanging").await.unwrap(), 0);
     eventually("only the server and at most one probe run", || async {
-        let lines = docker(&["top", &id]).lines().count();
-        // The first line is the header.
-        (lines <= 3).then_some(())
+        (1..=2).contains(&processes(&id).len()).then_some(())
     })
     .await;
     // Its probes would keep the engine busy for the rest of the test.
@@ -282,8 +278,8 @@ async fn check_resize(cluster: &LocalCluster, kubectl: &Kubectl, main: &Value) {
     response.json().unwrap();
     let id = container_id(main, 0);
     eventually("the running container has its new limit", || async {
-        let limit = docker(&["inspect", "-f", "{{.HostConfig.Memory}}", &id]);
-        (limit == (48 << 20).to_string()).then_some(())
+        let found = cluster.runtime("node-1").inspect(&id).await.ok()?;
+        (found.resources.memory_bytes == Some(48 << 20)).then_some(())
     })
     .await;
     let now = pod(kubectl, "main").await.unwrap();
@@ -344,6 +340,9 @@ fn check_image_load(cluster: &LocalCluster) {
         String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap()
     };
     assert_eq!(load(file), format!("node-1: loaded {name}\n"));
+    if !is_docker() {
+        docker(&["load", "-i", file]);
+    }
     assert_eq!(load(&name), format!("node-1: {name} is there already\n"));
     assert!(!docker(&["rmi", &name]).is_empty());
     assert!(load(&name).contains("neither a file nor an image"));

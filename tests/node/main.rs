@@ -1,4 +1,5 @@
-//! Real nodes with real containers of a real Docker Engine.
+//! Real nodes with real containers of a real Docker Engine, or of the built-in containerd
+//! (`scripts/test-builtin-runtime`).
 //!
 //! The tests outside of `isolated` use the machine's network, and run one at a time.
 

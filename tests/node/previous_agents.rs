@@ -37,7 +37,7 @@ async fn previous_agents_follow_upgraded_replicas() {
         wait_ready(&kubectl, "sample", replicas.into()).await;
     };
     scale(1).await;
-    let before = containers(&cluster);
+    let before = containers(&cluster).await;
 
     cluster.binary = kontiki_binary();
     for id in 1..=3 {
@@ -51,7 +51,7 @@ async fn previous_agents_follow_upgraded_replicas() {
         wait_for_all_pods(&cluster, &address).await;
     }
     check_names_and_policies(&cluster).await;
-    let after = containers(&cluster);
+    let after = containers(&cluster).await;
     for (id, started) in &before {
         assert_eq!(after.get(id), Some(started), "container {id} restarted");
     }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use kontiki_tests::{LocalCluster, eventually, run_checked};
+use nix::unistd::Pid;
 
 use crate::workload::{containers, get, manifest, wait_ready};
 
@@ -50,12 +51,14 @@ async fn purge_leaves_no_trace() {
     let localhost = format!("127.0.0.1:{NODE_PORT}");
     eventually("the NodePort responds on localhost", || get(&localhost)).await;
     let settings = cluster.settings();
-    assert!(!containers(&cluster).is_empty());
+    let running = containers(&cluster).await;
+    assert!(!running.is_empty());
     let processes = ["server-1", "server-2", "server-3", "node-1", "node-2"];
     let mut processes = Vec::from(processes.map(|name| cluster.process(name).pid().unwrap()));
     for node in ["node-1", "node-2"] {
         processes.push(cluster.traffic_processes(node).await[0]);
     }
+    processes.extend(running.values().map(|(_, pid)| Pid::from_raw(pid.cast_signed())));
     cluster.run_ok(&["down", "--purge"]);
     assert_eq!((host_state(), state_keys()), (before, keys_before));
     let listener = std::net::TcpListener::bind(localhost);

@@ -1,6 +1,8 @@
 //! Containers that must run once do, whatever happens to the engine's containers.
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::workload::{container_id, docker, get, pid, pod};
@@ -37,7 +39,7 @@ async fn results_stay_when_containers_are_removed_and_the_cluster_restarts() {
     })
     .await;
     let finished = container_id(&before, 0);
-    assert_eq!(docker(&["rm", &finished]), finished);
+    cluster.runtime("node-1").remove(&finished).await.unwrap();
     cluster.run_ok(&["down", "--now"]);
     cluster.restart_stopped();
     let after =
@@ -61,10 +63,14 @@ async fn pod_is_reachable_again_after_a_restart_of_its_pause_container() {
         status["containerStatuses"][0]["ready"] == true
     })
     .await;
-    let label = r#"{{index .Config.Labels "kontiki.sandbox"}}"#;
-    let sandbox = docker(&["inspect", "-f", label, &container_id(&before, 0)]);
-    assert_ne!(pid(&sandbox), "0");
-    docker(&["restart", "-t", "0", &sandbox]);
+    let web = cluster.runtime("node-1").inspect(&container_id(&before, 0)).await.unwrap();
+    let sandbox = &web.labels[kontiki_runtime::labels::SANDBOX];
+    if kontiki_tests::runtime::is_docker() {
+        assert_eq!(&docker(&["restart", "-t", "0", sandbox]), sandbox);
+    } else {
+        // containerd cannot restart a sandbox.
+        kill(Pid::from_raw(pid(sandbox).parse().unwrap()), Signal::SIGKILL).unwrap();
+    }
     eventually("the pod answers from a new container", || async {
         let status = pod(&kubectl, "web").await?["status"].take();
         let address = format!("{}:8080", status["podIP"].as_str()?);

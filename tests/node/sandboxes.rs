@@ -3,18 +3,13 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use kontiki_io::files::DEFAULT_DOCKER_HOST;
-use kontiki_runtime::Runtime;
-use kontiki_runtime::cri::{Cri, CriConfig};
-use kontiki_runtime::docker::Docker;
 use kontiki_tests::runtime::is_docker;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
 use crate::busybox::{IMAGE, load_busybox, run_in};
-use crate::workload::pod;
+use crate::workload::{pid, pod};
 
 async fn create(kubectl: &Kubectl, name: &str, host_users: bool, proc_mount: &str) {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
@@ -54,29 +49,7 @@ fn container_id(pod: &Value) -> (&str, &str) {
 /// The directory in `/proc` of the only process of a pod's container.
 fn process(pod: &Value) -> PathBuf {
     let (_, id) = container_id(pod);
-    let is_member =
-        |dir: &PathBuf| fs::read_to_string(dir.join("cgroup")).is_ok_and(|it| it.contains(id));
-    fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).find(is_member).unwrap()
-}
-
-/// A client of the runtime that runs a pod. containerd's socket is an argument of the pod's shim.
-fn runtime(pod: &Value, scratch: &Path) -> Box<dyn Runtime> {
-    if is_docker() {
-        let host = std::env::var("DOCKER_HOST").unwrap_or_else(|_| DEFAULT_DOCKER_HOST.to_owned());
-        return Box::new(Docker::new(&host));
-    }
-    let status = fs::read_to_string(process(pod).join("status")).unwrap();
-    let shim = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap().trim();
-    let arguments = fs::read_to_string(format!("/proc/{shim}/cmdline")).unwrap();
-    let socket = arguments.split('\0').skip_while(|it| *it != "-address").nth(1).unwrap();
-    Box::new(Cri::new(CriConfig {
-        socket: socket.into(),
-        state_dir: scratch.join("cri"),
-        log_dir: scratch.join("logs"),
-        cgroup_driver: None,
-        open_files: None,
-        pull_progress_timeout: Duration::from_secs(60),
-    }))
+    Path::new("/proc").join(pid(id))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,7 +74,7 @@ async fn runtime_knows_the_pod_of_each_container_and_its_users() {
 }
 
 async fn check_labels(cluster: &LocalCluster, pod: &Value) {
-    let runtime = runtime(pod, cluster.scratch());
+    let runtime = cluster.runtime("node-1");
     let (scheme, id) = container_id(pod);
     assert_eq!(scheme, runtime.capabilities().name);
     let uid = pod["metadata"]["uid"].as_str().unwrap();

@@ -83,7 +83,7 @@ async fn upgrade_fails_no_request_and_restarts_no_pod() {
         Some((logs.matches("sent").count(), failures))
     };
     let (n_rounds, early_failures) = eventually("the clients' logs can be read", clients).await;
-    let before = containers(&cluster);
+    let before = containers(&cluster).await;
 
     let loads = addresses.map(|address| {
         let load = Arc::new(Load::default());
@@ -125,5 +125,5 @@ async fn upgrade_fails_no_request_and_restarts_no_pod() {
     })
     .await;
     assert_eq!(failures, early_failures);
-    assert_eq!(containers(&cluster), before);
+    assert_eq!(containers(&cluster).await, before);
 }

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use kontiki_tests::{Kubectl, LocalCluster, eventually, run_checked};
+use kontiki_runtime::ContainerState;
+use kontiki_tests::runtime::processes;
+use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::Value;
 
 /// A Deployment of the sample with a NodePort Service.
@@ -50,24 +52,18 @@ pub async fn wait_ready(kubectl: &Kubectl, name: &str, replicas: u64) {
     .await;
 }
 
-/// Start time and PID by container id.
-pub type Containers = BTreeMap<String, String>;
+/// The state, with the start time, and the PID by container id.
+pub type Containers = BTreeMap<String, (ContainerState, u32)>;
 
-/// The running containers of this cluster, including pause containers.
-pub fn containers(cluster: &LocalCluster) -> Containers {
-    let filter = format!("label=kontiki.cluster={}", cluster.settings().cluster_id);
-    let ids =
-        run_checked(Command::new("docker").args(["ps", "--no-trunc", "-q", "--filter", &filter]));
-    ids.lines().map(|id| (id.to_owned(), started_at(id))).collect()
+/// The running containers of this cluster, including sandboxes.
+pub async fn containers(cluster: &LocalCluster) -> Containers {
+    let running = cluster.containers().await.into_iter().filter(|it| it.state.is_running());
+    running.map(|it| (it.id, (it.state, it.pid))).collect()
 }
 
-/// The host PID of a container's main process.
+/// The host PID of a running container's main process.
 pub fn pid(container: &str) -> String {
-    docker(&["inspect", "-f", "{{.State.Pid}}", container])
-}
-
-fn started_at(id: &str) -> String {
-    docker(&["inspect", "-f", "{{.State.StartedAt}} {{.State.Pid}}", id])
+    processes(container).first().expect("the container has no process").to_string()
 }
 
 /// The pods with the label `app`.
@@ -111,8 +107,8 @@ pub async fn pod(kubectl: &Kubectl, name: &str) -> Option<Value> {
     kubectl.api_get(&format!("/api/v1/namespaces/default/pods/{name}")).await.ok()
 }
 
-/// The Docker id of the pod's container at index `idx` of its status.
+/// The runtime's id of the pod's container at index `idx` of its status.
 pub fn container_id(pod: &Value, idx: usize) -> String {
     let id = pod["status"]["containerStatuses"][idx]["containerID"].as_str();
-    id.unwrap().trim_start_matches("docker://").to_owned()
+    id.unwrap().split_once("://").unwrap().1.to_owned()
 }

@@ -16,7 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::UnixStream;
 
-use crate::{Kubectl, eventually, kontiki_binary};
+use crate::{Kubectl, eventually, kontiki_binary, runtime};
 
 /// Prefix of the clusters' temporary directories.
 const PREFIX: &str = "kontiki-test-";
@@ -76,9 +76,15 @@ impl LocalCluster {
     }
 
     fn run_up(&self, servers: u32, nodes: u32, extra_args: &[&str]) {
+        // Earlier releases only have Docker.
+        let runtime = runtime::flag().filter(|_| nodes > 0 && self.binary == kontiki_binary());
+        let runtime_args: Vec<&str> = runtime.iter().flat_map(|it| ["--runtime", it]).collect();
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
         let args = ["up", "--detach", "--port", "0", "--servers", &servers, "--nodes", &nodes];
-        self.run_ok(&[&args, extra_args].concat());
+        self.run_ok(&[&args, extra_args, &runtime_args].concat());
+        if runtime.is_some() {
+            self.copy_test_images();
+        }
     }
 
     /// Restarts the processes that are not running.

@@ -8,6 +8,7 @@ mod gateway;
 mod host;
 mod kubectl;
 mod process;
+pub mod runtime;
 mod upgrade;
 mod wait;
 

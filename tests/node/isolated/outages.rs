@@ -17,24 +17,24 @@ async fn restarted_agent_adopts_running_containers() {
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest("web", 3, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", 3).await;
-    let before = containers(&cluster);
+    let before = containers(&cluster).await;
     assert_eq!(before.len(), 6, "three pods with their pause containers: {before:?}");
     for _ in 0..3 {
         cluster.signal("node-1", Signal::SIGKILL).await;
-        assert_eq!(containers(&cluster), before, "containers must outlive their agent");
+        assert_eq!(containers(&cluster).await, before, "containers must outlive their agent");
         cluster.restart_stopped();
         // Scaling up proves that the new agent works.
         kubectl.run(&["scale", "deployment/web", "--replicas=4"]).await.unwrap();
         wait_ready(&kubectl, "web", 4).await;
-        let after = containers(&cluster);
+        let after = containers(&cluster).await;
         assert!(before.iter().all(|container| after.iter().any(|other| other == container)));
         assert_eq!(after.len(), 8, "no duplicates: {after:?}");
         kubectl.run(&["scale", "deployment/web", "--replicas=3"]).await.unwrap();
         eventually("the newest pod is gone", || async {
-            (containers(&cluster).len() == 6).then_some(())
+            (containers(&cluster).await.len() == 6).then_some(())
         })
         .await;
-        assert_eq!(containers(&cluster), before);
+        assert_eq!(containers(&cluster).await, before);
     }
     assert!(
         pods(&kubectl, "web")
@@ -52,7 +52,7 @@ async fn containers_keep_running_without_a_control_plane() {
     wait_ready(&kubectl, "web", 2).await;
     let address = node_port(NODE_PORT);
     eventually("the Service responds", || get(&address)).await;
-    let before = containers(&cluster);
+    let before = containers(&cluster).await;
     for server in 1..=3 {
         cluster.kill_server(server).await;
     }
@@ -62,11 +62,11 @@ async fn containers_keep_running_without_a_control_plane() {
         (outage_start.elapsed() >= OUTAGE).then_some(())
     })
     .await;
-    assert_eq!(containers(&cluster), before);
+    assert_eq!(containers(&cluster).await, before);
     cluster.restart_stopped();
     wait_ready(&kubectl, "web", 2).await;
     assert_eq!(
-        containers(&cluster),
+        containers(&cluster).await,
         before,
         "the containers must survive the control plane's return"
     );

@@ -4,7 +4,7 @@
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
-use super::{docker, event, pod, wait_for_phase};
+use super::{event, pod, wait_for_phase};
 use crate::workload::pid;
 
 const PODS: &str = r#"
@@ -25,8 +25,8 @@ spec:
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
     volumeMounts: [{name: shared, mountPath: /shared}]
   - name: profiled
-    image: kontiki-sample:v1
-    env: [{name: PORT, value: "8081"}]
+    image: kontiki-test-busybox:v1
+    command: [/bin/busybox, sleep, "9999"]
     securityContext: {seccompProfile: {type: Localhost, localhostProfile: own/no-folders.json}}
   - name: told
     image: kontiki-sample:v1
@@ -56,7 +56,7 @@ async fn running(kubectl: &Kubectl, name: &str) -> String {
         let container = statuses.iter().find(|it| it["name"] == name)?;
         container["state"]["running"].as_object()?;
         let id = container["containerID"].as_str()?;
-        Some(id.trim_start_matches("docker://").to_owned())
+        Some(id.split_once("://")?.1.to_owned())
     })
     .await
 }
@@ -84,8 +84,9 @@ pub async fn check_security_context(cluster: &LocalCluster, kubectl: &Kubectl) {
 
     let profiled = running(kubectl, "profiled").await;
     assert_eq!(status(&profiled, "Seccomp:"), "2");
-    let options = docker(&["inspect", "-f", "{{.HostConfig.SecurityOpt}}", &profiled]);
-    assert!(options.contains("mkdirat"), "{options}");
+    let mkdir = ["exec", "guarded", "-c", "profiled", "--", "/bin/busybox", "mkdir", "/new"];
+    let refusal = kubectl.run(&mkdir).await.unwrap_err().to_string();
+    assert!(refusal.contains("not permitted"), "{refusal}");
     event(kubectl, "unknown-profile", "Failed", "cannot load seccomp profile").await;
 
     // The third container cannot start until its environment file exists in the shared volume.
@@ -93,7 +94,7 @@ pub async fn check_security_context(cluster: &LocalCluster, kubectl: &Kubectl) {
     let shared = format!("/proc/{}/root/shared/settings", pid(&main));
     std::fs::write(shared, "# by the first\nPORT='8082'\n").unwrap();
     let from_file = running(kubectl, "told").await;
-    let env = docker(&["inspect", "-f", "{{.Config.Env}}", &from_file]);
+    let env = std::fs::read_to_string(format!("/proc/{}/environ", pid(&from_file))).unwrap();
     assert!(env.contains("PORT=8082"), "{env}");
     check_apparmor(kubectl).await;
 }
