@@ -72,7 +72,13 @@ pub fn mark_deleted(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>,
         if kind.graceful_delete() && grace_seconds.is_some() && grace < pending {
             let end_ms = time::parse(meta.text("deletionTimestamp")).unwrap_or(now_ms);
             let start_ms = end_ms.saturating_sub(pending.unsigned_abs() * 1000);
-            set_deletion_timestamp(object, start_ms, grace);
+            if start_ms + grace.unsigned_abs() * 1000 < now_ms {
+                // The shorter period is already over. The deadline does not move into the past,
+                // and a graceful deletion stays one, so that the node still stops the pod.
+                set_deadline(object, now_ms, grace.min(1));
+            } else {
+                set_deletion_timestamp(object, start_ms, grace);
+            }
         }
         return;
     }
@@ -105,7 +111,10 @@ fn pending_grace(meta: Meta<'_>) -> i64 {
 }
 
 fn set_deletion_timestamp(object: &mut Value, start_ms: u64, grace_seconds: i64) {
-    let end_ms = start_ms + grace_seconds.unsigned_abs() * 1000;
+    set_deadline(object, start_ms + grace_seconds.unsigned_abs() * 1000, grace_seconds);
+}
+
+fn set_deadline(object: &mut Value, end_ms: u64, grace_seconds: i64) {
     let metadata = metadata_mut(object);
     metadata.insert("deletionTimestamp".into(), time::rfc3339(end_ms).into());
     metadata.insert("deletionGracePeriodSeconds".into(), grace_seconds.into());

@@ -22,3 +22,15 @@ fn running_pod_is_kept_for_its_grace_period() {
         assert_eq!(is_finalized(&running), remaining == 0);
     }
 }
+
+#[test]
+fn shorter_grace_period_does_not_end_in_the_past() {
+    for (requested, grace, end_ms) in [(50, 50, 50_000), (10, 1, 40_000), (0, 0, 40_000)] {
+        let mut running = json!({"kind": "Pod", "metadata": {}, "spec": {"nodeName": "n"}});
+        mark_deleted(&pod::KIND, &mut running, Some(60), 0);
+        mark_deleted(&pod::KIND, &mut running, Some(requested), 40_000);
+        let metadata = &running["metadata"];
+        assert_eq!(metadata["deletionGracePeriodSeconds"], grace);
+        assert_eq!(time::parse(metadata["deletionTimestamp"].as_str().unwrap()), Some(end_ms));
+    }
+}
