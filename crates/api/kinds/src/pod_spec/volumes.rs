@@ -145,7 +145,7 @@ fn validate_source_of_type(
     } else if let ("ephemeral", Some(source)) = (field, &volume.ephemeral) {
         validate_ephemeral(errors, volume_path, source, &volume.name, pod.unwrap_or_default());
     } else if let ("image", Some(source)) = (field, &volume.image) {
-        validate_image(errors, path, source, pod.is_some());
+        validate_image(errors, path, source);
     } else {
         // Serializing the volume is slow, but these sources are rare.
         sources::validate(errors, volume_path, field, &to_value(volume)[field]);
@@ -219,9 +219,9 @@ fn validate_ephemeral(
 }
 
 /// A pod template may omit `reference`, because a controller may fill it in.
-fn validate_image(errors: &mut Errors, path: &Path<'_>, source: &ImageVolumeSource, is_pod: bool) {
+fn validate_image(errors: &mut Errors, path: &Path<'_>, source: &ImageVolumeSource) {
     const POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
-    if is_pod && source.reference.or_empty().is_empty() {
+    if source.reference.or_empty().is_empty() {
         errors.required(path.child("reference"), "");
     }
     let path = path.child("pullPolicy");

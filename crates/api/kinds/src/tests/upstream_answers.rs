@@ -173,7 +173,7 @@ fn workloads() {
     creates("deployments.apps", &workload(), &[
         (junk.0, junk.1.clone(), "spec.selector Invalid, spec.selector.matchLabels Invalid"),
         ("/spec/strategy/type", json!("a"), "spec.strategy NotSupported"),
-        ("/spec/template/spec/volumes", json!([{"name": "v", "image": {}}]), ""),
+        ("/spec/template/spec/volumes", json!([{"name": "v", "image": {}}]), "spec.template.spec.volumes[0].image.reference Required"),
     ]);
     creates("daemonsets.apps", &workload(), &[(junk.0, junk.1, "spec.selector.matchLabels Invalid")]);
     let template = with(&claim(), "/metadata/name", &json!("data"));
