@@ -137,6 +137,8 @@ fn pod_specs() {
     statuses("pods", &pod(), &[
         ("/status/resourceClaimStatuses", json!([{"name": "a"}]), "status.resourceClaimStatuses[0].name Invalid"),
         ("/status/containerStatuses", json!([{"name": "c", "user": {"linux": {"uid": -1}}}]), "status.containerStatuses[0].user.linux.uid Invalid"),
+        ("/status/containerStatuses", json!([{"name": "c", "user": {"linux": {"uid": u32::MAX, "gid": u32::MAX}}}]), ""),
+        ("/status/containerStatuses", json!([{"name": "c", "user": {"linux": {"uid": 4_294_967_296_u64}}}]), "status.containerStatuses[0].user.linux.uid Invalid"),
     ]);
 }
 

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 
 use super::update::validate_immutable_annotations;
 use crate::addresses;
-use crate::pod_spec::security::validate_unix_id;
 use crate::validation::{decode_new, decode_old};
 
 const STATUS: Path<'_> = Path::root("status");
@@ -135,14 +134,21 @@ fn validate_users(errors: &mut Errors, status: &PodStatus, os: &str) {
                 errors.forbidden(path, "cannot be set for a windows pod");
                 continue;
             }
-            validate_unix_id(errors, path.child("uid"), Some(user.uid));
-            validate_unix_id(errors, path.child("gid"), Some(user.gid));
+            validate_reported_id(errors, path.child("uid"), user.uid);
+            validate_reported_id(errors, path.child("gid"), user.gid);
             for (path, id) in
                 path.child("supplementalGroups").items(user.supplemental_groups.or_empty())
             {
-                validate_unix_id(errors, path, Some(*id));
+                validate_reported_id(errors, path, *id);
             }
         }
+    }
+}
+
+/// An image can name any ID that Linux has, although a pod's spec is limited to 31 bits.
+fn validate_reported_id(errors: &mut Errors, path: Path<'_>, id: i64) {
+    if u32::try_from(id).is_err() {
+        errors.invalid(path, id, format!("must be between 0 and {}, inclusive", u32::MAX));
     }
 }
 
