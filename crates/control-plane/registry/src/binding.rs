@@ -26,6 +26,7 @@ impl Registry {
     pub fn bind(&self, stored: &Object, binding: &Value) -> Result<Encoded, Status> {
         validate_binding(&stored.key.name, binding)?;
         check_bindable(stored, Meta::new(binding))?;
+        validate_annotations(stored, Meta::new(binding))?;
         let node = text(binding, "/target/name");
         let (bytes, mut header) = (stored.bytes(), stored.header.clone());
         let mut members =
@@ -82,6 +83,22 @@ pub fn validate_binding(name: &str, binding: &Value) -> Result<(), Status> {
     match pod::validate_binding(binding).as_slice() {
         [] => Ok(()),
         errors => Err(invalid_status("", "Binding", name, errors)),
+    }
+}
+
+/// A binding may only add the annotations that an update of the pod could add.
+fn validate_annotations(stored: &Object, binding: Meta<'_>) -> Result<(), Status> {
+    if binding.annotations().next().is_none() {
+        return Ok(());
+    }
+    let old = stored.value();
+    let mut new = old.clone();
+    for (key, value) in binding.annotations() {
+        new["metadata"]["annotations"][key] = value.into();
+    }
+    match crate::validation::update_errors(&pod::KIND, None, &new, &old).as_slice() {
+        [] => Ok(()),
+        errors => Err(invalid_status("", "Binding", &stored.key.name, errors)),
     }
 }
 

@@ -141,7 +141,7 @@ pub(crate) fn differs(new: &Value, old: &Value, ignored: &[&str]) -> bool {
 /// The errors that an update introduces. Those that the stored object has too are ignored, as in
 /// upstream's validation ratcheting: data directories can hold invalid objects, and these must
 /// still get a status and lose their finalizers.
-fn update_errors(
+pub(crate) fn update_errors(
     kind: &Kind,
     subresource: Option<Subresource>,
     new: &Value,

@@ -217,3 +217,25 @@ async fn resize_respects_quotas_and_limit_ranges() {
         }
     }
 }
+
+#[tokio::test]
+async fn binding_cannot_make_a_pod_invalid() {
+    let server = testing::server().await;
+    create(&server, "pods", "default", pod("web")).await;
+    let with = |field: &str, entries: Value| {
+        let mut binding = binding_to("n1");
+        binding["metadata"][field] = entries;
+        binding
+    };
+    for (binding, field) in [
+        (binding_to("Not a node"), "target.name"),
+        (with("labels", json!({"zone": "a b"})), "metadata.labels"),
+        (with("annotations", json!({"a b": "c"})), "metadata.annotations"),
+        (with("annotations", json!({"kubernetes.io/config.mirror": "a"})), "metadata.annotations"),
+    ] {
+        let status = bind(&server, "web", binding).await.unwrap_err();
+        assert_eq!(status.reason, Reason::Invalid);
+        assert_contains(&status, field);
+    }
+    bind(&server, "web", with("annotations", json!({"a": "b"}))).await.unwrap();
+}

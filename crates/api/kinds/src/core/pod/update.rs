@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::{NodeAffinity, PodSpec, Toleration};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{diff, list, text};
-use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::meta::{self, Meta};
+use kontiki_apimachinery::names;
 use serde_json::{Value, json};
 
 use crate::pod_spec::annotations::Annotations;
@@ -272,8 +273,9 @@ pub fn validate_binding(binding: &Value) -> Vec<FieldError> {
     if !matches!(kind, "" | "Node") {
         errors.not_supported(target.child("kind"), kind, &["Node", "<empty>"]);
     }
-    if text(binding, "/target/name").is_empty() {
-        errors.required(target.child("name"), "");
-    }
+    let node = text(binding, "/target/name");
+    errors.check_required(target.child("name"), node, names::dns1123_subdomain);
+    // The labels are copied to the pod.
+    errors.0.extend(meta::validate_labels(Meta::new(binding).labels(), "metadata.labels"));
     errors.0
 }
