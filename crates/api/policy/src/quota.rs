@@ -141,15 +141,13 @@ pub fn charge(
             let resources = restricted.iter().copied().collect::<Vec<_>>().join(",");
             return Err(format!("{UNKNOWN_QUOTA_STATUS}: {name}, resources: {resources}"));
         }
-        affected.push((quota_idx, name, hard, used));
+        affected.push((quota_idx, quota, name, hard, used));
     }
-    if affected.is_empty() {
-        return Ok(Vec::new());
-    }
-    let delta = delta(change, now_ms)?;
     let mut charges = Vec::new();
-    for (quota_idx, name, hard, mut used) in affected {
-        let mut requested = delta.clone();
+    for (quota_idx, quota, name, hard, mut used) in affected {
+        // An object that enters the quota's scope is charged in full.
+        let counted = change.old.as_ref().filter(|old| old.is_in_scope(quota));
+        let mut requested = delta(&change.new, counted, now_ms)?;
         requested.retain(|name, amount| amount.sign() != 0 && hard.contains_key(name));
         if requested.is_empty() {
             continue;
@@ -162,8 +160,8 @@ pub fn charge(
 }
 
 /// The usage that a change adds, which is negative where it frees some.
-fn delta(change: &Change<'_>, now_ms: u64) -> Result<Amounts, String> {
-    let mut delta = change.new.usage(now_ms);
+fn delta(new: &Subject<'_>, old: Option<&Subject<'_>>, now_ms: u64) -> Result<Amounts, String> {
+    let mut delta = new.usage(now_ms);
     let negative: Vec<&str> = delta
         .iter()
         .filter(|(_, amount)| amount.sign() < 0)
@@ -173,7 +171,7 @@ fn delta(change: &Change<'_>, now_ms: u64) -> Result<Amounts, String> {
         let resources = negative.join(",");
         return Err(format!("quota usage is negative for resource(s): {resources}"));
     }
-    if let Some(old) = &change.old {
+    if let Some(old) = old {
         for (name, amount) in old.usage(now_ms) {
             let left = delta.get(&name).copied().unwrap_or_default();
             delta.insert(name, left.saturating_sub(amount));

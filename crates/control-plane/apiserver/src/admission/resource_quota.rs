@@ -39,7 +39,10 @@ impl Plugin for ResourceQuotas {
             }
             // Only updates of these resources can increase usage.
             (Operation::Update, None) => {
-                matches!(resource, resources::SERVICES | resources::PERSISTENT_VOLUME_CLAIMS)
+                matches!(
+                    resource,
+                    resources::PODS | resources::SERVICES | resources::PERSISTENT_VOLUME_CLAIMS
+                )
             }
             (Operation::Update, Some(Subresource::Resize)) => resource == resources::PODS,
             _ => false,
@@ -55,6 +58,9 @@ impl Plugin for ResourceQuotas {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let Some(new) = new else { return Ok(()) };
+            if is_pod_update_within_scopes(request, new) {
+                return Ok(());
+            }
             if effects.may_wait {
                 let locks = &request.server.0.quota_locks;
                 effects.quota_lock = Some(locks.lock(&request.target.namespace).await);
@@ -62,6 +68,15 @@ impl Plugin for ResourceQuotas {
             charge(request, new, effects)
         })
     }
+}
+
+/// A plain update of a pod only matters to quotas if it sets the first `activeDeadlineSeconds`,
+/// which moves the pod into the scope `Terminating`.
+fn is_pod_update_within_scopes(request: &Request<'_>, new: &Value) -> bool {
+    let has_deadline = |pod: &Value| !pod["spec"]["activeDeadlineSeconds"].is_null();
+    request.target.kind.resource() == resources::PODS
+        && request.target.subresource.is_none()
+        && request.old.is_some_and(|old| has_deadline(old) == has_deadline(new))
 }
 
 /// A quota, including the charges of earlier writes in the same transaction.

@@ -11,7 +11,7 @@ use kontiki_registry::{Actor, Component, Ownership};
 use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
-use super::{create_error, fetch, post, put};
+use super::{create_error, fetch, merge, post, put};
 
 const QUOTAS: &str = "resourcequotas";
 
@@ -163,4 +163,24 @@ async fn writes_of_one_plan_are_charged_together() {
     let kontiki_state::Op::Update { bytes, .. } = &ops[0] else { panic!("{ops:?}") };
     let quota: Value = serde_json::from_slice(bytes).unwrap();
     assert_eq!(quota["status"]["used"], json!({"pods": "2"}));
+}
+
+#[tokio::test]
+async fn pod_that_enters_a_scope_is_charged() {
+    let server = testing::server().await;
+    let spec = json!({"hard": {"pods": "1"}, "scopes": ["Terminating"]});
+    let quota = json!({"metadata": {"name": "q"}, "spec": spec});
+    let mut quota = create(&server, QUOTAS, "default", quota).await;
+    quota["status"] = json!({"hard": {"pods": "1"}, "used": {"pods": "0"}});
+    put(&server, &object(QUOTAS, "default", "q").with(Subresource::Status), quota).await.unwrap();
+    create(&server, "pods", "default", pod("a")).await;
+    let mut second = create(&server, "pods", "default", pod("b")).await;
+    for seconds in [60, 30] {
+        let deadline = json!({"spec": {"activeDeadlineSeconds": seconds}});
+        merge(&server, &object("pods", "default", "a"), deadline).await;
+        assert_eq!(used(&server).await, json!({"pods": "1"}));
+    }
+    second["spec"]["activeDeadlineSeconds"] = json!(60);
+    let status = put(&server, &object("pods", "default", "b"), second).await.unwrap_err();
+    assert!(is_exceeded(&status), "{status}");
 }
