@@ -43,7 +43,7 @@ impl Plugin for LimitRanger {
     }
 
     fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
-        if Meta::new(new).is_deleting() {
+        if Meta::new(new).is_deleting() || keeps_claim_requests(request, new) {
             return Ok(());
         }
         for range in request.all_in_namespace::<LimitRange>(resources::LIMIT_RANGES)? {
@@ -55,4 +55,11 @@ impl Plugin for LimitRanger {
         }
         Ok(())
     }
+}
+
+/// A claim that is older than a LimitRange must stay updatable, also so that it can be bound.
+fn keeps_claim_requests(request: &Request<'_>, new: &Value) -> bool {
+    const REQUESTS: &str = "/spec/resources/requests";
+    request.target.kind.resource() == resources::PERSISTENT_VOLUME_CLAIMS
+        && request.old.is_some_and(|old| old.pointer(REQUESTS) == new.pointer(REQUESTS))
 }

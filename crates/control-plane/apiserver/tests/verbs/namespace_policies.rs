@@ -182,3 +182,21 @@ async fn pod_gets_overhead_from_runtime_class() {
         "pods \"b\" is forbidden: pod rejected: RuntimeClass \"kata\" not found"
     );
 }
+
+#[tokio::test]
+async fn claim_outside_a_later_limit_range_stays_updatable() {
+    const CLAIMS: &str = "persistentvolumeclaims";
+    let server = testing::server().await;
+    let claim = |name: &str| {
+        json!({"metadata": {"name": name}, "spec": {
+            "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "5Gi"}}}})
+    };
+    let mut stored = create(&server, CLAIMS, "default", claim("old")).await;
+    let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [
+        {"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]}});
+    create(&server, "limitranges", "default", range).await;
+    stored["metadata"]["labels"] = json!({"a": "b"});
+    put(&server, &object(CLAIMS, "default", "old"), stored).await.unwrap();
+    let status = create_error(&server, CLAIMS, "default", claim("new")).await;
+    assert_contains(&status, "maximum storage usage");
+}
