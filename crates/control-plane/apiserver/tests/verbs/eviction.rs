@@ -92,7 +92,7 @@ async fn eviction_uses_up_budget_atomically() {
     assert_eq!(error.message, "Cannot evict pod as it would violate the pod's disruption budget.");
     let cause = &error.details.unwrap().causes[0];
     assert_eq!(cause.reason, "DisruptionBudget");
-    assert_eq!(cause.message, "The disruption budget web needs 1 healthy pods and has 2 currently");
+    assert_eq!(cause.message, "The disruption budget web does not allow evicting pods currently");
     let b = fetch(&server, "pods", "default", "b").await;
     assert!(!is_deleting(&b));
     // A terminating pod can be evicted again.
@@ -158,4 +158,22 @@ async fn eviction_rechecks_budget_after_conflict() {
     assert_eq!(error.reason, Reason::TooManyRequests);
     let a = fetch(&server, "pods", "default", "a").await;
     assert!(!is_deleting(&a), "the pod must not be deleted without its budget");
+}
+
+#[tokio::test]
+async fn refused_eviction_names_its_cause() {
+    let failed = json!([{
+        "type": "DisruptionAllowed", "status": "False", "reason": "SyncFailed",
+        "message": "no scale", "lastTransitionTime": "2026-01-01T00:00:00Z",
+    }]);
+    for (conditions, expected) in [
+        (json!([]), "needs 1 healthy pods and has 1 currently"),
+        (failed, "does not allow evicting pods currently because it failed sync: no scale"),
+    ] {
+        let server = testing::server().await;
+        let counts = json!({"currentHealthy": 1, "desiredHealthy": 1, "conditions": conditions});
+        setup(&server, &[("a", true)], json!({"minAvailable": 1}), counts).await;
+        let details = evict(&server, "a").await.unwrap_err().details.unwrap();
+        assert_eq!(details.causes[0].message, format!("The disruption budget web {expected}"));
+    }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use kontiki_apimachinery::json::lenient::items;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
@@ -161,10 +161,8 @@ fn take_disruption(budget: &mut Value, pod: &str, now: &str) -> Result<(), Statu
         return Err(forbidden_target(&target, forbidden));
     }
     if allowed == 0 {
-        let (needs, has) = (number("desiredHealthy"), number("currentHealthy"));
-        return Err(budget_exhausted(&format!(
-            "The disruption budget {name} needs {needs} healthy pods and has {has} currently"
-        )));
+        let cause = why_exhausted(&budget["status"]);
+        return Err(budget_exhausted(&format!("The disruption budget {name} {cause}")));
     }
     budget["status"]["disruptionsAllowed"] = json!(allowed - 1);
     if allowed == 1 {
@@ -172,6 +170,24 @@ fn take_disruption(budget: &mut Value, pod: &str, now: &str) -> Result<(), Statu
     }
     budget["status"]["disruptedPods"][pod] = json!(now);
     Ok(())
+}
+
+/// Why a budget allows no disruption. After a failed sync, its counts mean nothing.
+fn why_exhausted(status: &Value) -> String {
+    const REFUSES: &str = "does not allow evicting pods currently";
+    let number = |field: &str| status[field].as_i64().unwrap_or_default();
+    let (needs, has) = (number("desiredHealthy"), number("currentHealthy"));
+    let explanation = items(&status["conditions"])
+        .iter()
+        .find(|it| it["type"] == "DisruptionAllowed" && it["status"] == "False")
+        .map(|condition| (text(&condition["reason"]), text(&condition["message"])))
+        .filter(|(_, message)| !message.is_empty());
+    match explanation {
+        Some(("SyncFailed", message)) => format!("{REFUSES} because it failed sync: {message}"),
+        _ if has <= needs => format!("needs {needs} healthy pods and has {has} currently"),
+        Some((reason, message)) => format!("{REFUSES} ({reason}): {message}"),
+        None => REFUSES.to_owned(),
+    }
 }
 
 fn budget_exhausted(detail: &str) -> Status {
