@@ -42,6 +42,8 @@ mod tests;
 
 /// The audit annotation for failures under the `Audit` action.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// The most failures that this annotation lists.
+const MAX_AUDITED_FAILURES: usize = 50;
 
 /// `ValidatingAdmissionPolicy`.
 pub(super) struct Policies;
@@ -88,7 +90,7 @@ async fn validate(
         .list(resources::VALIDATING_ADMISSION_POLICY_BINDINGS, None, None)
         .filter_map(|object| object.typed::<Binding>().ok())
         .collect();
-    let mut denials = Vec::new();
+    let (mut denials, mut audited) = (Vec::new(), Vec::new());
     let policies: Vec<Arc<Object>> =
         snapshot.list(resources::VALIDATING_ADMISSION_POLICIES, None, None).collect();
     for object in policies {
@@ -116,10 +118,18 @@ async fn validate(
         for binding in bindings {
             let bound = BoundPolicy { policy: &policy, binding, kind: kind.clone() };
             match bound.decide(request, new).await {
-                Ok(decisions) => bound.apply_actions(decisions, &mut denials, effects),
+                Ok(decisions) => {
+                    bound.apply_actions(decisions, &mut denials, &mut audited, effects)
+                }
                 Err(error) => denials.extend(policy.misconfigured(Some(&binding.name), &error)),
             }
         }
+    }
+    // An audit event keeps only the first value of a key, so all failures share one annotation.
+    if !audited.is_empty() {
+        effects
+            .annotations
+            .push((FAILURE_ANNOTATION.to_owned(), Value::Array(audited).to_string()));
     }
     match denials.into_iter().next() {
         None => Ok(()),
@@ -160,6 +170,7 @@ impl BoundPolicy<'_> {
         &self,
         decisions: Vec<Decision>,
         denials: &mut Vec<Denial>,
+        audited: &mut Vec<Value>,
         effects: &mut Effects,
     ) {
         let (policy, binding) = (&self.policy.name, &self.binding.name);
@@ -167,12 +178,13 @@ impl BoundPolicy<'_> {
             for (i, violation) in decision.failures {
                 let Violation { message, reason } = violation;
                 if self.binding.audits {
-                    let failure = json!([{
+                    let failure = json!({
                         "message": message, "policy": policy, "binding": binding, "expressionIndex": i,
                         "validationActions": self.binding.actions,
-                    }]);
-                    let annotation = (FAILURE_ANNOTATION.to_owned(), failure.to_string());
-                    effects.annotations.push(annotation);
+                    });
+                    if audited.len() < MAX_AUDITED_FAILURES {
+                        audited.push(failure);
+                    }
                 }
                 if self.binding.warns {
                     effects.warnings.push(format!(

@@ -3,6 +3,7 @@
 use kontiki_base::status::Reason;
 use serde_json::{Value, json};
 
+use crate::admission::{Effects, Operation, Request};
 use crate::request::body::Body;
 use crate::request::{DeleteOptions, WriteOptions};
 use crate::server::ApiServer;
@@ -218,4 +219,28 @@ async fn expensive_rule_exceeds_cost_budget() {
     let (_, message) =
         write(&server, Value::Object(data)).await.expect_err("the rule exceeds the budget");
     assert!(message.ends_with("operation cancelled: actual cost limit exceeded"), "{message}");
+}
+
+#[tokio::test]
+async fn all_audited_failures_share_one_annotation() {
+    let server = server().await;
+    let spec = json!({"validations": [{"expression": "false"}, {"expression": "1 == 2"}]});
+    bind(&server, spec, json!({"validationActions": ["Audit"]})).await;
+    let (context, target) = (admin(), collection("configmaps", "default"));
+    let request = Request {
+        server: &server,
+        context: &context,
+        target: &target,
+        operation: Operation::Create,
+        old: None,
+        dry_run: false,
+        options: None,
+    };
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
+    let mut effects = Effects::default();
+    super::validate(&request, Some(&map), &mut effects).await.unwrap();
+    assert_eq!(effects.annotations.len(), 1);
+    let failures: Vec<Value> = serde_json::from_str(&effects.annotations[0].1).unwrap();
+    assert_eq!(failures.len(), 2);
+    assert_eq!(failures[1]["expressionIndex"], 1);
 }
