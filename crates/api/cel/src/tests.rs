@@ -456,3 +456,13 @@ fn semver_library() {
     ]);
     assert!(evaluate("semver('one')").is_err());
 }
+
+#[test]
+fn union_of_a_set_is_a_set() {
+    assert_all_true(&[
+        "size(self.tags + ['c', 'c']) == 3",
+        "size(self.tags + ['c'] + ['c', 'a']) == 3",
+        "self.tags + ['c'] == ['c', 'b', 'a']",
+        "self.tags != ['a', 'a']",
+    ]);
+}

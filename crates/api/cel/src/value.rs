@@ -55,8 +55,8 @@ pub enum Value<'a> {
 
 #[derive(Debug, Clone)]
 pub enum List<'a> {
-    /// Created by the expression.
-    Owned(Arc<Nested<Value<'a>>>),
+    /// Created by the expression. The result of `+` has the type of its left operand.
+    Owned(Arc<Nested<Value<'a>>>, Option<&'a ListType>),
     /// Borrowed from the input, with its type if a schema declares one.
     Json(&'a [Json], Option<&'a ListType>),
 }
@@ -79,8 +79,12 @@ impl<'a> Value<'a> {
     }
 
     pub fn list(elements: Vec<Self>) -> Self {
+        Self::typed_list(elements, None)
+    }
+
+    pub(crate) fn typed_list(elements: Vec<Self>, ty: Option<&'a ListType>) -> Self {
         let child_depth = elements.iter().map(Self::depth).max();
-        Self::List(List::Owned(Arc::new(Nested::new(elements, child_depth))))
+        Self::List(List::Owned(Arc::new(Nested::new(elements, child_depth)), ty))
     }
 
     pub fn map(entries: Vec<(Self, Self)>) -> Self {
@@ -169,7 +173,7 @@ impl<'a> Value<'a> {
 impl<'a> List<'a> {
     pub fn len(&self) -> usize {
         match self {
-            Self::Owned(elements) => elements.len(),
+            Self::Owned(elements, _) => elements.len(),
             Self::Json(elements, _) => elements.len(),
         }
     }
@@ -180,7 +184,7 @@ impl<'a> List<'a> {
 
     pub fn get(&self, i: usize) -> Option<Value<'a>> {
         match self {
-            Self::Owned(elements) => elements.get(i).cloned(),
+            Self::Owned(elements, _) => elements.get(i).cloned(),
             Self::Json(elements, ty) => {
                 let ty = ty.map_or(&Type::Dyn, |ty| &ty.element);
                 elements.get(i).map(|element| Value::from_typed_json(element, ty))
@@ -194,8 +198,7 @@ impl<'a> List<'a> {
 
     pub(super) fn schema(&self) -> Option<&'a ListType> {
         match self {
-            Self::Owned(_) => None,
-            Self::Json(_, ty) => *ty,
+            Self::Owned(_, ty) | Self::Json(_, ty) => *ty,
         }
     }
 }

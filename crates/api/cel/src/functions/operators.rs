@@ -160,7 +160,14 @@ fn join_lists<'a>(a: &List<'a>, b: &List<'a>, context: &mut CallContext<'_>) -> 
         None | Some(ListSemantics::Atomic) => joined.extend(b.iter()),
         Some(ListSemantics::Set) => {
             for value in b.iter() {
-                if !a.contains(&value, context.budget)? {
+                let mut is_new = true;
+                for existing in &joined {
+                    if existing.equals(&value, context.budget)? {
+                        is_new = false;
+                        break;
+                    }
+                }
+                if is_new {
                     joined.push(value);
                 }
             }
@@ -181,7 +188,7 @@ fn join_lists<'a>(a: &List<'a>, b: &List<'a>, context: &mut CallContext<'_>) -> 
             }
         }
     }
-    Ok(Value::list(joined))
+    Ok(Value::typed_list(joined, a.schema()))
 }
 
 fn same_keys(

@@ -38,7 +38,7 @@ impl Value<'_> {
         }
         levels
             + match value {
-                Value::List(List::Owned(nested)) => nested.depth,
+                Value::List(List::Owned(nested, _)) => nested.depth,
                 Value::Map(Map::Owned(nested) | Map::Struct(_, nested)) => nested.depth,
                 _ => 0,
             }
