@@ -252,6 +252,11 @@ fn metric_to_v2(metric: &Value, part: &str) -> Value {
             }
         }
         if part == "target" {
+            // v1 requires `targetValue`, so it is 0 beside an average. v2 would reject that 0.
+            let is_zero = values.get("value").is_some_and(|value| value == "0");
+            if *source == "object" && is_zero && values.contains_key("averageValue") {
+                values.remove("value");
+            }
             let kind = if *source == "object" && get("averageValue").is_none()
                 || *source == "external" && values.contains_key("value")
             {
@@ -411,5 +416,15 @@ mod tests {
             assert_eq!(object["metadata"], json!({}));
             assert_eq!(object["status"], json!({"currentMetrics": null, "desiredReplicas": 0}));
         }
+    }
+
+    #[test]
+    fn average_of_an_object_metric_survives_v1() {
+        let metric = json!({"type": "Object", "object": {
+            "describedObject": {"kind": "Service", "name": "s"},
+            "metric": {"name": "hits"},
+            "target": {"type": "AverageValue", "averageValue": "2k"},
+        }});
+        assert_eq!(metric_to_v2(&metric_to_v1(&metric, "target"), "target"), metric);
     }
 }
