@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
@@ -9,7 +11,9 @@ use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::json::list;
 use kontiki_apimachinery::names::dns1035_label;
 use serde_json::Value;
+use x509_parser::pem::Pem;
 
+use super::is_established;
 use crate::admissionregistration::common::client;
 use crate::validation::decode_field;
 
@@ -45,6 +49,27 @@ pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
     errors.0
 }
 
+/// An update must not break the `caBundle` of a definition that is served. Manifests often have a
+/// placeholder there, which must not replace the bundle that was injected.
+pub(super) fn validate_ca_bundle(new: &Value, old: &Value) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    if is_established(old) && has_usable_ca_bundle(old) && !has_usable_ca_bundle(new) {
+        let detail = "unable to load root certificates: unable to parse bytes as PEM block";
+        errors.invalid_without_value(CLIENT_CONFIG.child("caBundle"), detail);
+    }
+    errors.0
+}
+
+/// An empty bundle stands for the machine's authorities.
+fn has_usable_ca_bundle(definition: &Value) -> bool {
+    let bundle = text(&definition["spec"]["conversion"]["webhook"]["clientConfig"]["caBundle"]);
+    let Ok(pem) = STANDARD.decode(bundle) else { return false };
+    pem.is_empty()
+        || Pem::iter_from_buffer(&pem)
+            .map_while(Result::ok)
+            .any(|block| block.label == "CERTIFICATE" && block.parse_x509().is_ok())
+}
+
 fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
     if versions.is_empty() {
         return errors.required(VERSIONS, "");
@@ -61,5 +86,39 @@ fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
     if !REVIEW_VERSIONS.iter().any(|version| seen.contains(version)) {
         let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
         errors.invalid(VERSIONS, versions, detail);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_apimachinery::pem_blocks;
+    use rcgen::{CertificateParams, KeyPair};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn served_definition_keeps_a_usable_ca_bundle() {
+        let key = KeyPair::generate().unwrap();
+        let certificate = CertificateParams::default().self_signed(&key).unwrap();
+        let valid = STANDARD.encode(pem_blocks::format("CERTIFICATE", certificate.der()));
+        let (valid, placeholder) = (valid.as_str(), "Cg==");
+        let definition = |bundle: &str, established: &str| {
+            json!({
+                "spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": bundle}}}},
+                "status": {"conditions": [{"type": "Established", "status": established}]},
+            })
+        };
+        for (old, established, new, error_count) in [
+            (valid, "True", placeholder, 1),
+            ("", "True", placeholder, 1),
+            (valid, "True", "", 0),
+            ("", "True", valid, 0),
+            (placeholder, "True", placeholder, 0),
+            (valid, "False", placeholder, 0),
+        ] {
+            let (new, old) = (definition(new, established), definition(old, established));
+            assert_eq!(validate_ca_bundle(&new, &old).len(), error_count, "{old} to {new}");
+        }
     }
 }

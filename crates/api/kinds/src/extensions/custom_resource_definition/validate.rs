@@ -25,6 +25,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     if let Some(old) = old {
         errors.extend(validate_immutable_fields(new, old));
+        errors.extend(conversion::validate_ca_bundle(new, old));
     }
     errors.extend(validate_approval(new, old));
     errors.extend(validate_status(new));
