@@ -287,6 +287,12 @@ fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
             }
         }
     }
+    let ephemeral = spec.ephemeral_containers.or_empty();
+    for (path, container) in path.child("ephemeralContainers").items(ephemeral) {
+        if !container.volume_devices.or_empty().is_empty() {
+            errors.forbidden(path.child("volumeDevices"), HOST_USERS_FALSE);
+        }
+    }
 }
 
 fn validate_host_aliases(errors: &mut Errors, path: &Path<'_>, aliases: &[HostAlias]) {

@@ -120,4 +120,20 @@ mod tests {
             ["[]: Forbidden: static pods do not support ephemeral containers"]
         );
     }
+
+    #[test]
+    fn ephemeral_container_in_a_user_namespace_gets_no_devices() {
+        let isolated = |containers: Value| {
+            let mut pod = pod(containers);
+            pod["spec"]["hostUsers"] = json!(false);
+            pod["spec"]["volumes"] =
+                json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+            pod
+        };
+        let devices = json!([{"name": "v", "devicePath": "/dev/v"}]);
+        let new = isolated(json!([{"name": "d", "image": "y", "volumeDevices": devices}]));
+        let errors = messages(&new, &isolated(json!([])));
+        let expected = "spec.ephemeralContainers[0].volumeDevices: Forbidden";
+        assert!(errors.iter().any(|error| error.starts_with(expected)), "{errors:?}");
+    }
 }
