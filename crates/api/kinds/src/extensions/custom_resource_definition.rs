@@ -34,6 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     unconditional_update: false,
     subresources: &[Subresource::Status],
     status_metadata: StatusMetadata::Unchanged,
+    status_resets: &[&["spec"], &["metadata"]],
     columns: &[
         Column::NAME,
         Column::text("Scope", "Whether the objects are in namespaces"),

@@ -1,12 +1,13 @@
 //! Managed fields of custom kinds.
 
+use kontiki_scheme::kind::Subresource;
 use kontiki_scheme::managed_fields::FieldManager;
 use serde_json::json;
 
 use crate::served::Kinds;
 
 #[test]
-fn create_owns_its_fields_but_not_metadata_itself() {
+fn create_owns_its_fields_and_a_status_write_owns_no_metadata() {
     let spec = json!({"type": "object", "properties": {"size": {"type": "integer"}}});
     let schema = json!({"type": "object", "properties": {"spec": spec}});
     let version = json!({"name": "v1", "served": true, "storage": true,
@@ -27,4 +28,10 @@ fn create_owns_its_fields_but_not_metadata_itself() {
         widget["metadata"]["managedFields"][0]["fieldsV1"],
         json!({"f:metadata": {"f:labels": {".": {}, "f:x": {}}}, "f:spec": {".": {}, "f:size": {}}})
     );
+    let mut new = widget.clone();
+    new["metadata"]["labels"]["x"] = json!("2");
+    let writer = FieldManager::new(kind, "other", "t").with_subresource(Some(Subresource::Status));
+    writer.update(Some(&widget), &mut new);
+    let entries = new["metadata"]["managedFields"].as_array().unwrap();
+    assert!(entries.iter().all(|entry| entry["manager"] == "me"), "{entries:?}");
 }

@@ -154,14 +154,14 @@ impl Version {
     }
 }
 
-/// The fields that a status update resets: all top-level fields except for status, metadata and the
-/// type.
+/// The fields that a status update resets: all top-level fields except for status and the type.
 fn status_resets(schema: &Structural) -> FieldSet {
     let paths: Vec<[&str; 1]> = schema
         .properties
         .keys()
         .map(|name| &**name)
         .filter(|name| !matches!(*name, "status" | "metadata" | "apiVersion" | "kind"))
+        .chain(["metadata"])
         .map(|name| [name])
         .collect();
     let paths: Vec<&[&str]> = paths.iter().map(|path| &path[..]).collect();
