@@ -137,6 +137,8 @@ fn pod_specs() {
     statuses("pods", &pod(), &[
         ("/status/resourceClaimStatuses", json!([{"name": "a"}]), "status.resourceClaimStatuses[0].name Invalid"),
         ("/status/containerStatuses", json!([{"name": "c", "user": {"linux": {"uid": -1}}}]), "status.containerStatuses[0].user.linux.uid Invalid"),
+        ("/status/containerStatuses", json!([{"name": "c", "user": {"linux": {"uid": u32::MAX, "gid": u32::MAX}}}]), ""),
+        ("/status/containerStatuses", json!([{"name": "c", "user": {"linux": {"uid": 4_294_967_296_u64}}}]), "status.containerStatuses[0].user.linux.uid Invalid"),
     ]);
 }
 
@@ -173,7 +175,7 @@ fn workloads() {
     creates("deployments.apps", &workload(), &[
         (junk.0, junk.1.clone(), "spec.selector Invalid, spec.selector.matchLabels Invalid"),
         ("/spec/strategy/type", json!("a"), "spec.strategy NotSupported"),
-        ("/spec/template/spec/volumes", json!([{"name": "v", "image": {}}]), ""),
+        ("/spec/template/spec/volumes", json!([{"name": "v", "image": {}}]), "spec.template.spec.volumes[0].image.reference Required"),
     ]);
     creates("daemonsets.apps", &workload(), &[(junk.0, junk.1, "spec.selector.matchLabels Invalid")]);
     let template = with(&claim(), "/metadata/name", &json!("data"));
