@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::pod::PodPhase;
+use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, PODS};
 use kontiki_queries::{SelectorIndex, select};
@@ -255,12 +256,10 @@ fn named_port(pod: &Object, protocol: &str, name: &str) -> Option<u16> {
                 tracing::warn!(pod = %object.key, %error, "network policies skip the ports of a malformed pod");
                 Pod::default()
             });
-        let containers = pod.spec.unwrap_or_default().containers.into_iter();
-        let ports = containers.flat_map(|it| it.ports.unwrap_or_default());
-        let named = ports.filter_map(|port| {
-            let protocol = port.protocol.unwrap_or_else(|| "TCP".to_owned());
+        let named = pod.spec.iter().flat_map(long_running_ports).filter_map(|port| {
+            let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             let number = u16::try_from(port.container_port).ok()?;
-            Some((protocol, port.name?, number))
+            Some((protocol, port.name.clone()?, number))
         });
         Ok::<_, Infallible>(NamedPorts(named.collect()))
     });

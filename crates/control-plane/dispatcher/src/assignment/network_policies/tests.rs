@@ -57,3 +57,29 @@ async fn node_gets_the_policies_of_its_pods_with_peer_addresses() {
     let peers = sent.ingress.unwrap().remove(0).peers.unwrap();
     assert_eq!(peers.pods, [web, Ipv4Addr::new(10, 244, 2, 4)]);
 }
+
+#[tokio::test]
+async fn egress_rule_finds_the_named_port_of_a_sidecar() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    let ports = |number: u16| json!([{"name": "mesh", "containerPort": number}]);
+    let mut web = pod("n2", "web", "10.244.2.2");
+    web["spec"]["initContainers"] = json!([
+        {"name": "setup", "ports": ports(81)},
+        {"name": "proxy", "restartPolicy": "Always", "ports": ports(82)},
+    ]);
+    cluster.put("pods", "default", "web", web);
+    cluster.put("pods", "default", "db", pod("n1", "db", "10.244.1.2"));
+    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+    let policy = json!({"spec": {
+        "podSelector": {},
+        "policyTypes": ["Egress"],
+        "egress": [{"to": [{"podSelector": {}}], "ports": [{"port": "mesh"}]}],
+    }});
+    cluster.put(RESOURCE, "default", "mesh", policy);
+    let assignment = agent.assignment().await;
+    let sent: Policy =
+        serde_json::from_slice(&assignment.changes[0].object().unwrap().object_json).unwrap();
+    let ports = sent.egress.unwrap().remove(0).ports.unwrap();
+    assert_eq!(ports[0].to, PortNumbers::At(vec![(Ipv4Addr::new(10, 244, 2, 2), 82)]));
+}

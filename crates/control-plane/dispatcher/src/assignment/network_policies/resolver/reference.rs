@@ -14,6 +14,7 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, RESOURCE, Rule};
 use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, PODS};
 use kontiki_state::{Key, Object, Snapshot};
@@ -170,11 +171,10 @@ fn address(pod: &Object) -> Arc<PodEndpoint> {
         let is_terminal = pod.phase().is_terminal();
         let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
         let ip = status.pod_ip.filter(|_| !is_terminal && spec.host_network != Some(true));
-        let ports = spec.containers.into_iter().flat_map(|it| it.ports.unwrap_or_default());
-        let named = ports.filter_map(|port| {
-            let protocol = port.protocol.unwrap_or_else(|| "TCP".to_owned());
+        let named = long_running_ports(&spec).filter_map(|port| {
+            let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             let number = u16::try_from(port.container_port).ok()?;
-            Some((protocol, port.name?, number))
+            Some((protocol, port.name.clone()?, number))
         });
         Ok::<_, Infallible>(PodEndpoint {
             ip: ip.and_then(|ip| ip.parse().ok()),
