@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::{ContainerPort, Pod, Probe, Service, ServicePort
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pod::sidecars::long_running_containers;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_client::typed::{
-    containers, external_address, init_containers, is_pod_ready, is_warning, name_of, namespace_of,
-    service_ports, service_type,
+    external_address, is_pod_ready, is_warning, name_of, namespace_of, service_ports, service_type,
 };
 
 use super::reader::{Reader, core, newest};
@@ -115,7 +115,7 @@ fn near_miss(selector: &BTreeMap<String, String>, pods: &[Pod]) -> Option<String
 /// A port that is given by number need not be declared, so it is only suspect if the pods declare
 /// others and no probe uses it.
 fn missing_target_port(service: &str, port: &ServicePort, pods: &[Pod]) -> Option<Cause> {
-    let all = || pods.iter().flat_map(|pod| containers(pod).iter().chain(init_containers(pod)));
+    let all = || pods.iter().filter_map(|pod| pod.spec.as_ref()).flat_map(long_running_containers);
     let declared: Vec<&ContainerPort> = all().flat_map(|it| it.ports.or_empty()).collect();
     let (number, target_port) = (port.port, port.target_port.as_ref()?);
     let remedy = "Set `targetPort` to the port on which the program listens.";
@@ -145,4 +145,28 @@ fn missing_target_port(service: &str, port: &ServicePort, pods: &[Pod]) -> Optio
         ))
         .remedy(remedy)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn target_port_may_belong_to_a_sidecar_but_not_to_an_init_container() {
+        let ports = |name: &str| json!([{"name": name, "containerPort": 8080}]);
+        let pod = json!({"spec": {"containers": [], "initContainers": [
+            {"name": "a", "ports": ports("setup")},
+            {"name": "b", "ports": ports("proxy"), "restartPolicy": "Always"},
+        ]}});
+        let pods: [Pod; 1] = [kontiki_base::json::from_value(&pod).unwrap()];
+        let is_missing = |name: &str| {
+            let target_port = Some(IntOrString::String(name.to_owned()));
+            let port = ServicePort { port: 80, target_port, ..ServicePort::default() };
+            missing_target_port("web", &port, &pods).is_some()
+        };
+        assert!(is_missing("setup"));
+        assert!(!is_missing("proxy"));
+    }
 }
