@@ -42,6 +42,34 @@ test('a pod has the status and error of its failing container', () => {
   assert.deepEqual(state({ state: { terminated: { exitCode: 0 } } }, 'Succeeded'), ['Completed', undefined]);
 });
 
+test('ephemeral containers are listed, but do not count for their pod', () => {
+  const running = { state: { running: {} } };
+  const pod = PODS.read({
+    metadata: {},
+    spec: { nodeName: 'a', containers, ephemeralContainers: [{ name: 'shell' }, { name: 'failed' }] },
+    status: {
+      conditions: [{ type: 'Ready', status: 'True' }],
+      containerStatuses: [{ name: 'web', ready: true, ...running }],
+      ephemeralContainerStatuses: [
+        { name: 'shell', ...running },
+        { name: 'failed', state: { terminated: { exitCode: 1, reason: 'Error' } } },
+      ],
+    },
+  });
+  assert.deepEqual([pod.status, pod.ready], ['Running', '1/1']);
+  assert.deepEqual(
+    pod.containers.map((it) => `${it.name} ${it.status}`),
+    ['web Running', 'shell Running', 'failed Error'],
+  );
+});
+
+test('the images of a workload include those of its sidecars', () => {
+  const initContainers = [{ image: 'setup:1' }, { image: 'proxy:1', restartPolicy: 'Always' }];
+  const { read } = WORKLOADS.find((workload) => workload.kind === 'Deployment');
+  const template = { spec: { containers, initContainers } };
+  assert.deepEqual(read({ metadata: {}, spec: { template }, status: {} }).images, ['web:1', 'proxy:1']);
+});
+
 test('a workload has the status of its rollout', () => {
   const counts = { replicas: 3, readyReplicas: 3, updatedReplicas: 1 };
   const partition = { updateStrategy: { rollingUpdate: { partition: 2 } } };

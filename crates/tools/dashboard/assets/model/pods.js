@@ -25,6 +25,8 @@ function readPod(pod) {
     ...read(spec.initContainers, status.initContainerStatuses, true),
     ...read(spec.containers, status.containerStatuses),
   ];
+  // Ephemeral containers have logs, but do not count for the pod's status or readiness.
+  const ephemeral = read(spec.ephemeralContainers, status.ephemeralContainerStatuses).map(asEphemeral);
   const lasting = containers.filter((container) => !container.isInit);
   return {
     ...readMetadata(pod),
@@ -33,7 +35,7 @@ function readPod(pod) {
     address: String(status.podIP ?? ''),
     owner: ownerOf(pod),
     isFinished: status.phase === 'Succeeded' || status.phase === 'Failed',
-    containers,
+    containers: [...containers, ...ephemeral],
     ready: `${lasting.filter((container) => container.isReady).length}/${lasting.length}`,
     restarts: sum(containers, (container) => container.restarts),
     requests: { cpu: sum(lasting, (it) => it.requests.cpu), memory: sum(lasting, (it) => it.requests.memory) },
@@ -51,6 +53,7 @@ function readContainer(spec, status, isInit) {
     image: String(spec.image),
     // A sidecar is declared among the init containers, but runs as long as the others.
     isInit: isInit && spec.restartPolicy !== 'Always',
+    isEphemeral: false,
     isReady: Boolean(status.ready),
     isRunning: Boolean(status.state?.running),
     /** Identifies the run whose log the container has; empty if it has never started. */
@@ -60,6 +63,16 @@ function readContainer(spec, status, isInit) {
     requests: readAmounts(spec.resources?.requests),
     ...containerState(status),
   };
+}
+
+/**
+ * An ephemeral container is never ready, so it is shown as healthy while it runs.
+ * @param {Container} container
+ * @returns {Container}
+ */
+function asEphemeral(container) {
+  const ephemeral = { ...container, isEphemeral: true };
+  return container.isRunning ? { ...ephemeral, status: 'Running', tone: 'ok' } : ephemeral;
 }
 
 /**

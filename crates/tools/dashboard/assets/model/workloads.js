@@ -38,8 +38,9 @@ function workload(group, kind, progressOf) {
  */
 function readWorkload(object, resource, progress) {
   const { metadata, spec } = object;
-  /** @type {Json[]} */
-  const containers = (spec.jobTemplate?.spec ?? spec).template.spec.containers;
+  /** @type {{containers: Json[], initContainers?: Json[]}} */
+  const { containers, initContainers = [] } = (spec.jobTemplate?.spec ?? spec).template.spec;
+  const sidecars = initContainers.filter((it) => it.restartPolicy === 'Always');
   const owner = controllerOf(object);
   return {
     ...readMetadata(object),
@@ -50,7 +51,7 @@ function readWorkload(object, resource, progress) {
     cronJob: owner?.kind === 'CronJob' ? `cronjobs/${owner.name}` : '',
     /** The Compose project or larger application that the workload belongs to. */
     partOf: String(metadata.labels?.['app.kubernetes.io/part-of'] ?? ''),
-    images: containers.map(({ image }) => String(image)),
+    images: [...containers, ...sidecars].map(({ image }) => String(image)),
     schedule: String(spec.schedule ?? ''),
   };
 }

@@ -69,7 +69,12 @@ function containerTable(pod) {
   const columns = [
     {
       title: 'Name',
-      cell: (it) => [h('span.strong', it.name), it.isInit && h('span.tag', 'init'), h('p.sub', it.image)],
+      cell: (it) => [
+        h('span.strong', it.name),
+        it.isInit && h('span.tag', 'init'),
+        it.isEphemeral && h('span.tag', 'ephemeral'),
+        h('p.sub', it.image),
+      ],
     },
     {
       title: 'Status',
