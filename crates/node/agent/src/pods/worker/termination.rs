@@ -119,7 +119,8 @@ impl Worker {
 
     /// Starts to stop all running containers, and returns their ids.
     fn stop_running(&mut self) -> Vec<String> {
-        let grace_s = self.pod.grace_seconds();
+        // A node that is short of resources or shuts down cannot wait for a deletion either.
+        let grace_s = self.pod.grace_seconds().min(self.state.eviction_grace_s.unwrap_or(u64::MAX));
         let running: Vec<(String, String)> = self
             .containers
             .running()

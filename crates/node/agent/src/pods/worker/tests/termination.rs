@@ -120,3 +120,14 @@ async fn pod_runs_until_its_last_sidecar_has_exited() {
     assert!(rig.fake.running("kontiki_beside").is_none());
     assert_eq!(rig.phase(), "Succeeded");
 }
+
+#[tokio::test(start_paused = true)]
+async fn eviction_shortens_the_grace_period_of_a_deletion() {
+    let mut rig = Rig::running().await;
+    rig.fake.set_ignores_sigterm(true);
+    rig.delete(3600);
+    rig.advance(2 * SECOND).await;
+    rig.evict("memory");
+    rig.advance(3 * SECOND).await;
+    assert!(rig.worker.is_finished(), "{:?}", rig.fake.calls());
+}
