@@ -89,6 +89,8 @@ struct CachedObject {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct ChangedResources {
     pub pods: bool,
+    /// A pod was seen to be deleted, as opposed to missing from a complete assignment.
+    pub deleted_pods: bool,
     /// ConfigMaps, secrets, or claims and their volumes.
     pub config: bool,
     pub services: bool,
@@ -134,6 +136,7 @@ impl ObjectCache {
             *traffic = TrafficDelta { complete, ..TrafficDelta::default() };
             changed = ChangedResources {
                 pods: true,
+                deleted_pods: false,
                 config: true,
                 services: true,
                 nodes: true,
@@ -162,6 +165,7 @@ impl ObjectCache {
             }
             changed.add(&resource);
             let is_pod = resource == resources::PODS && !change.object_json.is_empty();
+            changed.deleted_pods |= resource == resources::PODS && !is_pod && !complete;
             let pod = is_pod.then(|| {
                 let key = (resource.clone(), change.namespace.clone(), change.name.clone());
                 let previous =

@@ -43,6 +43,9 @@ const RELIST_GAP: Duration = Duration::from_millis(100);
 /// Pause before subscribing to engine events again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
+/// The grace period of a pod that is deleted by force, as with a kubelet.
+const FORCED_GRACE_S: i64 = 1;
+
 pub struct PodManager {
     deps: Arc<WorkerDeps>,
     workers: Mutex<BTreeMap<String, WorkerHandle>>,
@@ -65,6 +68,20 @@ struct WorkerHandle {
     mailbox: Arc<Mailbox>,
     pod: Arc<Pod>,
     task: JoinHandle<()>,
+}
+
+impl WorkerHandle {
+    /// Hurries the termination of a pod that has just left the API. If the pod still runs, it was
+    /// deleted by force, and its replacement may already be starting.
+    fn shorten_grace_period(&self) {
+        // An orphan, which is only known from its containers' labels, has no spec.
+        let was_assigned = !self.was_removed && self.pod.spec.is_some() && !is_static(&self.pod);
+        if was_assigned && self.pod.grace_seconds() > 0 {
+            let mut pod = Pod::clone(&self.pod);
+            pod.metadata.deletion_grace_period_seconds = Some(FORCED_GRACE_S);
+            self.mailbox.pod(Arc::new(pod));
+        }
+    }
 }
 
 enum Admission {
@@ -100,6 +117,9 @@ impl PodManager {
             let desired = self.deps.cache.desired_pods();
             for (uid, entry) in workers.iter_mut() {
                 if !desired.contains_key(uid) {
+                    if changed.deleted_pods {
+                        entry.shorten_grace_period();
+                    }
                     entry.was_removed = true;
                     entry.mailbox.removed();
                 }

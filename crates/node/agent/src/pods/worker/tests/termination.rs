@@ -1,6 +1,9 @@
 //! Pod termination: deletion, eviction, deadlines, and the order of sidecars.
 
+use kontiki_base::resources;
+
 use super::*;
+use crate::pods::PodManager;
 
 #[tokio::test(start_paused = true)]
 async fn deletion_sends_sigterm_then_sigkill_and_removes_containers() {
@@ -130,4 +133,28 @@ async fn eviction_shortens_the_grace_period_of_a_deletion() {
     rig.evict("memory");
     rig.advance(3 * SECOND).await;
     assert!(rig.worker.is_finished(), "{:?}", rig.fake.calls());
+}
+
+#[tokio::test(start_paused = true)]
+async fn forced_deletion_skips_the_grace_period_but_a_missed_one_does_not() {
+    let mut rig = Rig::running().await;
+    rig.fake.set_ignores_sigterm(true);
+    let pods = PodManager::new(Arc::clone(&rig.agent.workers));
+    let events = spawn(TaskKind::Agent, Arc::clone(&pods).forward_engine_events());
+    let change = |name: &str| {
+        let mut pod = one_container(json!({}));
+        pod["metadata"] = json!({"name": name, "namespace": "default", "uid": name});
+        testing::change(resources::PODS, "default", name, name, &pod)
+    };
+    pods.assigned(rig.agent.cache.apply(true, vec![change("missed"), change("forced")]));
+    rig.advance(SECOND).await;
+    assert!(rig.fake.running("kontiki_main_forced").is_some());
+    pods.assigned(rig.agent.cache.apply(true, vec![change("forced")]));
+    let mut removal = change("forced");
+    removal.object_json.clear();
+    pods.assigned(rig.agent.cache.apply(false, vec![removal]));
+    rig.advance(3 * SECOND).await;
+    assert!(rig.fake.running("kontiki_main_forced").is_none());
+    assert!(rig.fake.running("kontiki_main_missed").is_some());
+    events.abort();
 }
