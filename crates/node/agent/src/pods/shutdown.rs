@@ -62,7 +62,8 @@ async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
         };
         pods.evict(pod.uid(), eviction);
     }
-    while all().next().is_some() && Instant::now() < deadline {
+    // A pod unmounts its volumes after it has ended, through CSI drivers that are critical pods.
+    while (all().next().is_some() || pods.is_evicting()) && Instant::now() < deadline {
         tokio::time::sleep(POLL).await;
     }
 }
@@ -71,4 +72,36 @@ async fn is_system_stopping() -> bool {
     let output = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
     let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, output).await;
     matches!(output, Ok(Ok(answer)) if answer.stdout.trim_ascii() == b"stopping")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+
+    use kontiki_base::task::{TaskKind, spawn};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::pods::WorkerHandle;
+    use crate::pods::worker::mailbox::Mailbox;
+
+    #[tokio::test(start_paused = true)]
+    async fn critical_pods_stay_until_the_others_have_released_their_volumes() {
+        let agent = crate::testing::agent_in(None);
+        let pods = PodManager::new(Arc::clone(&agent.workers));
+        let mailbox = Arc::new(Mailbox::default());
+        let unmounting = WorkerHandle {
+            was_removed: false,
+            is_evicted: true,
+            mailbox: Arc::clone(&mailbox),
+            pod: Arc::default(),
+            task: spawn(TaskKind::PodWorker, std::future::pending::<()>()),
+        };
+        pods.workers.lock().insert("u1".to_owned(), unmounting);
+        let mut terminating = pin!(terminate(&pods, 20, false));
+        assert!(timeout(10 * POLL, &mut terminating).await.is_err());
+        mailbox.set_settled();
+        timeout(10 * POLL, terminating).await.unwrap();
+    }
 }
