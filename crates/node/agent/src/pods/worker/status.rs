@@ -345,7 +345,7 @@ fn conditions(
     containers: &[ContainerStatus],
 ) -> Vec<PodCondition> {
     let mut list = Conditions { inputs, ours: Vec::new() };
-    list.set("PodReadyToStartContainers", inputs.connected, None);
+    list.set("PodReadyToStartContainers", inputs.connected, missing_sandbox(inputs));
 
     let waiting_inits = incomplete(inits, inputs.pod);
     let over = phase == PodPhase::Succeeded;
@@ -390,6 +390,17 @@ fn conditions(
         list.set("DisruptionTarget", true, Some(cause));
     }
     list.ours
+}
+
+/// Why the pod has no usable sandbox, in the kubelet's words.
+fn missing_sandbox(inputs: &StatusInputs<'_>) -> Option<(&'static str, Option<String>)> {
+    let message = match inputs.containers.sandbox() {
+        _ if inputs.connected => return None,
+        None => "no pod sandbox exists",
+        Some(sandbox) if sandbox.state.is_running() => "pod sandbox has no IP address",
+        Some(_) => "pod sandbox is not ready",
+    };
+    Some(("PodSandboxNotReady", Some(message.to_owned())))
 }
 
 fn is_resizing(inputs: &StatusInputs<'_>) -> bool {

@@ -158,3 +158,20 @@ async fn running_init_container_is_neither_ready_nor_complete() {
     let initialized = conditions.find(|it| it.type_ == "Initialized").unwrap();
     assert_eq!(initialized.message.unwrap(), "containers with incomplete status: [busy beside]");
 }
+
+#[tokio::test(start_paused = true)]
+async fn condition_says_why_the_sandbox_is_not_ready() {
+    let cause = |rig: &Rig| {
+        let mut all = rig.status().conditions.unwrap().into_iter();
+        let condition = all.find(|it| it.type_ == "PodReadyToStartContainers").unwrap();
+        condition.reason.zip(condition.message)
+    };
+    let mut rig = Rig::new(pod_of("Never", &[], &["main"])).await;
+    rig.advance(SECOND).await;
+    assert_eq!(cause(&rig), None);
+    rig.fake.finish("kontiki_main", 0);
+    rig.advance(SECOND).await;
+    let (reason, message) = cause(&rig).unwrap();
+    assert_eq!(reason, "PodSandboxNotReady");
+    assert_eq!(message, "pod sandbox is not ready");
+}
