@@ -33,6 +33,8 @@ enum Error {
     SeveralDocuments,
     #[error("expected apiVersion v1 and kind Pod")]
     NotAPod,
+    #[error("static pods may not reference resourceclaims; remove spec.resourceClaims")]
+    ResourceClaims,
     /// Holds the API server's validation message.
     #[error("{0}")]
     Invalid(String),
@@ -92,6 +94,10 @@ fn pod(kind: &Kind, node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Resu
         return Err(Error::NotAPod);
     }
     kind.prune(&mut value).map_err(Error::Invalid)?;
+    // No scheduler reserves a claim for a static pod, so the pod would wait forever.
+    if value["spec"]["resourceClaims"].as_array().is_some_and(|claims| !claims.is_empty()) {
+        return Err(Error::ResourceClaims);
+    }
     let mut hash = Sha256::new();
     for part in [node_name, path, &value.to_string()] {
         hash.update(part.as_bytes());
@@ -163,5 +169,11 @@ mod tests {
             let error = pod(&KIND, "n1", "p", text).unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn manifest_may_not_reference_a_resource_claim() {
+        let text = format!("{WEB}  resourceClaims: [{{name: gpu, resourceClaimName: other}}]\n");
+        assert!(matches!(pod(&KIND, "n1", "p", text), Err(Error::ResourceClaims)));
     }
 }
