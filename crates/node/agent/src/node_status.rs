@@ -276,11 +276,12 @@ fn largest(mut images: Vec<Image>) -> Vec<Image> {
 
 /// Quantities in canonical form, so that they do not change when others write the object.
 fn resources(amount: &Capacity) -> Value {
-    let bytes = |size: u64| Quantity::from_units(size.cast_signed(), Format::BinarySi).to_string();
+    let bytes =
+        |size: u64, format: Format| Quantity::from_units(size.cast_signed(), format).to_string();
     json!({
         "cpu": Quantity::from_milli(amount.cpu_milli.cast_signed()).to_string(),
-        "memory": bytes(amount.memory_bytes),
-        "ephemeral-storage": bytes(amount.ephemeral_storage_bytes),
+        "memory": bytes(amount.memory_bytes, Format::BinarySi),
+        "ephemeral-storage": bytes(amount.ephemeral_storage_bytes, Format::DecimalSi),
         "pods": Quantity::from_units(amount.pods.into(), Format::DecimalSi).to_string(),
     })
 }
@@ -397,5 +398,12 @@ mod tests {
         assert_eq!(true_conditions().await, ["Ready"]);
         status.assignments_stall.send_replace(Some("stalled".into()));
         assert_eq!(true_conditions().await, ["Ready", ASSIGNMENTS_CONDITION]);
+    }
+
+    #[test]
+    fn memory_is_binary_and_ephemeral_storage_decimal() {
+        let reported = resources(&crate::testing::default_node_info().capacity);
+        assert_eq!(reported["memory"], "1Gi");
+        assert_eq!(reported["ephemeral-storage"], "1073741824");
     }
 }
