@@ -100,11 +100,15 @@ pub struct Usage {
     pub sent: Vec<PodTraffic>,
     /// Empty unless disk usage was requested.
     pub volumes: Vec<VolumeUsage>,
+    /// The swap that the machine uses; 0 until [`Self::read_accounting`] has run.
+    pub swap_bytes: u64,
 }
 
 impl Usage {
-    /// Adds the paths of the cgroups, and the counters that only `/metrics/cadvisor` needs.
+    /// Adds the paths of the cgroups, and the counters that only Prometheus' endpoints need.
     pub fn read_accounting(&mut self) {
+        self.swap_bytes =
+            machine::memory_bytes("SwapTotal").saturating_sub(machine::memory_bytes("SwapFree"));
         for container in &mut self.containers {
             container.accounting = accounting::of_container(&container.id, container.pid);
         }
@@ -214,6 +218,7 @@ async fn measure(node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
         containers,
         sent: pods,
         volumes: Vec::new(),
+        swap_bytes: 0,
     })
 }
 

@@ -56,7 +56,10 @@ impl HttpApi {
             Err(error) => return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
         };
         match path {
-            "/metrics/resource" => respond(StatusCode::OK, PROMETHEUS, metrics::resource(&usage)),
+            "/metrics/resource" => {
+                usage.read_accounting();
+                respond(StatusCode::OK, PROMETHEUS, metrics::resource(&usage))
+            }
             "/metrics/cadvisor" => {
                 let mut usage = self.with_disks_unless_slow(usage).await;
                 usage.read_accounting();

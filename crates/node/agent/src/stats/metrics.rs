@@ -78,6 +78,21 @@ const SWAP: &[Metric<Accounting>] = metrics! {
         => |it| it.swap_bytes.to_string(),
 };
 
+const NODE_SWAP: &[Metric<u64>] = metrics! {
+    gauge "node_swap_usage_bytes" "Swap that the node uses, in bytes."
+        => |it| it.to_string(),
+};
+
+const POD_SWAP: &[Metric<u64>] = metrics! {
+    gauge "pod_swap_usage_bytes" "Swap that the pod uses, in bytes."
+        => |it| it.to_string(),
+};
+
+const CONTAINER_SWAP: &[Metric<Accounting>] = metrics! {
+    gauge "container_swap_usage_bytes" "Swap that the container uses, in bytes."
+        => |it| it.swap_bytes.to_string(),
+};
+
 const BLOCK_DEVICES: &[Metric<DeviceIo>] = metrics! {
     counter "container_fs_reads_total" "Completed reads from a block device."
         => |it| it.reads.to_string(),
@@ -127,6 +142,7 @@ pub fn resource(usage: &Usage) -> String {
     let mut text = String::new();
     let node = (String::new(), usage.node.at_ms, &usage.node);
     add(&mut text, NODE, [node]);
+    add(&mut text, NODE_SWAP, [(String::new(), usage.node.at_ms, &usage.swap_bytes)]);
     let containers = usage.containers.iter().map(|it| {
         let labels = format!(
             "{{container={:?},namespace={:?},pod={:?}}}",
@@ -134,20 +150,25 @@ pub fn resource(usage: &Usage) -> String {
         );
         (labels, it.used.at_ms, it)
     });
-    add(&mut text, CONTAINERS, containers);
-    let mut pods: BTreeMap<(&str, &str), CpuMemoryUsage> = BTreeMap::new();
+    add(&mut text, CONTAINERS, containers.clone());
+    let accounted =
+        containers.filter_map(|(labels, at_ms, it)| Some((labels, at_ms, it.accounting.as_ref()?)));
+    add(&mut text, CONTAINER_SWAP, accounted);
+    let mut pods: BTreeMap<(&str, &str), (CpuMemoryUsage, u64)> = BTreeMap::new();
     for container in &usage.containers {
         let (namespace, pod, used) = (&container.namespace, &container.pod, container.used);
-        let total = pods.entry((namespace.as_str(), pod.as_str())).or_default();
+        let (total, swap_bytes) = pods.entry((namespace.as_str(), pod.as_str())).or_default();
         total.at_ms = total.at_ms.max(used.at_ms);
         total.cpu_ns += used.cpu_ns;
         total.working_set_bytes += used.working_set_bytes;
+        *swap_bytes += container.accounting.as_ref().map_or(0, |it| it.swap_bytes);
     }
-    let pods = pods.iter().map(|((namespace, pod), used)| {
+    let pods = pods.iter().map(|((namespace, pod), total)| {
         let labels = format!("{{namespace={namespace:?},pod={pod:?}}}");
-        (labels, used.at_ms, used)
+        (labels, total.0.at_ms, total)
     });
-    add(&mut text, PODS, pods);
+    add(&mut text, PODS, pods.clone().map(|(labels, at_ms, (used, _))| (labels, at_ms, used)));
+    add(&mut text, POD_SWAP, pods.map(|(labels, at_ms, (_, swap))| (labels, at_ms, swap)));
     text
 }
 
@@ -329,6 +350,24 @@ mod tests {
             "node_cpu_usage_seconds_total 1.500000000 0",
             "container_memory_working_set_bytes{container=\"main\",namespace=\"a\",pod=\"web\"} 0 0",
             "pod_memory_working_set_bytes{namespace=\"a\",pod=\"web\"} 0 0",
+        ] {
+            assert!(text.lines().any(|it| it == line), "{line} in {text}");
+        }
+    }
+
+    #[test]
+    fn resource_metrics_include_swap() {
+        let container = |name: &str, swap_bytes: u64| ContainerUsage {
+            container: name.into(),
+            accounting: Some(Accounting { swap_bytes, ..Accounting::default() }),
+            ..ContainerUsage::default()
+        };
+        let containers = vec![container("a", 1), container("b", 2)];
+        let text = resource(&Usage { containers, swap_bytes: 7, ..Usage::default() });
+        for line in [
+            "node_swap_usage_bytes 7 0",
+            r#"pod_swap_usage_bytes{namespace="",pod=""} 3 0"#,
+            r#"container_swap_usage_bytes{container="b",namespace="",pod=""} 2 0"#,
         ] {
             assert!(text.lines().any(|it| it == line), "{line} in {text}");
         }
