@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use kontiki_apimachinery::quantity::{self, cpu_milli, memory_bytes};
 
+use super::container_resources::limit_of;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, entries};
 
@@ -84,23 +85,26 @@ fn lines<'a>(map: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     map.map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>().join("\n")
 }
 
-/// The value of a `resourceFieldRef`, divided and rounded up. Limits default to the node's
-/// allocatable resources.
+/// The value of a `resourceFieldRef`, divided and rounded up. A limit that is missing or zero
+/// defaults to the pod's, and then to the node's allocatable resources.
 pub fn resource(
     node: &NodeInfo,
+    pod: &Pod,
     container: &Container,
     selector: &ResourceFieldSelector,
 ) -> Result<String, Error> {
-    let resources = container.resources.as_ref();
     let (kind, name) = selector.resource.split_once('.').unwrap_or(("", ""));
-    let amounts = match kind {
-        "limits" => resources.and_then(|it| it.limits.as_ref()),
-        "requests" => resources.and_then(|it| it.requests.as_ref()),
+    let given = match kind {
+        "limits" => [&container.resources, &pod.spec().resources]
+            .into_iter()
+            .filter_map(|resources| limit_of(resources, name))
+            .find(|limit| !matches!(cpu_milli(&limit.0), Ok(0))),
+        "requests" => container.resources.as_ref().and_then(|it| it.requests.as_ref()?.get(name)),
         _ => return Err(Error::UnsupportedResource(selector.resource.clone())),
     };
     let allocatable = &node.allocatable;
     let is_limit = kind == "limits";
-    let amount = match (name, amounts.and_then(|all| all.get(name))) {
+    let amount = match (name, given) {
         ("cpu", Some(amount)) => cpu_milli(&amount.0)?,
         ("cpu", None) if is_limit => i128::from(allocatable.cpu_milli),
         (_, Some(amount)) => memory_bytes(&amount.0)? * 1000,
@@ -152,10 +156,30 @@ mod tests {
         let value = |resource: &str, divisor: &str| {
             let selector = serde_json::json!({"resource": resource, "divisor": divisor});
             let selector = serde_json::from_value(selector).unwrap();
-            super::resource(&node, &Container::default(), &selector).unwrap()
+            super::resource(&node, &Pod::default(), &Container::default(), &selector).unwrap()
         };
         assert_eq!(value("limits.cpu", "1m"), "1500");
         assert_eq!(value("limits.memory", "1Mi"), "512");
         assert_eq!(value("requests.cpu", "1m"), "0");
+    }
+
+    #[test]
+    fn missing_and_zero_limits_default_to_those_of_the_pod() {
+        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {
+            "resources": {"limits": {"cpu": "1", "memory": "300"}},
+            "containers": [
+                {"name": "none"},
+                {"name": "zero", "resources": {"limits": {"memory": "0"}}},
+                {"name": "own", "resources": {"limits": {"memory": "100"}}},
+            ],
+        }}))
+        .unwrap();
+        let node = crate::testing::default_node_info();
+        let value = |idx: usize, name: &str| {
+            let selector = ResourceFieldSelector { resource: name.into(), ..Default::default() };
+            resource(&node, &pod, &pod.spec().containers[idx], &selector).unwrap()
+        };
+        assert_eq!([0, 1, 2].map(|idx| value(idx, "limits.memory")), ["300", "300", "100"]);
+        assert_eq!(value(2, "limits.cpu"), "1");
     }
 }

@@ -133,7 +133,8 @@ impl Builder<'_> {
         if let Some(reference) = &source.resource_field_ref {
             let name = reference.container_name.as_deref();
             let named = name.and_then(|name| self.pod.container(name));
-            return Ok(Some(resource(self.node, named.unwrap_or(self.container), reference)?));
+            let container = named.unwrap_or(self.container);
+            return Ok(Some(resource(self.node, self.pod, container, reference)?));
         }
         if let Some(it) = &source.config_map_key_ref {
             return self.key(ObjectKind::ConfigMap, &it.name, &it.key, it.optional);

@@ -198,7 +198,7 @@ impl<'a> Projection<'a> {
                     let name = reference.container_name.as_deref().unwrap_or("");
                     let container =
                         self.pod.container(name).ok_or(Error::UnknownContainer(name.to_owned()))?;
-                    resource(&self.volumes.node, container, reference)?
+                    resource(&self.volumes.node, self.pod, container, reference)?
                 }
                 (None, None) => String::new(),
             };
