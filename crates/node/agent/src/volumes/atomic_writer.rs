@@ -48,7 +48,8 @@ pub fn has_written(root: &Path) -> bool {
 pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     let current = root.join(CURRENT);
     if is_current(&current, files) {
-        return Ok(());
+        // An earlier write may have been interrupted between the switch and the links.
+        return link_names(root);
     }
     make_dir(root, 0o755)?;
     let old = fs::read_link(&current).ok();
@@ -238,5 +239,15 @@ mod tests {
         for unchanged in [".", "missing", "../conf.d", "/conf.d"] {
             assert_eq!(pin(unchanged), unchanged);
         }
+    }
+
+    #[test]
+    fn links_of_an_interrupted_write_are_completed() {
+        let root = TempDir::new();
+        let files = Files::from([("token".into(), File::new("one", 0o644))]);
+        write(&root, &files, None).unwrap();
+        fs::remove_file(root.join("token")).unwrap();
+        write(&root, &files, None).unwrap();
+        assert_eq!(fs::read(root.join("token")).unwrap(), b"one");
     }
 }
