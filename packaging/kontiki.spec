@@ -12,14 +12,13 @@ Release: 1
 Summary: @SUMMARY@
 License: Apache-2.0
 AutoReqProv: no
-Requires: glibc >= @GLIBC@
-# Not Docker Engine: Red Hat's repositories would answer with Podman.
-Recommends: ca-certificates, iproute, iptables, nftables
+Requires: glibc >= @GLIBC@, nftables
+Recommends: ca-certificates
 
 %description
 One binary runs a highly available cluster on a laptop or on many machines.
 The package starts nothing: run "kontiki up" or "kontiki install".
-Only nodes need Docker Engine and the network tools.
+Nodes run pods with Docker Engine or with the built-in containerd.
 
 %install
 cp -a "%{files_dir}/usr" "%{buildroot}/"

@@ -1,5 +1,5 @@
-# Makes the release files of a binary. Sourced by scripts/release, which sets ARCH, MACHINE, VERSION, WORK and OUT, and has put
-# the stripped binary at $WORK/usr/bin/kontiki.
+# Makes the release files of a binary. Sourced by scripts/release, which sets ARCH, MACHINE, VERSION, RUNTIME, WORK and OUT, and
+# has put the stripped binary at $WORK/usr/bin/kontiki.
 # shellcheck shell=bash disable=SC2153
 
 SUMMARY="Container orchestrator that speaks the Kubernetes API"
@@ -14,7 +14,8 @@ stage_files() {
     run_kontiki completion fish >"$usr/share/fish/vendor_completions.d/kontiki.fish"
     install -D -m 644 -t "$usr/share/doc/kontiki" "$ROOT"/{README.md,CHANGELOG.md,LICENSE}
     install -D -m 644 -t "$usr/share/doc/kontiki/examples" "$ROOT"/cluster-configs/*.toml "$ROOT/crates/bin/kontiki/samples/app.yaml"
-    third_party_licenses | gzip -n >"$usr/share/doc/kontiki/THIRD-PARTY-LICENSES.gz"
+    { third_party_licenses; runtime_licenses; } | gzip -n >"$usr/share/doc/kontiki/THIRD-PARTY-LICENSES.gz"
+    [ -z "$RUNTIME" ] || install -m 644 "$RUNTIME/files/manifest.json" "$usr/share/doc/kontiki/runtime-manifest.json"
     chmod -R u=rwX,go=rX "$usr"
 }
 
@@ -33,6 +34,17 @@ third_party_licenses() {
         find "${folder%/*}" -maxdepth 3 -type f \( -iname 'licen[cs]e*' -o -iname 'copying*' -o -iname 'notice*' \) -print0 |
             sort -z | xargs -0 -r cat
     done
+}
+
+# The licence files of the built-in runtime.
+runtime_licenses() {
+    local name title
+    [ -n "$RUNTIME" ] || return 0
+    jq --raw-output '.components[] | "\(.name) \(.name)-\(.version): \(.license), from \(.package)"' "$RUNTIME/files/manifest.json" |
+        while read -r name title; do
+            printf '\n======== %s\n\n' "$title"
+            find "$RUNTIME/files/licenses/$name" -type f -print0 | sort -z | xargs -0 cat
+        done
 }
 
 # Copies the staged files into a package's root, with units that name the package's binary.

@@ -1,0 +1,126 @@
+# The archive of the built-in container runtime: containerd, its shim, ctr, runc and libseccomp. Sourced after env.sh.
+# shellcheck shell=bash
+
+# Ends a binary that has the archive appended; crates/node/containerd/src/archive.rs describes the format.
+RUNTIME_MAGIC=kontiki-runtime1
+
+# Prints "NAME-VERSION-BUILD SHA256" of conda-forge's runc and libseccomp for an architecture, or nothing if none are pinned.
+# Debian 12's runc has no idmapped mounts, and later ones need a newer C library than a release may.
+runtime_pins() {
+    case $1 in
+        amd64)
+            echo runc-1.4.1-hc050d84_0 6966bf948a415cb97c4858720245dfe7083d9ecbd3a5260671bb65f92c891250
+            echo libseccomp-2.6.0-hb03c661_0 5702c323cc6e1b9327f4f2aad32269301a4189944cdc847ee3ac9d6f96694d24
+            ;;
+    esac
+}
+
+# Sets KONTIKI_RUNTIME_BUNDLE to the archive, which a binary without an appended one uses, and KONTIKI_CONTAINERD to a folder with its
+# programs.
+need_runtime_bundle() {
+    local folder
+    folder=$(runtime_folder "$(dpkg --print-architecture)") || exit
+    export KONTIKI_RUNTIME_BUNDLE=$folder/runtime.tar.zst KONTIKI_CONTAINERD=$folder/files/bin
+}
+
+# runtime_folder ARCH: prints the cached folder of the archive, and builds it first if this file has changed.
+runtime_folder() {
+    local folder
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/runtime-$1-$(sha256sum <"${BASH_SOURCE[0]}" | cut -c 1-8)
+    if [ ! -e "$folder/complete" ]; then
+        mkdir -p "${folder%/*}"
+        # A shell of its own, because `set -e` has no effect in a command whose status is tested.
+        # shellcheck disable=SC2016 # That shell expands them.
+        flock "${folder%/*}/runtime.lock" bash -euo pipefail -O inherit_errexit -c \
+            '. "$1/env.sh"; . "$1/portable.sh"; . "$1/runtime.sh"; build_runtime "$2" "$3"' runtime-bundle "$ROOT/scripts/lib" "$1" "$folder" >&2 ||
+            return
+    fi
+    echo "$folder"
+}
+
+# build_runtime ARCH FOLDER
+build_runtime() {
+    local arch=$1 folder=$2 work=$2/work files=$2/files package sha256 program needs library_path
+    [ ! -e "$folder/complete" ] || return 0
+    [ -n "$(runtime_pins "$arch")" ] || die "no build of runc is pinned for $arch; add one to scripts/lib/runtime.sh"
+    need_packages binutils ca-certificates curl debian-archive-keyring jq unzip zstd
+    say "building the archive of containerd and runc for $arch"
+    umask 022
+    rm -rf "$folder"
+    mkdir -p "$work" "$files"/{bin,lib,licenses}
+    add_containerd "$arch" "$work" "$files" >"$work/components"
+    while read -r package sha256; do
+        add_conda_package "$arch" "$work" "$files" "$package" "$sha256" >>"$work/components"
+    done < <(runtime_pins "$arch")
+    install -m 755 "$work/runc/bin/runc" "$files/bin/"
+    install -m 644 "$work/libseccomp/lib/libseccomp.so.2" "$files/lib/"
+    for program in "$files"/{bin,lib}/*; do
+        needs=$(unportable_needs "$program" | sed -E '/ lib(seccomp|resolv|pthread)\.so\.[0-9]$/d')
+        [ -z "$needs" ] || die "${program##*/} needs more than glibc $OLDEST_GLIBC: $needs"
+    done
+
+    # runc starts a copy of itself that has no path, so it cannot find libseccomp by $ORIGIN. Whoever unpacks it overwrites this long
+    # search path with the real one.
+    library_path=$(LC_ALL=C readelf --dynamic "$files/bin/runc" | sed -n 's/.*(RPATH).*\[\(.*\)\]$/\1/p')
+    [ ${#library_path} -ge 255 ] || die "runc has no long RPATH that could be overwritten"
+    (cd "$files" && sha256sum bin/* lib/*) |
+        jq --raw-input --null-input --slurpfile components "$work/components" --arg architecture "$arch" --arg path "$library_path" \
+            '{$architecture, $components, files: ([inputs | {(.[66:]): .[:64]}] | add), libraryPathPlaceholder: $path}' >"$files/manifest.json"
+    chmod -R u=rwX,go=rX "$files"
+    # The manifest comes first, so that `kontiki version` does not have to decompress the rest.
+    tar -C "$files" --create --sort=name --mtime=@1 --owner=0 --group=0 --numeric-owner manifest.json licenses lib bin |
+        zstd --quiet -15 -T0 >"$folder/runtime.tar.zst"
+
+    [ $((${#files} + 4)) -le ${#library_path} ] || die "the path $files is too long for runc's RPATH"
+    OLD=$library_path NEW=$files/lib perl -0777 -pi -e 's/\Q$ENV{OLD}\E/pack("a" . length($ENV{OLD}), $ENV{NEW})/ge' "$files/bin/runc"
+    rm -r "$work"
+    touch "$folder/complete"
+}
+
+# add_containerd ARCH WORK FILES: adds Debian sid's programs, and prints their entry of the manifest. No version is pinned, because sid
+# only keeps its latest; apt verifies the package, and the machine's own packages are not affected.
+add_containerd() {
+    local apt=$2/apt unpacked=$2/containerd options version
+    mkdir -p "$apt/lists/partial" "$3/licenses/containerd"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" >"$apt/sources.list"
+    options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
+        -o Dir::State::status=/dev/null -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root
+        -o APT::Architecture="$1" -o APT::Architectures="$1")
+    apt-get "${options[@]}" --error-on=any update >&2
+    (cd "$apt" && apt-get "${options[@]}" download containerd >&2)
+    version=$(dpkg-deb --field "$apt"/containerd_*.deb Version)
+    [[ $version = 2.* ]] || die "Debian sid has containerd $version, but Kontiki writes the config of version 2"
+    dpkg-deb -x "$apt"/containerd_*.deb "$unpacked"
+    install -m 755 -t "$3/bin" "$unpacked"/usr/bin/{containerd,containerd-shim-runc-v2,ctr}
+    cp "$unpacked"/usr/share/doc/containerd/{copyright,NOTICE} /usr/share/common-licenses/Apache-2.0 "$3/licenses/containerd/"
+    dpkg-deb --field "$apt"/containerd_*.deb Static-Built-Using | sed 's/, /\n/g' >"$3/licenses/containerd/linked-debian-packages"
+    runtime_component containerd "${version%%[+~-]*}" Apache-2.0 "Debian containerd_${version}_$1.deb" "$apt"/containerd_*.deb
+}
+
+# add_conda_package ARCH WORK FILES PACKAGE SHA256: unpacks a package into WORK/NAME, adds its licences, and prints its entry.
+add_conda_package() {
+    local name=${4%%-*} file=$2/$4.conda platform=linux-64 part version license
+    [ "$1" = amd64 ] || platform=linux-aarch64
+    curl --fail --silent --show-error --location --retry 3 --output "$file" "https://conda.anaconda.org/conda-forge/$platform/$4.conda"
+    sha256sum --check --status <<<"$5  $file" || die "$4.conda does not have the pinned checksum"
+    mkdir "$2/$name"
+    for part in pkg info; do
+        unzip -p "$file" "$part-$4.tar.zst" | tar -C "$2/$name" --zstd --no-same-owner -x
+    done
+    (cd "$2/$name/info/licenses" && find . -type f \( -iname 'licen[cs]e*' -o -iname 'copying*' -o -iname 'notice*' \) \
+        -exec install -D -m 644 {} "$3/licenses/$name/{}" \;)
+    read -r version license < <(jq --raw-output '"\(.version) \(.license)"' "$2/$name/info/index.json")
+    runtime_component "$name" "$version" "$license" "conda-forge $platform/$4.conda" "$file"
+}
+
+# runtime_component NAME VERSION LICENSE PACKAGE FILE
+runtime_component() {
+    jq --null-input --arg name "$1" --arg version "$2" --arg license "$3" --arg package "$4" --arg sha256 "$(sha256sum <"$5" | cut -c 1-64)" \
+        '$ARGS.named'
+}
+
+# append_runtime BINARY ARCHIVE: strip a binary before this, because stripping drops the archive.
+append_runtime() {
+    ! tail -c ${#RUNTIME_MAGIC} "$1" | cmp -s - <(printf %s "$RUNTIME_MAGIC") || die "$1 already carries a runtime"
+    { cat "$2" && printf '%s%016x%s' "$(sha256sum <"$2" | cut -c 1-64)" "$(stat -L -c %s "$2")" "$RUNTIME_MAGIC"; } >>"$1"
+}
