@@ -1,0 +1,196 @@
+//! Removes what a node's containerd has put on the machine, without its help.
+//!
+//! After the agent has removed its pods, only containerd and its files are left. The other steps
+//! are for a containerd that no longer starts, and for containers that others have created.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use std::{fs, io};
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+use serde::Deserialize;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::config::DEFAULT_HANDLER;
+use crate::error::{Error, cannot};
+use crate::host::Host;
+use crate::paths::{self, Paths};
+use crate::process::Process;
+use crate::{archive, daemon, programs, standard_socket};
+
+const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
+const MOUNTS: &str = "/proc/self/mounts";
+/// How the network namespaces that containerd creates for sandboxes begin.
+const NETWORK_NAMESPACE_PREFIX: &str = "/var/run/netns/cni-";
+
+/// The options that the shim of runc has saved in a bundle.
+#[derive(Default, Deserialize)]
+struct ShimOptions {
+    binary_name: Option<PathBuf>,
+    root: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+struct Spec {
+    linux: Linux,
+}
+
+#[derive(Deserialize)]
+struct Linux {
+    namespaces: Vec<Namespace>,
+}
+
+#[derive(Deserialize)]
+struct Namespace {
+    path: Option<String>,
+}
+
+pub(crate) async fn run(paths: &Paths, host: &Host) -> Result<(), Error> {
+    daemon::stop(paths).await?;
+    let bundles = paths.bundles();
+    for bundle in &bundles {
+        if let Err(error) = delete_container(paths, bundle).await {
+            tracing::warn!(%error, bundle = %bundle.display(), "failed to delete a container");
+        }
+    }
+    for shim in shims(paths) {
+        shim.kill().await?;
+    }
+    for bundle in &bundles {
+        paths::remove(&shim_socket(paths, host, bundle).map_err(cannot("read", bundle))?)?;
+        for namespace in network_namespaces(bundle) {
+            unmount(&namespace)?;
+            paths::remove(&namespace)?;
+        }
+    }
+    // /run may be a symbolic link, and the kernel lists real paths.
+    let run = paths.run.canonicalize().unwrap_or_else(|_| paths.run.clone());
+    let table = fs::read(MOUNTS).map_err(cannot("read", Path::new(MOUNTS)))?;
+    for point in mount_points(&table).iter().rev() {
+        // An administrator may have mounted a disk at `root/` itself.
+        if point.parent().is_some_and(|it| it.starts_with(&run) || it.starts_with(paths.root())) {
+            unmount(point)?;
+        }
+    }
+    standard_socket::release(paths, host)?;
+    paths::remove(&paths.socket_link())?;
+    paths::remove(&paths.run)?;
+    // Folders that other nodes still use are not empty.
+    let n_removed = paths.run_and_parents().skip(1).map_while(|it| fs::remove_dir(it).ok()).count();
+    if n_removed > 0 && !host.has_own_containerd() {
+        let dir = host.standard_dir();
+        let _ = fs::remove_dir(dir.join("s"));
+        let _ = fs::remove_dir(dir);
+    }
+    Ok(())
+}
+
+/// Kills a container's processes, and removes its cgroup.
+async fn delete_container(paths: &Paths, bundle: &Path) -> io::Result<()> {
+    let (Some(id), Some(namespace)) =
+        (bundle.file_name(), bundle.parent().and_then(Path::file_name))
+    else {
+        return Ok(());
+    };
+    let options: ShimOptions = match fs::read(bundle.join("options.json")) {
+        Ok(text) => serde_json::from_slice(&text)?,
+        // The shim has not got as far as creating the container, or is another runtime's.
+        Err(_) => ShimOptions::default(),
+    };
+    let program = options.binary_name.filter(|it| it.is_absolute());
+    let root = options.root.unwrap_or_else(|| paths.handler_root(DEFAULT_HANDLER));
+    let mut command = Command::new(program.unwrap_or_else(|| paths.current().join(programs::RUNC)));
+    command.arg("--root").arg(root.join(namespace)).args(["delete", "--force"]).arg(id);
+    let output = timeout(DELETE_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
+    let output = output.await??;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+}
+
+/// The shims that this node's containerd has started.
+fn shims(paths: &Paths) -> Vec<Process> {
+    let (socket, own_uid) = (paths.socket(), nix::unistd::geteuid().as_raw());
+    let shim = |dir: &PathBuf| {
+        let pid = dir.file_name()?.to_str()?.parse().ok()?;
+        // The kernel keeps the first 15 bytes of a program's name.
+        let is_shim = fs::read(dir.join("comm")).ok()? == b"containerd-shim\n";
+        let is_own = is_shim && dir.metadata().ok()?.uid() == own_uid;
+        is_own.then(|| Process::with_flag(pid, "-address", &socket))?
+    };
+    paths::list(Path::new("/proc")).iter().filter_map(shim).collect()
+}
+
+/// Where the shim that was started for a bundle listens, as in containerd's `shim.SocketAddress`.
+fn shim_socket(paths: &Paths, host: &Host, bundle: &Path) -> io::Result<PathBuf> {
+    let mut name = paths.socket();
+    name.extend(bundle.parent().and_then(Path::file_name).into_iter().chain(bundle.file_name()));
+    Ok(host.standard_dir().join("s").join(archive::sha256(name.as_os_str().as_bytes())?))
+}
+
+fn network_namespaces(bundle: &Path) -> Vec<PathBuf> {
+    let read = || serde_json::from_slice::<Spec>(&fs::read(bundle.join("config.json")).ok()?).ok();
+    let is_containerds = |path: &String| {
+        path.strip_prefix(NETWORK_NAMESPACE_PREFIX).is_some_and(|name| !name.contains('/'))
+    };
+    read()
+        .into_iter()
+        .flat_map(|spec| spec.linux.namespaces)
+        .filter_map(|namespace| namespace.path.filter(is_containerds))
+        .map(PathBuf::from)
+        .collect()
+}
+
+fn unmount(point: &Path) -> Result<(), Error> {
+    match umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+        // It has gone with a mount above it.
+        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
+        Err(errno) => Err(cannot("unmount", point)(errno.into())),
+    }
+}
+
+/// The mount points in the text of `/proc/PID/mounts`, which escapes some bytes in octal.
+fn mount_points(table: &[u8]) -> Vec<PathBuf> {
+    let unescape = |field: &[u8]| {
+        let mut parts = field.split(|byte| *byte == b'\\');
+        let mut path = parts.next().unwrap_or_default().to_vec();
+        for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
+            path.extend(str::from_utf8(digits).ok().and_then(|it| u8::from_str_radix(it, 8).ok()));
+            path.extend(rest);
+        }
+        PathBuf::from(OsString::from_vec(path))
+    };
+    let lines = table.split(|byte| *byte == b'\n');
+    lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(1)).map(unescape).collect()
+}
+
+/// Deletes the node's folder. The id goes last, so that an interrupted purge can be repeated.
+pub(crate) fn remove_folder(paths: &Paths) -> Result<(), Error> {
+    paths::list(&paths.root()).iter().try_for_each(|path| paths::remove(path))?;
+    // This fails for a mount point, which stays.
+    let _ = fs::remove_dir(paths.root());
+    let mut entries = paths::list(&paths.folder);
+    entries.retain(|path| *path != paths.root());
+    entries.sort_by_key(|path| path.ends_with(paths::ID));
+    entries.iter().try_for_each(|path| paths::remove(path))?;
+    let _ = fs::remove_dir(&paths.folder);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_points_are_unescaped() {
+        let table = b"overlay /a\\040b/c\\134d overlay rw 0 0\nshm /run/shm tmpfs rw 0 0\n";
+        assert_eq!(mount_points(table), [Path::new("/a b/c\\d"), Path::new("/run/shm")]);
+    }
+}

@@ -1,0 +1,106 @@
+//! The built-in container runtime: the containerd and runc that a release carries. This crate
+//! unpacks them, writes containerd's config, keeps it running, and removes it.
+//!
+//! ```text
+//!  DATA/containerd/                          /run/kontiki/containerd/ID/
+//!  ├─ id              names the folder in /run   ├─ containerd.sock
+//!  ├─ programs/HASH/  an unpacked archive        ├─ config.toml, base-spec.json, containerd.pid
+//!  ├─ current         the programs in use        ├─ state/   the bundles of running containers
+//!  ├─ root/           images and snapshots       └─ runc/    runc's state
+//!  └─ containerd.log
+//! ```
+//!
+//! The id keeps the nodes of one machine apart, and sockets short whatever the data directory is.
+//! containerd outlives the agent, and the shims of pods outlive containerd, so either can be
+//! replaced without ending a container.
+//!
+//! Not here: talking to containerd (`kontiki-runtime`).
+
+mod archive;
+mod cleanup;
+mod config;
+mod daemon;
+mod error;
+mod host;
+mod paths;
+mod process;
+mod programs;
+mod standard_socket;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+pub use self::archive::{ARCHIVE_VARIABLE, Archive, Component, Manifest};
+pub use self::config::Settings;
+pub use self::daemon::Daemon;
+pub use self::error::Error;
+use self::host::Host;
+use self::paths::Paths;
+
+/// The containerd of one node.
+#[derive(Debug, Clone)]
+pub struct Containerd {
+    paths: Paths,
+    host: Host,
+}
+
+impl Containerd {
+    /// Creates the node's folder unless it exists.
+    pub fn create(data_dir: &Path) -> Result<Self, Error> {
+        let host = Host::detect();
+        Ok(Self { paths: Paths::create(data_dir, &host.run_dir)?, host })
+    }
+
+    /// `None` if the node has no folder. Changes nothing.
+    pub fn find(data_dir: &Path) -> Result<Option<Self>, Error> {
+        let host = Host::detect();
+        Ok(Paths::find(data_dir, &host.run_dir)?.map(|paths| Self { paths, host }))
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.paths.socket()
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.paths.log()
+    }
+
+    /// The manifest of the programs that were last started or selected.
+    pub fn current_manifest(&self) -> Result<Manifest, Error> {
+        programs::manifest(&self.paths.current())
+    }
+
+    /// Unpacks the archive and checks its programs and the config, without touching a running
+    /// containerd. Without an archive, the current programs stay in use, so that a build that
+    /// carries none does not leave the node without a runtime. Blocks for up to some seconds.
+    pub fn prepare(&self, archive: Option<&Archive>, settings: &Settings) -> Result<Daemon, Error> {
+        let programs = match archive {
+            Some(archive) => programs::unpack(&self.paths, archive)?,
+            None => self.paths.current().canonicalize().map_err(|_| Error::NoArchive)?,
+        };
+        Daemon::new(self.clone(), programs, settings)
+    }
+
+    /// Unpacks the archive and makes it the current one, for a binary that carries none.
+    pub fn select(&self, archive: &Archive) -> Result<(), Error> {
+        programs::select(&self.paths, &programs::unpack(&self.paths, archive)?)
+    }
+
+    /// Ends containerd. Containers keep running.
+    pub async fn stop(&self) -> Result<(), Error> {
+        daemon::stop(&self.paths).await
+    }
+
+    /// Ends containerd, kills the containers and shims that remain, and removes their mounts and
+    /// all files in `/run`. Images stay. This needs no running containerd.
+    pub async fn clean_up(&self) -> Result<(), Error> {
+        cleanup::run(&self.paths, &self.host).await
+    }
+
+    /// Like [`Self::clean_up`], and deletes the images and programs too.
+    pub async fn purge(&self) -> Result<(), Error> {
+        self.clean_up().await?;
+        cleanup::remove_folder(&self.paths)
+    }
+}

@@ -1,0 +1,186 @@
+//! Where the files of a node's containerd are, and the operations on files that the crate shares.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use kontiki_base::random::{Random as _, SystemRandom};
+
+use crate::error::{Error, cannot};
+
+const FOLDER: &str = "containerd";
+pub(crate) const ID: &str = "id";
+const ID_DIGITS: usize = 16;
+/// Below `/run`, the folder with one folder for each node.
+const NODES: &str = "kontiki/containerd";
+/// Root in a user namespace is another user, and must reach its root file system below `state/`.
+const SEARCHABLE: u32 = 0o711;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Paths {
+    /// The real path of the folder in the data directory.
+    pub folder: PathBuf,
+    /// The node's folder in `/run`.
+    pub run: PathBuf,
+}
+
+impl Paths {
+    pub fn create(data_dir: &Path, run_dir: &Path) -> Result<Self, Error> {
+        if let Some(paths) = Self::find(data_dir, run_dir)? {
+            return Ok(paths);
+        }
+        let folder = data_dir.join(FOLDER);
+        // A purge deletes the whole folder. An administrator may have mounted a disk for it.
+        let is_expected =
+            |path: &PathBuf| ["root", "lost+found", "id.new"].iter().any(|it| path.ends_with(it));
+        if !list(&folder).iter().all(is_expected) {
+            let reason = "it has other files; move them, or choose another data directory";
+            return Err(cannot("use", &folder)(io::Error::other(reason)));
+        }
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
+        created.map_err(cannot("create", &folder))?;
+        let id = format!("{:0ID_DIGITS$x}", SystemRandom.bits());
+        write(&folder.join(ID), &id)?;
+        Self::with_id(&folder, run_dir, &id)
+    }
+
+    pub fn find(data_dir: &Path, run_dir: &Path) -> Result<Option<Self>, Error> {
+        let folder = data_dir.join(FOLDER);
+        let path = folder.join(ID);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(cannot("read", &path))?,
+        };
+        // The id becomes part of a path that a cleanup deletes.
+        let id = text.trim();
+        if id.len() != ID_DIGITS || hex::decode(id).is_err() {
+            let reason = format!("expected {ID_DIGITS} hexadecimal digits");
+            return Err(cannot("use", &path)(io::Error::other(reason)));
+        }
+        Self::with_id(&folder, run_dir, id).map(Some)
+    }
+
+    fn with_id(folder: &Path, run_dir: &Path, id: &str) -> Result<Self, Error> {
+        let folder = folder.canonicalize().map_err(cannot("read", folder))?;
+        Ok(Self { folder, run: run_dir.join(NODES).join(id) })
+    }
+
+    pub fn create_run(&self) -> Result<(), Error> {
+        let create = || {
+            DirBuilder::new().recursive(true).mode(SEARCHABLE).create(&self.run)?;
+            for dir in self.run_and_parents() {
+                // The umask may have removed bits.
+                let mode = dir.metadata()?.permissions().mode();
+                fs::set_permissions(dir, Permissions::from_mode(mode | SEARCHABLE))?;
+            }
+            Ok(())
+        };
+        create().map_err(cannot("create", &self.run))
+    }
+
+    /// The node's folder in `/run`, and those between it and `/run`.
+    pub fn run_and_parents(&self) -> impl Iterator<Item = &Path> {
+        self.run.ancestors().take(Path::new(NODES).components().count() + 1)
+    }
+
+    pub fn programs(&self) -> PathBuf {
+        self.folder.join("programs")
+    }
+
+    pub fn current(&self) -> PathBuf {
+        self.folder.join("current")
+    }
+
+    pub fn root(&self) -> PathBuf {
+        self.folder.join("root")
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.folder.join("containerd.log")
+    }
+
+    /// A symbolic link to the socket, for users of `ctr`.
+    pub fn socket_link(&self) -> PathBuf {
+        self.folder.join("containerd.sock")
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.run.join("containerd.sock")
+    }
+
+    pub fn config(&self) -> PathBuf {
+        self.run.join("config.toml")
+    }
+
+    pub fn base_spec(&self) -> PathBuf {
+        self.run.join("base-spec.json")
+    }
+
+    pub fn pid(&self) -> PathBuf {
+        self.run.join("containerd.pid")
+    }
+
+    /// A hash of all that the running containerd was started with.
+    pub fn fingerprint(&self) -> PathBuf {
+        self.run.join("fingerprint")
+    }
+
+    pub fn state(&self) -> PathBuf {
+        self.run.join("state")
+    }
+
+    /// The state of each OCI runtime is in a folder with the name of its handler.
+    pub fn handler_root(&self, handler: &str) -> PathBuf {
+        self.run.join(handler)
+    }
+
+    /// The bundles of the containers that have a shim, `state/…/NAMESPACE/ID`.
+    pub fn bundles(&self) -> Vec<PathBuf> {
+        let namespaces = list(&self.state().join("io.containerd.runtime.v2.task"));
+        namespaces.iter().flat_map(|namespace| list(namespace)).collect()
+    }
+}
+
+/// The entries of a directory; none if it does not exist.
+pub(crate) fn list(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
+
+/// Replaces a file atomically.
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
+    let temporary = path.with_added_extension("new");
+    let write = || {
+        let mut file = File::create(&temporary)?;
+        file.set_permissions(Permissions::from_mode(0o600))?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)
+    };
+    write().map_err(cannot("write", path))
+}
+
+/// Replaces a symbolic link atomically.
+pub(crate) fn link(path: &Path, target: &Path) -> Result<(), Error> {
+    // A node with a full disk must still start.
+    if fs::read_link(path).is_ok_and(|it| it == target) {
+        return Ok(());
+    }
+    let temporary = path.with_added_extension("new");
+    remove(&temporary)?;
+    std::os::unix::fs::symlink(target, &temporary)
+        .and_then(|()| fs::rename(&temporary, path))
+        .map_err(cannot("write", path))
+}
+
+/// Removes a file, a link or a directory, if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), Error> {
+    let removed = match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        _ => fs::remove_file(path),
+    };
+    match removed {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(cannot("remove", path)),
+    }
+}

@@ -1,0 +1,130 @@
+//! Unpacks an archive into a folder that is named by its hash, and removes the folders that nothing
+//! uses any more.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::archive::{self, Archive, MANIFEST, Manifest};
+use crate::error::{Error, cannot};
+use crate::paths::{self, Paths};
+
+pub(crate) const CONTAINERD: &str = "bin/containerd";
+pub(crate) const RUNC: &str = "bin/runc";
+/// Written last, with the folder's path: runc names that path, so a moved folder is unpacked again.
+const COMPLETE: &str = "complete";
+const NAME_DIGITS: usize = 16;
+
+/// Returns the folder of the archive's programs.
+pub(crate) fn unpack(paths: &Paths, archive: &Archive) -> Result<PathBuf, Error> {
+    let folder = paths.programs().join(&archive.sha256()?[..NAME_DIGITS]);
+    let location = folder.to_string_lossy();
+    // A new binary's rehearsal unpacks while the running agent removes unused folders.
+    let lock = open_lock(paths)?;
+    lock.lock().map_err(cannot("lock", &paths.programs()))?;
+    if fs::read_to_string(folder.join(COMPLETE)).is_ok_and(|it| it == location) {
+        return Ok(folder);
+    }
+    paths::remove(&folder)?;
+    // A failure must not leave a full disk full.
+    fill(&folder, archive).inspect_err(|_| drop(paths::remove(&folder)))?;
+    paths::write(&folder.join(COMPLETE), &location)?;
+    Ok(folder)
+}
+
+fn open_lock(paths: &Paths) -> Result<File, Error> {
+    let dir = paths.programs();
+    fs::create_dir_all(&dir).and_then(|()| File::open(&dir)).map_err(cannot("create", &dir))
+}
+
+fn fill(folder: &Path, archive: &Archive) -> Result<(), Error> {
+    archive.verify()?;
+    let manifest = archive.manifest()?;
+    archive.tar().and_then(|mut tar| tar.unpack(folder)).map_err(|error| match error.kind() {
+        ErrorKind::Other | ErrorKind::UnexpectedEof => archive.damaged(error),
+        // The message of `tar` only names the entry.
+        kind => cannot("unpack containerd into", folder)(kind.into()),
+    })?;
+    for (name, expected) in &manifest.files {
+        let path = folder.join(name);
+        let hash = || {
+            let file = File::open(&path)?;
+            file.sync_all()?;
+            archive::sha256(file)
+        };
+        if hash().map_err(cannot("read", &path))? != *expected {
+            return Err(archive.damaged(format!("the checksum of {name} is wrong")));
+        }
+    }
+    set_library_path(folder, &manifest.library_path_placeholder, archive)?;
+    [CONTAINERD, RUNC].iter().try_for_each(|program| check_runs(&folder.join(program)))
+}
+
+/// Points runc to the folder's libseccomp. runc starts a copy of itself that has no path and no
+/// environment, so neither `$ORIGIN` nor `LD_LIBRARY_PATH` would work.
+fn set_library_path(folder: &Path, placeholder: &str, archive: &Archive) -> Result<(), Error> {
+    let (runc, path, max_bytes) = (folder.join(RUNC), folder.join("lib"), placeholder.len());
+    let is_usable = |text: &&str| text.len() <= max_bytes && !text.contains([':', ';', '$']);
+    let Some(text) = path.to_str().filter(is_usable) else {
+        return Err(Error::LibraryPath { path, max_bytes });
+    };
+    let content = fs::read(&runc).map_err(cannot("read", &runc))?;
+    let offset = memchr::memmem::find(&content, placeholder.as_bytes())
+        .ok_or_else(|| archive.damaged("runc lacks the library path of the manifest"))?;
+    let mut padded = text.as_bytes().to_vec();
+    padded.resize(max_bytes, 0);
+    let write = || {
+        let file = File::options().write(true).open(&runc)?;
+        file.write_all_at(&padded, offset as u64)?;
+        file.sync_all()
+    };
+    write().map_err(cannot("write", &runc))
+}
+
+fn check_runs(program: &Path) -> Result<(), Error> {
+    let reason = match Command::new(program).arg("--version").stdin(Stdio::null()).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => {
+            format!("{} ({})", String::from_utf8_lossy(&output.stderr).trim(), output.status)
+        }
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            format!("{error}; the data directory must not be mounted with noexec")
+        }
+        Err(error) => error.to_string(),
+    };
+    Err(Error::Program { path: program.to_owned(), reason })
+}
+
+pub(crate) fn manifest(folder: &Path) -> Result<Manifest, Error> {
+    let path = folder.join(MANIFEST);
+    fs::read(&path)
+        .and_then(|text| Ok(serde_json::from_slice(&text)?))
+        .map_err(cannot("read", &path))
+}
+
+/// Makes a folder the current one.
+pub(crate) fn select(paths: &Paths, folder: &Path) -> Result<(), Error> {
+    paths::link(&paths.current(), folder.strip_prefix(&paths.folder).unwrap_or(folder))
+}
+
+/// Removes all folders but the current one, `running`, and those of shims. A shim needs its folder
+/// for runc, and containerd runs it once more after it has died.
+pub(crate) fn remove_unused(paths: &Paths, running: &Path) -> Result<(), Error> {
+    let lock = open_lock(paths)?;
+    if lock.try_lock().is_err() {
+        return Ok(());
+    }
+    let shim = |bundle: &PathBuf| fs::read_to_string(bundle.join("shim-binary-path")).ok();
+    let mut used: Vec<PathBuf> = paths.bundles().iter().filter_map(shim).map(Into::into).collect();
+    used.push(running.to_owned());
+    used.extend(paths.current().canonicalize());
+    for folder in paths::list(&paths.programs()) {
+        if !used.iter().any(|path| path.starts_with(&folder)) {
+            paths::remove(&folder.join(COMPLETE))?;
+            paths::remove(&folder)?;
+        }
+    }
+    Ok(())
+}
