@@ -22,7 +22,8 @@ pub struct AgentConfig {
     /// The container runtime: `docker`, `builtin`, or the socket of a containerd. Defaults to the
     /// one that the data directory records, and else to `docker`.
     pub runtime: Option<String>,
-    /// `cgroupfs` or `systemd`, for a containerd that does not report its cgroup driver.
+    /// `cgroupfs` or `systemd`, for a containerd that does not report its cgroup driver. The
+    /// built-in one defaults to `systemd` where systemd runs.
     pub cgroup_driver: Option<String>,
     /// Docker Engine's socket.
     pub docker_host: String,

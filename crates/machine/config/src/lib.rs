@@ -10,6 +10,7 @@ mod gateway;
 pub mod identity;
 mod inherited;
 pub mod memory;
+mod runtime;
 mod scheduling;
 mod shared_address;
 mod watch_history;
@@ -33,6 +34,7 @@ pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
 pub use self::inherited::{INHERITED, InheritedSettings};
+pub use self::runtime::RuntimeKind;
 
 /// The directory of a replica's Raft log and state, below its data directory.
 pub const STORE: &str = "store";

@@ -2,6 +2,7 @@
 //! flags, preflight checks, and the setup of the process.
 
 pub mod gateway;
+mod node;
 mod oom_score;
 pub mod preflight;
 pub mod server;
@@ -15,6 +16,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
+pub use self::node::NodeArgs;
 pub use self::oom_score::protect_from_oom_killer;
 
 /// The flags for joining a cluster.

@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::endpoint::{check_endpoint, check_host, check_ip};
 use kontiki_config::identity::IDENTITY;
-use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
+use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, RuntimeKind, ServerConfig};
 use kontiki_io::files;
 use kontiki_telemetry as telemetry;
 
@@ -127,6 +127,10 @@ pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
             findings.check(key, &address.to_string(), check_ip(address));
         }
     }
+    for address in &config.node_external_addresses {
+        findings.check("node-external-addresses", &address.to_string(), check_ip(*address));
+    }
+    findings.runtime(config);
     if let Some(name) = &config.node_interface {
         findings.check("node-interface", name, check_interface(name));
         if config.node_address.is_some() {
@@ -246,6 +250,20 @@ impl Findings {
         }
         if !config.advertise.is_empty() && config.advertise == config.advertise_peer {
             self.add("advertise-peer", &config.advertise_peer, "must differ from advertise");
+        }
+    }
+
+    fn runtime(&mut self, config: &AgentConfig) {
+        if let Some(runtime) = &config.runtime {
+            self.check("runtime", runtime, runtime.parse::<RuntimeKind>().map(drop));
+        }
+        let Some(driver) = &config.cgroup_driver else {
+            return;
+        };
+        if !matches!(driver.as_str(), "cgroupfs" | "systemd") {
+            self.add("cgroup-driver", driver, "must be cgroupfs or systemd");
+        } else if config.runtime_kind().is_ok_and(|kind| kind == RuntimeKind::Docker) {
+            self.warnings.push("cgroup-driver has no effect: Docker reports its own".to_owned());
         }
     }
 
@@ -403,6 +421,15 @@ mod tests {
         {
             let found = problems(agent(&toml::from_str(text).unwrap(), false));
             assert!(found.starts_with("invalid node-interface"), "{found}");
+        }
+        for (key, value) in [
+            ("runtime", "'containerd'"),
+            ("cgroup-driver", "'none'"),
+            ("node-external-addresses", "['0.0.0.0']"),
+        ] {
+            let config = toml::from_str(&format!("{key} = {value}")).unwrap();
+            let found = problems(agent(&config, false));
+            assert!(found.starts_with(&format!("invalid {key} ")), "{found}");
         }
         let config = toml::from_str("servers = ['https://a:1']\nhosts = ['a b']").unwrap();
         let found = problems(gateway(&config));
