@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 use kontiki_doctor::status;
-use kontiki_install::{install, uninstall};
+use kontiki_install::{install, switch_runtime, uninstall};
 use kontiki_server::cluster_settings;
 
 pub mod agent;
@@ -53,6 +53,11 @@ enum Command {
     Install(install::Args),
     /// Take this machine out of its cluster, and remove Kontiki and its data
     Uninstall(uninstall::Args),
+    /// Move this machine's node to another container runtime
+    ///
+    /// Drains the node, copies the images that it has not pulled, and removes its containers. The
+    /// node keeps its identity and its local volumes. After an interruption, run the command again.
+    SwitchRuntime(switch_runtime::Args),
     /// Start a cluster on this machine and leave it running: `up --detach`
     Start(up::Args),
     /// Stop the cluster on this machine and keep its data: `down`
@@ -145,6 +150,9 @@ impl Cli {
             Command::Up(args) => block_on(up::run(args)),
             Command::Install(args) => block_on(install::run(args, cluster_settings::inherit)),
             Command::Uninstall(args) => block_on(uninstall::run(args)),
+            Command::SwitchRuntime(args) => {
+                block_on(switch_runtime::run(args, agent::runtime::open))
+            }
             Command::Down(args) | Command::Stop(args) => block_on(down::run(args)),
             Command::Start(args) => block_on(up::run(args.detached())),
             Command::Delete(args) => block_on(down::run(args.purging())),

@@ -30,6 +30,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "install",
             "token",
             "upgrade",
+            "switch-runtime",
             "uninstall",
             "member",
             "snapshot",
@@ -56,12 +57,15 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("up --detach", "three replicas and one node, in the background"),
     ("up --servers 1 --nodes 3", "one replica and three nodes, until Ctrl-C"),
     ("up --detach --name test", "a second cluster beside the first"),
+    ("up --runtime builtin", "as root: run pods without Docker"),
     ("down", "stop the cluster and keep its data"),
     ("down --now", "the same, without waiting for pods"),
     ("down --purge", "delete it"),
     ("logs node-1 -f", "follow a node's log; for pods, use `kubectl logs`"),
     ("dashboard --no-browser --port 8001", "print a link, for example to use it through SSH"),
     ("install server", "as root: create a cluster with this machine as replica and node"),
+    ("switch-runtime builtin", "as root: move from Docker to the built-in containerd"),
+    ("switch-runtime docker", "move back"),
     ("upgrade ./kontiki --dry-run", "check, and show what would be done"),
     ("upgrade ./kontiki", "take the cluster to this binary"),
     ("status", "the cluster of the current context"),
@@ -146,7 +150,7 @@ fn grouped(root: &Command) -> String {
         let names = std::iter::once(command.get_name()).chain(command.get_visible_aliases());
         let about = command.get_about().map(ToString::to_string);
         let names = names.collect::<Vec<_>>().join(", ");
-        (format!("{names:<12}"), about.unwrap_or_default())
+        (format!("{names:<14}"), about.unwrap_or_default())
     };
     let mut text = String::new();
     for (title, names) in GROUPS {

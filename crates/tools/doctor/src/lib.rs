@@ -62,7 +62,7 @@ async fn check_all(args: Args) -> Result<()> {
     machine::kubectl(&mut report).await;
     let has_agent = machine::configs(&mut report, &args.config_dir);
     if has_no_cluster || has_agent || settings.as_ref().is_some_and(|it| it.nodes > 0) {
-        machine::node_requirements(&mut report, &args.config_dir).await;
+        machine::node_requirements(&mut report, local.as_ref(), &args.config_dir).await;
     }
     if has_no_cluster || has_agent || local.is_some() {
         machine::resources(&mut report, local.as_ref(), &args.config_dir);

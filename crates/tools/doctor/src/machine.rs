@@ -1,5 +1,5 @@
-//! The checks of this machine: programs, the Docker Engine, free space and memory, and installed
-//! configs.
+//! The checks of this machine: programs, the container runtime, free space and memory, and
+//! installed configs.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -7,13 +7,14 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
 use kontiki_client::json::text;
-use kontiki_config::{AgentConfig, KUBECONFIG, ServerConfig};
+use kontiki_config::{AgentConfig, KUBECONFIG, RuntimeKind, ServerConfig};
+use kontiki_containerd::Containerd;
 use kontiki_daemon::preflight;
 use kontiki_io::files;
 use kontiki_io::output::size;
 use kontiki_local::layout::Layout;
-use kontiki_local::settings::{check_free, loopback};
-use kontiki_local_engine::docker;
+use kontiki_local::settings::{Settings, check_free, loopback};
+use kontiki_local_engine::{containerd, docker};
 use serde_json::Value;
 
 use super::report::{Report, with_timeout};
@@ -77,17 +78,31 @@ fn find_program(name: &str, more_dirs: &[&str]) -> Option<PathBuf> {
 }
 
 /// Checks what nodes on this machine need.
-pub async fn node_requirements(report: &mut Report, config_dir: &Path) {
-    // An installed node uses the engine of its config, whatever this shell's environment says.
-    let agent = kontiki_config::load::<AgentConfig>(&config_dir.join("agent.toml"));
-    let host = agent.map_or_else(|_| docker::host(), |it| it.docker_host);
-    match docker::check(&host).await {
-        Ok(()) => report.ok("docker", format!("the engine answers at {host}")),
-        Err(error) => report.error("docker", format!("{error:#}"), docker_remedy(&error)),
+pub async fn node_requirements(report: &mut Report, local: Option<&Layout>, config_dir: &Path) {
+    let installed = kontiki_config::load::<AgentConfig>(&config_dir.join("agent.toml")).ok();
+    let is_installed = installed.is_some();
+    // A node uses the runtime of its config, whatever this shell's environment says.
+    let mut agent = installed
+        .or_else(|| kontiki_config::load(&local?.config(&Settings::node_name(1))).ok())
+        .unwrap_or_else(|| AgentConfig { docker_host: docker::host(), ..AgentConfig::default() });
+    // Services start in the root directory.
+    agent.data_dir = Path::new("/").join(&agent.data_dir);
+    let kind = agent.runtime_kind();
+    match &kind {
+        Ok(RuntimeKind::Docker) => check_docker(report, &agent.docker_host, is_installed).await,
+        Ok(RuntimeKind::Builtin) => check_builtin(report, &agent.data_dir).await,
+        Ok(RuntimeKind::Socket(path)) => match containerd::check(path).await {
+            Ok(()) => report.ok("containerd", format!("it answers at {}", path.display())),
+            Err(error) => {
+                report.error("containerd", format!("{error:#}"), "sudo systemctl start containerd");
+            }
+        },
+        Err(error) => report.error("runtime", format!("{error:#}"), "correct the key `runtime`"),
     }
     let mut needed = vec![("nft", "nftables")];
-    // Nodes in containers, which users other than root get, do not touch this machine's firewall.
-    if nix::unistd::geteuid().is_root() {
+    // The agent only runs iptables to get past Docker's rules. Nodes in containers, which users
+    // other than root get, do not touch this machine's firewall.
+    if kind.is_ok_and(|kind| kind == RuntimeKind::Docker) && nix::unistd::geteuid().is_root() {
         needed.push(("iptables", "iptables"));
     }
     for (program, package) in needed {
@@ -102,12 +117,44 @@ pub async fn node_requirements(report: &mut Report, config_dir: &Path) {
     }
 }
 
+async fn check_docker(report: &mut Report, host: &str, is_installed: bool) {
+    if let Err(error) = docker::check(host).await {
+        return report.error("docker", format!("{error:#}"), docker_remedy(&error));
+    }
+    report.ok("docker", format!("the engine answers at {host}"));
+    if is_installed && docker::has_live_restore(host).await == Some(false) {
+        let message = "a restart of Docker Engine restarts all pods";
+        report.warn("live-restore", message, docker::LIVE_RESTORE_ADVICE);
+    }
+}
+
+async fn check_builtin(report: &mut Report, data_dir: &Path) {
+    const CHECK: &str = "containerd";
+    let builtin = match Containerd::find(data_dir) {
+        Ok(Some(builtin)) => builtin,
+        Ok(None) => {
+            return report.error(CHECK, "it has never been started", "start the node's agent");
+        }
+        Err(error) => return report.skip(CHECK, &error.into()),
+    };
+    let socket = builtin.socket();
+    match (containerd::check(&socket).await, builtin.current_manifest()) {
+        (Ok(()), Ok(versions)) => report.ok(CHECK, format!("{versions} at {}", socket.display())),
+        (Ok(()), Err(error)) => report.skip(CHECK, &error.into()),
+        (Err(error), _) => {
+            let log = builtin.log();
+            let remedy = format!("start the node's agent, which starts it; see {}", log.display());
+            report.error(CHECK, format!("{error:#}"), remedy);
+        }
+    }
+}
+
 fn docker_remedy(error: &anyhow::Error) -> &'static str {
     use std::io::ErrorKind::{ConnectionRefused, NotFound, PermissionDenied};
     match error.downcast_ref::<std::io::Error>().map(|it| it.kind()) {
         Some(PermissionDenied) => "sudo usermod -aG docker $USER, then log in again",
         Some(NotFound) if find_program("docker", &[]).is_none() => {
-            "install Docker Engine, for example with `sudo apt-get install docker.io`"
+            "install Docker Engine, for example with `sudo apt-get install docker.io`, or use `--runtime builtin`"
         }
         Some(NotFound | ConnectionRefused) => "sudo systemctl start docker, or correct DOCKER_HOST",
         _ => "make `docker info` work with a local socket; check DOCKER_HOST",
@@ -258,6 +305,18 @@ mod tests {
         assert!(configs(&mut report, dir.path()));
         assert_eq!(report.problems(), [("config", Status::Error)]);
         assert!(report.findings[0].message.contains("invalid advertise"));
+    }
+
+    #[tokio::test]
+    async fn node_with_the_builtin_runtime_needs_no_docker() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = format!("runtime = 'builtin'\ndata-dir = '{}'", dir.path().display());
+        std::fs::write(dir.path().join("agent.toml"), config).unwrap();
+        let mut report = Report::default();
+        node_requirements(&mut report, None, dir.path()).await;
+        let mut problems = report.problems();
+        problems.retain(|(check, _)| *check != "nft");
+        assert_eq!(problems, [("containerd", Status::Error)]);
     }
 
     #[test]

@@ -4,11 +4,11 @@
 //! done before, so the command can be repeated after a failure, and to change settings.
 
 mod checks;
-mod draft;
+pub(crate) mod draft;
 mod flags;
-mod ready;
+pub(crate) mod ready;
 mod sample;
-mod service;
+pub(crate) mod service;
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use self::draft::Draft;
 use self::flags::{AgentFlags, ServerFlags};
 use self::service::Service;
 use crate::machine::{Machine, Role, RoleConfig as _, RootArgs, remove_file};
-use crate::{MAX_TIMEOUT_S, access, kubeconfig, units};
+use crate::{MAX_TIMEOUT_S, access, kubeconfig, runtime, units};
 
 /// How long the token is valid with which a replica's own machine joins as a node.
 const OWN_TOKEN_TTL_S: u32 = 3600;
@@ -101,15 +101,18 @@ impl Installer<'_> {
             Draft::new(machine, file.as_deref(), |config| flags::server(flags.server, config))?;
         // Repeating the command does not add a node that was left out the first time.
         let is_node = machine.config(Role::Agent).exists();
-        let wants_node = !replica.is_established() || is_node || flags.node.is_given();
+        let has_node_flags = flags.node.is_given() || flags.shared.is_given();
+        let wants_node = !replica.is_established() || is_node || has_node_flags;
         let mut node = None;
         if !flags.no_node && (wants_node || flags.sample) {
             let mut draft = Draft::new(machine, None, |mut config: AgentConfig| {
                 if !is_node {
                     config.node_name = replica.config.name();
                 }
+                flags.shared.merge(&mut config);
                 Ok(flags.node.merge(config))
             })?;
+            runtime::choose(&mut draft.config)?;
             draft.join_own_replica(machine, &replica.config);
             node = Some(draft);
         }
@@ -151,6 +154,9 @@ impl Installer<'_> {
         kubeconfig::share(&access::kubeconfig(&replica.config));
         let ports = [replica.config.listen, replica.config.peer_listen];
         checks::advise_on_firewall(machine, &ports).await;
+        if let Some(node) = &node {
+            runtime::advise(&node.config).await;
+        }
         println!("\n  kontiki status");
         if let Some(url) = sample_url {
             println!("  curl {url}");
@@ -167,6 +173,7 @@ impl Installer<'_> {
         let machine = self.machine;
         let file = flags.config.clone();
         let mut node = Draft::new(machine, file.as_deref(), |config| Ok(flags.merge(config)))?;
+        runtime::choose(&mut node.config)?;
         let replica = machine.load_resolved::<ServerConfig>()?;
         let replica = replica.filter(|it| {
             let is_own = |join: &JoinConfig| join.endpoint == access::local_endpoint(it.listen);
@@ -185,6 +192,7 @@ impl Installer<'_> {
         self.install_units().await?;
         self.start_node(&node, admin.as_ref()).await?;
         self.print_total();
+        runtime::advise(&node.config).await;
         Ok(())
     }
 
@@ -249,6 +257,7 @@ impl Installer<'_> {
                 Err(error) => bail!("this machine's replica did not issue a join token: {error:#}"),
             }
         }
+        runtime::provide(&node.config)?;
         let service = Service::start(self.machine, node).await?;
         let mut probe = ready::Node::new(&node.config, node.has_joined && service.is_restarted);
         let probe = async || probe.check().await;

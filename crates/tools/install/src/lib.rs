@@ -1,5 +1,5 @@
-//! `kontiki install` and `kontiki uninstall`, which run Kontiki's processes as services of systemd.
-//! The private modules are those that both commands use.
+//! `kontiki install` and `kontiki uninstall`, which run Kontiki's processes as services of systemd,
+//! and `kontiki switch-runtime`. The private modules are those that the commands share.
 
 // Replaces the printing macros of `std`.
 #[macro_use]
@@ -9,6 +9,8 @@ mod access;
 pub mod install;
 mod kubeconfig;
 mod machine;
+mod runtime;
+pub mod switch_runtime;
 mod systemd;
 pub mod uninstall;
 mod units;

@@ -19,6 +19,8 @@ pub const CONFIG_DIR: &str = "/etc/kontiki";
 pub const STATE_DIR: &str = "/var/lib/kontiki";
 /// This directory exists if and only if systemd manages the machine (`sd_booted(3)`).
 const SYSTEMD_MARKER: &str = "/run/systemd/system";
+/// The `PATH` of systemd's services.
+const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Debug, clap::Args)]
 pub struct RootArgs {
@@ -214,7 +216,9 @@ impl Machine {
             );
         };
         if let Err(TryLockError::WouldBlock) = dir.try_lock() {
-            bail!("another `kontiki install` or `kontiki uninstall` is running; wait for it");
+            bail!(
+                "another `kontiki install`, `uninstall` or `switch-runtime` is running; wait for it"
+            );
         }
         Ok(dir)
     }
@@ -256,6 +260,11 @@ impl Machine {
         }
         config
     }
+}
+
+/// Whether services find a program of this name.
+pub fn has_program(name: &str) -> bool {
+    std::env::split_paths(SERVICE_PATH).any(|dir| dir.join(name).exists())
 }
 
 /// Removes a file or a symbolic link, if it exists.

@@ -6,7 +6,7 @@
 //! failure.
 
 mod files;
-mod node;
+pub(crate) mod node;
 mod replica;
 
 use std::io::{BufRead, Write as _};
@@ -81,6 +81,7 @@ async fn uninstall(args: Args) -> Result<()> {
     }
     plan.print(&machine, &args);
     if !args.yes {
+        print!("The data cannot be recovered. Continue? [y/N] ");
         confirm(std::io::stdin().lock())?;
     }
     println!();
@@ -256,8 +257,8 @@ async fn given_admin(flags: &KubeconfigArgs, agent: &AgentConfig) -> Result<Opti
     Ok(Some(admin))
 }
 
-fn confirm(input: impl BufRead) -> Result<()> {
-    print!("The data cannot be recovered. Continue? [y/N] ");
+/// Reads the answer to a question that has been printed. Fails unless it is yes.
+pub(crate) fn confirm(input: impl BufRead) -> Result<()> {
     let _ = std::io::stdout().flush();
     let mut answer = Vec::new();
     let mut input = input.take(MAX_ANSWER_BYTES);

@@ -1,7 +1,7 @@
 //! Checks whether a Docker Engine is available before anything is started, so that the user gets
 //! one clear message if not.
 //!
-//! It makes only two requests, so it does not use the runtime's Docker client.
+//! It makes only a few requests, so it does not use the runtime's Docker client.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,8 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
+/// How to keep containers running while the engine restarts.
+pub const LIVE_RESTORE_ADVICE: &str = "set \"live-restore\": true in /etc/docker/daemon.json, then run `sudo systemctl reload docker`";
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
@@ -87,14 +89,22 @@ fn is_denied(error: &anyhow::Error) -> bool {
 /// this one reach it. `None` where that bridge is switched off or is in another network namespace
 /// (rootless engines).
 pub async fn bridge_address(host: &str) -> Option<Ipv4Addr> {
-    let response = get(host, "/networks/bridge").await.ok()?;
-    let (_, body) = response.split_once("\r\n\r\n")?;
-    let network: Value = serde_json::from_str(body).ok()?;
+    let network = get_json(host, "/networks/bridge").await?;
     let bridge = network["Options"]["com.docker.network.bridge.name"].as_str()?;
     nix::ifaddrs::getifaddrs()
         .ok()?
         .filter(|interface| interface.interface_name == bridge)
         .find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
+}
+
+/// Whether containers keep running while the engine restarts; `None` if the engine does not say.
+pub async fn has_live_restore(host: &str) -> Option<bool> {
+    get_json(host, "/info").await?["LiveRestoreEnabled"].as_bool()
+}
+
+async fn get_json(host: &str, path: &str) -> Option<Value> {
+    let response = get(host, path).await.ok()?;
+    serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
 }
 
 /// Returns the response with its headers. With HTTP/1.0, the body ends when the connection does.

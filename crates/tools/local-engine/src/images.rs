@@ -47,6 +47,16 @@ pub async fn node_names(client: &ApiClient) -> Result<Vec<String>> {
     Ok(names)
 }
 
+/// The nodes that run containerd, which never has the images of the local Docker Engine.
+pub async fn containerd_node_names(client: &ApiClient) -> Result<Vec<String>> {
+    let list = client.get("/api/v1/nodes").await?.json()?;
+    let has_containerd = |node: &&Value| {
+        text(&node["status"]["nodeInfo"]["containerRuntimeVersion"]).starts_with("containerd://")
+    };
+    let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
+    Ok(items(&list["items"]).iter().filter(has_containerd).map(name).collect())
+}
+
 /// An image in the local Docker Engine.
 pub struct LocalImage {
     engine: Docker,
@@ -73,17 +83,25 @@ async fn send(
     source: &str,
     image: Option<&LocalImage>,
 ) -> Result<String> {
-    let path = format!("/api/v1/nodes/{node}/proxy/images");
     let archive = match image {
         None => stream_file(source).await?,
         Some(image) => {
-            if has_image(&client.get(&path).await?.json()?, source, &image.id) {
+            if has_image(&client.get(&images_path(node)).await?.json()?, source, &image.id) {
                 return Ok(format!("{node}: {source} is there already"));
             }
             image.engine.save(&[source.to_owned()]).await?
         }
     };
-    let response = client.upload(&path, archive).await?;
+    upload(client, node, archive).await
+}
+
+fn images_path(node: &str) -> String {
+    format!("/api/v1/nodes/{node}/proxy/images")
+}
+
+/// Loads an archive into a node, and returns a line for the user.
+pub async fn upload(client: &ApiClient, node: &str, archive: Archive) -> Result<String> {
+    let response = client.upload(&images_path(node), archive).await?;
     if response.code >= 300 {
         let text = String::from_utf8_lossy(&response.body);
         let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();

@@ -1,5 +1,6 @@
-//! The Docker Engine of the machine on which a command runs: finds and checks the engine, and
-//! copies its images to a cluster's nodes.
+//! The container engine of the machine on which a command runs: finds and checks Docker Engine or
+//! containerd, and copies Docker's images to a cluster's nodes.
 
+pub mod containerd;
 pub mod docker;
 pub mod images;

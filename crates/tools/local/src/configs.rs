@@ -174,6 +174,7 @@ fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
     AgentConfig {
         servers: servers.collect(),
         data_dir: layout.data(&node_name),
+        runtime: settings.runtime.clone(),
         docker_host: match &settings.containers {
             Some(containers) => containers.docker_host.clone(),
             None => docker::host(),

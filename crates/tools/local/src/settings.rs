@@ -31,6 +31,9 @@ pub struct Settings {
     /// Ports of the nodes for Ingresses and Gateways: HTTP, HTTPS.
     #[serde(default = "usual_ingress_ports")]
     pub ingress_ports: (u16, u16),
+    /// The nodes' key `runtime`; `None` for Docker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<String>,
     /// Left out of the file while it is empty, because older versions refuse unknown keys.
     #[serde(default, skip_serializing_if = "HostSettings::is_empty")]
     pub host: HostSettings,
@@ -122,6 +125,7 @@ impl Settings {
             cluster_cidr,
             service_cidr,
             ingress_ports,
+            runtime: None,
             host: HostSettings::default(),
             containers: None,
         };

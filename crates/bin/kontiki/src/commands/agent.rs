@@ -4,6 +4,7 @@ mod hollow;
 mod images;
 mod ingress;
 mod pod_network;
+pub mod runtime;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -18,15 +19,13 @@ use kontiki_agent::{
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_config::AgentConfig;
-use kontiki_daemon::{self as daemon, JoinArgs, preflight};
+use kontiki_config::{AgentConfig, RuntimeKind};
+use kontiki_daemon::{self as daemon, JoinArgs, NodeArgs, preflight};
 use kontiki_failover::replica_picker;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::process::{KILL_PODS, halt_signal};
-use kontiki_local_engine::docker;
 use kontiki_network::linux::cni::Cni;
-use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
 use tokio::sync::watch;
 
 use crate::upgrade;
@@ -67,6 +66,8 @@ pub struct Args {
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
     #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
     join: JoinArgs,
     /// File with the resolvers and search domains for pods; "" for none [default: /etc/resolv.conf]
     #[arg(long, value_name = "FILE")]
@@ -90,7 +91,7 @@ pub struct Args {
     /// instead of running it
     #[arg(long)]
     cleanup: bool,
-    /// With --cleanup: also remove the pause image
+    /// With --cleanup: also remove the pause image, or the built-in containerd and all its images
     #[arg(long, requires = "cleanup")]
     purge: bool,
     /// With --cleanup: kill running containers, without their grace periods
@@ -126,13 +127,18 @@ pub async fn run(args: Args) -> Result<()> {
         // Nothing is pulled, so the plugins may be uninstalled already.
         config.image_credential_provider_config = None;
         config.image_credential_provider_bin_dir = None;
-        return clean_up(&node(&config)?, grace, purge)
+        // The containers are those of the recorded runtime, whatever the config asks for.
+        if let Some(recorded) = RuntimeKind::recorded(&config.data_dir)? {
+            config.runtime = Some(recorded.to_string());
+        }
+        return runtime::clean_up(&config, node(&config)?, grace, purge)
             .await
             .context("failed to clean up this node");
     }
     daemon::protect_from_oom_killer();
     pod_network::check(&config)?;
     ingress::check(&config)?;
+    let kind = config.runtime_kind()?;
     let mut learned = Vec::new();
     if let Some(join) = config.join.clone() {
         learned = kontiki_join::node(&config, &join).await?;
@@ -146,8 +152,13 @@ pub async fn run(args: Args) -> Result<()> {
         );
     }
     check_root()?;
-    docker::check(&config.docker_host).await?;
-    upgrade::run(&config.data_dir, config.remote_upgrade, serve(&config, node)).await
+    let containerd = runtime::prepare(&config, &kind).await?;
+    let work = async {
+        kind.record(&config.data_dir)?;
+        let client = Arc::clone(&node.runtime);
+        runtime::supervise(containerd, client, Box::pin(serve(&config, node))).await
+    };
+    upgrade::run(&config.data_dir, config.remote_upgrade, work).await
 }
 
 async fn serve(config: &AgentConfig, node: Node) -> Result<()> {
@@ -189,16 +200,6 @@ pub fn check_root() -> Result<()> {
     Ok(())
 }
 
-async fn clean_up(node: &Node, grace: Grace, purge: bool) -> Result<()> {
-    Agent::cleanup(node, grace).await?;
-    if purge {
-        for image in OLD_PAUSE_IMAGES.iter().chain([&PAUSE_IMAGE]) {
-            node.runtime.remove_image(image).await?;
-        }
-    }
-    Ok(())
-}
-
 fn merge(args: Args) -> Result<AgentConfig> {
     let mut config: AgentConfig = daemon::load_config(args.config.as_deref())?;
     macro_rules! set {
@@ -206,6 +207,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
     }
     set!(node_name, data_dir, docker_host, hollow, log);
     args.ingress.merge(&mut config);
+    args.node.merge(&mut config);
     config.hollow_start_ms = args.hollow_start_ms.or(config.hollow_start_ms);
     if !args.servers.is_empty() {
         config.servers = args.servers;
@@ -245,7 +247,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         node_name: config.node_name.clone(),
         replicas: replica_picker(&config.servers, &config.data_dir),
         tls: renewal::node_tls(credentials).into(),
-        runtime: Arc::new(images::engine(config).with_open_files(config.container_open_files)),
+        runtime: runtime::client(config, &config.runtime_kind()?)?,
         credential_sources: images::credential_sources(config)?,
         network: NetworkConfig::Linux {
             backend: pod_network::backend(config)?,

@@ -14,6 +14,7 @@ use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_client::json::items;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_containerd::Containerd;
 use kontiki_io::output::Progress;
 use kontiki_io::{files, output, redact};
 use kontiki_local::layout::Layout;
@@ -93,6 +94,9 @@ pub async fn run(args: Args) -> Result<()> {
             Ok(text) => bundle.add(&name(path), &text),
             Err(error) => bundle.problem(&path.display().to_string(), &error),
         }
+    }
+    for (node, log) in local_cluster.iter().flat_map(containerd_logs) {
+        bundle.take(&format!("files/logs/{node}-containerd.log"), redacted(&log));
     }
     progress.end(&format!("{} files", paths.len()));
     if bundle.files.is_empty() {
@@ -218,6 +222,15 @@ fn local_files(layout: &Layout) -> Vec<PathBuf> {
     paths.push(layout.settings());
     paths.sort();
     paths
+}
+
+/// The logs of the built-in containerds of a local cluster, each with the name of its node.
+fn containerd_logs(layout: &Layout) -> Vec<(String, PathBuf)> {
+    let log = |entry: std::fs::DirEntry| {
+        let log = Containerd::find(&entry.path()).ok()??.log();
+        log.exists().then(|| (entry.file_name().to_string_lossy().into_owned(), log))
+    };
+    std::fs::read_dir(layout.data("")).into_iter().flatten().flatten().filter_map(log).collect()
 }
 
 /// The name in the archive, `files/FOLDER/FILE`. It tells files apart without revealing their full

@@ -9,13 +9,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use kontiki_containerd::Containerd;
 use kontiki_daemon::preflight;
 use kontiki_io::output::Progress;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_local::layout::Layout;
 use kontiki_local::networks::UsedNetworks;
 use kontiki_local::process::Process;
-use kontiki_local::settings::{Settings, check_free};
+use kontiki_local::settings::{ContainerSettings, Settings, check_free};
 use kontiki_local::{clusters, configs, kubeconfigs};
 use kontiki_local_engine::docker;
 
@@ -52,6 +53,10 @@ pub struct Args {
     /// The same for Services [default: a free /16 from 10.96.0.0/16 upward]
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<String>,
+    /// Container runtime of the nodes; with builtin, which needs root, each runs its own
+    /// containerd. Cannot be changed later [default: docker]
+    #[arg(long, value_parser = [DOCKER, "builtin"])]
+    runtime: Option<String>,
     #[command(flatten)]
     containers: ContainerArgs,
     #[command(flatten)]
@@ -69,6 +74,7 @@ impl Args {
 const MAX_NODES: i64 = 256;
 /// Wrappers such as `timeout` deliver one Ctrl-C twice, which must not count as a second Ctrl-C.
 const REPEATED_SIGNAL_DELAY: Duration = Duration::from_millis(100);
+const DOCKER: &str = "docker";
 const DEFAULT_PORT: u16 = 6443;
 /// The highest port that leaves room for the ports of seven replicas.
 const MAX_PORT: i64 = 65_400;
@@ -79,10 +85,7 @@ pub async fn run(args: Args) -> Result<()> {
     let layout = args.cluster.layout()?;
     check_owner(&layout)?;
     // Checked before anything is created, so that nothing is left behind if nodes are not possible.
-    let containers = args.containers.choose(&layout, will_have_nodes(&args, &layout)?).await?;
-    if containers.is_some() {
-        args.host.check_for_containers()?;
-    }
+    let containers = check_nodes(&args, &layout).await?;
     let lock = layout.lock()?;
     let mut progress = Progress::default();
     let is_new = !layout.has_cluster()?;
@@ -134,10 +137,7 @@ pub async fn run(args: Args) -> Result<()> {
         // Logs and data are kept for troubleshooting, but the processes that this command has
         // started are stopped.
         for process in started.iter().rev() {
-            process.stop().await?;
-            if process.is_node() {
-                kontiki_traffic::stop(&layout.data(&process.name)).await;
-            }
+            stop_with_helpers(&layout, process).await?;
         }
         return Err(error);
     }
@@ -163,13 +163,66 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
+/// Fails if this machine cannot run the nodes. Returns their settings if they run in containers.
+async fn check_nodes(args: &Args, layout: &Layout) -> Result<Option<ContainerSettings>> {
+    let has_nodes = will_have_nodes(args, layout)?;
+    if is_builtin(args, layout)? {
+        return args.containers.check_for_builtin(layout, has_nodes).map(|()| None);
+    }
+    let containers = args.containers.choose(layout, has_nodes).await?;
+    if containers.is_some() {
+        args.host.check_for_containers()?;
+    }
+    Ok(containers)
+}
+
+async fn stop_with_helpers(layout: &Layout, process: &Process) -> Result<()> {
+    process.stop().await?;
+    if process.is_node() {
+        let data_dir = layout.data(&process.name);
+        kontiki_traffic::stop(&data_dir).await;
+        if let Some(containerd) = Containerd::find(&data_dir)? {
+            containerd.stop().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the nodes run the built-in containerd. Fails if the flag contradicts the cluster.
+fn is_builtin(args: &Args, layout: &Layout) -> Result<bool> {
+    let given = args.runtime.as_deref();
+    if !layout.has_cluster()? {
+        return Ok(given.is_some_and(|it| it != DOCKER));
+    }
+    let settings: Settings = kontiki_config::load(&layout.settings())?;
+    let stored = settings.runtime.as_deref().unwrap_or(DOCKER);
+    if given.is_some_and(|it| it != stored) {
+        bail!(
+            "the cluster in {} has the runtime {stored}; delete it with `kontiki down --purge{}` first, or choose another --name or --data-dir",
+            layout.dir().display(),
+            clusters::flag(layout)
+        );
+    }
+    Ok(stored != DOCKER)
+}
+
 /// Where the replicas listen for pods. Docker's bridge keeps its address on whichever network the
 /// machine is.
 async fn pod_listen(settings: &Settings) -> Option<SocketAddr> {
     let mut address = settings.host.pod_api_address;
     if address.is_none() && settings.nodes > 0 {
         address = docker::bridge_address(&docker::host()).await;
-        if address.is_none() {
+        if address.is_none() && settings.runtime.is_some() {
+            address = Some(kontiki_config::primary_address()).filter(|it| !it.is_loopback());
+            match address {
+                Some(address) => println!(
+                    "Pods reach the API at {address}, as can other machines. Choose another address with --pod-api-address."
+                ),
+                None => println!(
+                    "This machine has no default route, so pods cannot reach the API. Choose an address with --pod-api-address."
+                ),
+            }
+        } else if address.is_none() {
             println!(
                 "Docker's default bridge has no address here, so pods cannot reach the API. Choose one with --pod-api-address."
             );
@@ -219,6 +272,7 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
         }
     }
     settings.host = args.host.apply_to(&settings.host);
+    settings.runtime = args.runtime.clone().filter(|it| it != DOCKER);
     Ok(settings)
 }
 
@@ -340,6 +394,22 @@ mod tests {
         assert!(ensure_no_other_files(&layout).is_err());
         std::fs::remove_file(dir.path().join("main.rs")).unwrap();
         ensure_no_other_files(&layout).unwrap();
+    }
+
+    #[test]
+    fn cluster_keeps_its_runtime() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let chosen = |runtime: Option<&str>| {
+            let args = Args { runtime: runtime.map(String::from), ..Args::default() };
+            is_builtin(&args, &layout).ok()
+        };
+        let flags = [None, Some(DOCKER), Some("builtin")];
+        assert_eq!(flags.map(chosen), [Some(false), Some(false), Some(true)]);
+        let mut settings = Settings::choose("c".to_owned(), 1, 1, 0).unwrap();
+        settings.runtime = Some("builtin".to_owned());
+        kontiki_config::save(&layout.settings(), &settings).unwrap();
+        assert_eq!(flags.map(chosen), [Some(true), None, Some(true)]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use anyhow::Result;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_containerd::{Archive, Manifest};
 use kontiki_io::format::FormatArgs;
 use kontiki_rest::BuildInfo;
 use serde_json::{Value, json};
@@ -27,15 +28,29 @@ pub struct Args {
 
 pub async fn run(args: Args) -> Result<()> {
     let server = server_version(&args.kubeconfig).await;
+    let runtime = builtin_runtime();
     if args.format.is_document() {
-        return args.format.print(&to_json(server.ok()));
+        let mut versions = to_json(server.ok());
+        if let Ok(Some(manifest)) = runtime {
+            versions["builtinRuntime"] = json!(manifest.components);
+        }
+        return args.format.print(&versions);
     }
     println!("Client Version: v{CLIENT}");
+    match runtime {
+        Ok(Some(manifest)) => println!("Built-in Runtime: {manifest}"),
+        Ok(None) => {}
+        Err(error) => println!("Built-in Runtime: unknown, {error}"),
+    }
     match server {
         Ok(server) => println!("Server Version: {}", format_version(&server)),
         Err(error) => println!("Server Version: unknown, {error:#}"),
     }
     Ok(())
+}
+
+fn builtin_runtime() -> Result<Option<Manifest>, kontiki_containerd::Error> {
+    Archive::find()?.map(|archive| archive.manifest()).transpose()
 }
 
 async fn server_version(kubeconfig: &KubeconfigArgs) -> Result<Value> {

@@ -12,19 +12,16 @@ use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
 use kontiki_daemon::preflight;
 use kontiki_join::successor;
 use kontiki_local::networks::UsedNetworks;
-use kontiki_local_engine::docker;
 use kontiki_pki::Token;
 use tokio::net::TcpStream;
 
 use super::InheritSettings;
 use super::draft::Draft;
-use crate::access;
-use crate::machine::{Machine, Role, RoleConfig};
+use crate::machine::{Machine, Role, RoleConfig, has_program};
+use crate::{access, runtime};
 
 /// The free space that a new replica needs. With less, it would soon refuse writes.
 const MIN_FREE_BYTES: u64 = 256 << 20;
-/// The `PATH` of systemd's services.
-const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 pub async fn server(
     machine: &Machine,
@@ -97,9 +94,8 @@ pub async fn agent(draft: &Draft<AgentConfig>) -> Result<()> {
     if config.hollow > 0 {
         bail!("simulated nodes cannot be installed; remove `hollow` from the config");
     }
-    docker::check(&config.docker_host).await?;
-    let has_nft = std::env::split_paths(SERVICE_PATH).any(|dir| dir.join("nft").exists());
-    ensure!(has_nft, "the program nft is missing; install the package nftables");
+    runtime::check(config, &config.runtime_kind()?).await?;
+    ensure!(has_program("nft"), "the program nft is missing; install the package nftables");
     Ok(())
 }
 

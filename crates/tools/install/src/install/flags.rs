@@ -5,14 +5,14 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use kontiki_config::{AgentConfig, ServerConfig};
-use kontiki_daemon::{JoinArgs, server};
+use kontiki_daemon::{JoinArgs, NodeArgs, server};
 use kontiki_io::files::DEFAULT_DOCKER_HOST;
 use kontiki_local_engine::docker;
 
 #[derive(Debug, clap::Args)]
 pub struct ServerFlags {
     /// Install only the replica, so that this machine runs no pods
-    #[arg(long, conflicts_with_all = ["NodeFlags", "sample"])]
+    #[arg(long, conflicts_with_all = ["NodeFlags", "NodeArgs", "sample"])]
     pub no_node: bool,
     /// Also deploy a sample web server, and wait until its pod is ready
     #[arg(long, conflicts_with = "join")]
@@ -21,6 +21,8 @@ pub struct ServerFlags {
     pub server: server::Args,
     #[command(flatten, next_help_heading = "Options of the node")]
     pub node: NodeFlags,
+    #[command(flatten, next_help_heading = "Options of the node")]
+    pub shared: NodeArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -41,6 +43,8 @@ pub struct AgentFlags {
     join: JoinArgs,
     #[command(flatten)]
     node: NodeFlags,
+    #[command(flatten)]
+    shared: NodeArgs,
     /// Log filter
     #[arg(long)]
     log: Option<String>,
@@ -87,6 +91,7 @@ pub fn server(flags: server::Args, before: ServerConfig) -> Result<ServerConfig>
 impl AgentFlags {
     pub fn merge(self, config: AgentConfig) -> AgentConfig {
         let mut config = self.node.merge(config);
+        self.shared.merge(&mut config);
         config.node_name = self.node_name.unwrap_or(config.node_name);
         config.data_dir = self.data_dir.unwrap_or(config.data_dir);
         config.log = self.log.unwrap_or(config.log);

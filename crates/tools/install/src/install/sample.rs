@@ -11,8 +11,7 @@ use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::typed::service_ports;
 use kontiki_config::AgentConfig;
-use kontiki_runtime::Runtime as _;
-use kontiki_runtime::docker::Docker;
+use kontiki_local_engine::images::upload;
 use kontiki_runtime::images::{SAMPLE_REPOSITORY, archive_stream, build_sample};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -29,10 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Creates a Deployment and a Service unless they exist, waits until a pod is ready, and returns
 /// the sample's URL.
 pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration) -> Result<String> {
-    let engine = Docker::new(&node.docker_host);
-    let loaded = engine.load(archive_stream(build_sample(VERSION))).await;
-    loaded.context("failed to load the sample's image")?;
     let client = ApiClient::new(admin)?;
+    let loaded = upload(&client, &node.name(), archive_stream(build_sample(VERSION))).await;
+    loaded.context("failed to load the sample's image")?;
     let node: Node = access::get(&client, &format!("/api/v1/nodes/{}", node.name())).await?;
     for (path, object) in [(DEPLOYMENTS, deployment(&node)), (SERVICES, service())] {
         let response = access::send(&client, "POST", path, &object).await?;

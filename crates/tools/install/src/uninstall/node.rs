@@ -13,7 +13,7 @@ use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::typed::{Decode as _, name_of, namespace_of};
-use kontiki_config::{AgentConfig, PKI};
+use kontiki_config::{AgentConfig, PKI, RuntimeKind};
 use kontiki_io::output::{ERROR_PREFIX, Progress};
 use kontiki_local::process::KILL_PODS;
 use kontiki_pki::Subject;
@@ -22,8 +22,8 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::files;
-use crate::access;
 use crate::machine::{Machine, Role, RoleConfig as _};
+use crate::{access, runtime};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long `kontiki agent --cleanup` may take.
@@ -108,6 +108,9 @@ impl Node {
             progress.end("removed");
         }
 
+        // The cleanup leaves it after a failure, and does not run for a node that has not joined.
+        runtime::remove_builtin(&self.config).await?;
+
         progress.begin("node");
         let mut outcome = "removed from this machine";
         if self.leaves_cluster() {
@@ -123,7 +126,7 @@ impl Node {
 
     /// A client of the first replica that knows the node. A node may cordon itself and evict its
     /// own pods.
-    async fn connect(&self) -> Option<ApiClient> {
+    pub async fn connect(&self) -> Option<ApiClient> {
         let mut configs = access::node(&self.config).unwrap_or_default();
         configs.extend(self.admin.clone());
         let path = self.path();
@@ -145,7 +148,7 @@ impl Node {
         matches!(response.ok()?.code, ..300 | 404).then_some(())
     }
 
-    fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("/api/v1/nodes/{}", self.config.node_name)
     }
 
@@ -153,12 +156,14 @@ impl Node {
         // Removing the pause image fails while another cluster on this machine uses it.
         if let Err(error) = self.run_cleanup(machine, &["--purge"], false).await {
             self.run_cleanup(machine, &[], true).await?;
-            left.push(format!("remove Docker's pause image if nothing uses it ({error:#})"));
+            if !self.config.runtime_kind().is_ok_and(|kind| kind == RuntimeKind::Builtin) {
+                left.push(format!("remove the pause image if nothing uses it ({error:#})"));
+            }
         }
         Ok(())
     }
 
-    async fn run_cleanup(&self, machine: &Machine, flags: &[&str], kills: bool) -> Result<()> {
+    pub async fn run_cleanup(&self, machine: &Machine, flags: &[&str], kills: bool) -> Result<()> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["agent", "--cleanup", "--hollow=0"]).args(flags);
         command.arg(format!("--node-name={}", self.config.node_name));
@@ -188,13 +193,16 @@ fn certified_name(config: &AgentConfig) -> Option<String> {
     Some(subject.name.strip_prefix("system:node:")?.to_owned())
 }
 
+pub async fn set_unschedulable(client: &ApiClient, node: &str, value: bool) -> Result<()> {
+    let (path, patch) =
+        (format!("/api/v1/nodes/{node}"), json!({"spec": {"unschedulable": value}}));
+    access::send(client, "PATCH", &path, &patch).await?.check().map(drop)
+}
+
 /// Like `kubectl drain`: cordons the node, evicts its pods as their disruption budgets allow, and
 /// waits until they have ended.
-async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> {
-    let (path, cordon) =
-        (format!("/api/v1/nodes/{node}"), json!({"spec": {"unschedulable": true}}));
-    let cordoned = access::send(client, "PATCH", &path, &cordon).await;
-    cordoned.and_then(|it| it.check()).context("cannot cordon the node")?;
+pub async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> {
+    set_unschedulable(client, node, true).await.context("cannot cordon the node")?;
     let deadline = Instant::now() + timeout;
     loop {
         match evict_all(client, node).await {

@@ -3,6 +3,7 @@
 use std::path::{Component, Path};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_containerd::Archive;
 use kontiki_local::clusters;
 use kontiki_local::containers::image;
 use kontiki_local::layout::Layout;
@@ -51,6 +52,24 @@ impl ContainerArgs {
         image::find_nft().context(advice)?;
         check_folders(layout, &containers.mounts)?;
         Ok(Some(containers))
+    }
+
+    /// Fails if this machine cannot run nodes with the built-in runtime, which are never in
+    /// containers.
+    pub fn check_for_builtin(&self, layout: &Layout, has_nodes: bool) -> Result<()> {
+        ensure!(
+            !self.containers && self.folders()?.is_none_or(|folders| folders.is_empty()),
+            "--containers and --mount need Docker; with the built-in runtime, pods can use any path of this machine"
+        );
+        if has_nodes {
+            check_root().context("cannot start nodes with the built-in runtime")?;
+            image::find_nft()?;
+            // The nodes of an existing cluster keep the programs that they have unpacked.
+            if !layout.has_cluster()? && Archive::find()?.is_none() {
+                return Err(kontiki_containerd::Error::NoArchive.into());
+            }
+        }
+        Ok(())
     }
 
     fn settings(

@@ -22,7 +22,8 @@ pub struct HostArgs {
     /// Interface whose addresses the nodes use and follow
     #[arg(long, value_name = "NAME")]
     node_interface: Option<OrAuto<String>>,
-    /// Address of this machine at which pods reach the API [default: that of Docker's bridge]
+    /// Address of this machine at which pods reach the API [default: that of Docker's bridge; with
+    /// the built-in runtime and no such bridge, that of the default route]
     #[arg(long, value_name = "IP")]
     pod_api_address: Option<OrAuto<Ipv4Addr>>,
     /// MTU of pods [default: that of the machine's link]
