@@ -565,7 +565,7 @@ remove_additions() {
     rm -f /etc/systemd/system/{kubectl-proxy,kontiki-node-2}.service /run/kubectl.sock
 }
 
-# This check comes last: only `scripts/guest update` brings Kontiki back.
+# After this check, only `scripts/guest update` brings Kontiki back.
 check_uninstall() {
     pod doomed node-1 'exec sleep 3600' '' 'terminationGracePeriodSeconds: 1'
     await_ready pods/doomed
@@ -579,5 +579,8 @@ check_uninstall() {
     machine_state >state-after
     expect "the machine is as it was before the installation" '' diff state-before state-after
 }
+
+# shellcheck source=scripts/lib/guest-runtime.sh
+. "$(dirname "$0")/guest-runtime.sh"
 
 "$@"
