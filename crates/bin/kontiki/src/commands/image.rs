@@ -1,15 +1,21 @@
 //! `kontiki image`: copies images to nodes without a registry.
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use futures::TryStreamExt as _;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_local_engine::images::{LocalImage, copy_to_nodes, engine, node_names};
+use kontiki_local_engine::images::{
+    LocalImage, containerd_node_names, copy_to_nodes, engine, node_names, upload,
+};
 use kontiki_runtime::Runtime as _;
 use kontiki_runtime::images::{SAMPLE_REPOSITORY, archive_stream, build_sample};
 
 const VERSIONS: [&str; 2] = ["v1", "v2"];
+/// How long `image sample` waits for a cluster, which it can do without.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -21,8 +27,8 @@ enum Action {
     /// Copy images of the local Docker Engine, or archives made by `docker save`, to the cluster's
     /// nodes
     Load(Load),
-    /// Build the sample images in the local Docker Engine
-    Sample,
+    /// Build the sample images in the local Docker Engine, and on the nodes that run containerd
+    Sample(KubeconfigArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -40,16 +46,36 @@ struct Load {
 pub async fn run(args: Args) -> Result<()> {
     match args.action {
         Action::Load(args) => load(args).await,
-        Action::Sample => sample().await,
+        Action::Sample(kubeconfig) => sample(&kubeconfig).await,
     }
 }
 
-async fn sample() -> Result<()> {
-    let engine = engine().await?;
+async fn sample(kubeconfig: &KubeconfigArgs) -> Result<()> {
+    let nodes = async {
+        let client = kubeconfig.api_client().await?;
+        let names = containerd_node_names(&client).await?;
+        anyhow::Ok((client, names))
+    };
+    let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, nodes).await.ok().and_then(Result::ok);
+    let nodes = nodes.filter(|(_, names)| !names.is_empty());
+    // Either place is enough: there may be no cluster yet, or no Docker.
+    let engine = match engine().await {
+        Ok(engine) => Some(engine),
+        Err(_) if nodes.is_some() => None,
+        Err(error) => return Err(error.context("no cluster with nodes on containerd answers")),
+    };
     for version in VERSIONS {
         let reference = format!("{SAMPLE_REPOSITORY}:{version}");
-        let loaded = engine.load(archive_stream(build_sample(version))).await;
-        loaded.with_context(|| format!("failed to load {reference}"))?;
+        let archive = || archive_stream(build_sample(version));
+        if let Some(engine) = &engine {
+            engine.load(archive()).await.with_context(|| format!("failed to load {reference}"))?;
+        }
+        if let Some((client, names)) = &nodes {
+            for node in names {
+                let loaded = upload(client, node, archive()).await;
+                loaded.with_context(|| format!("failed to load {reference} into {node}"))?;
+            }
+        }
         println!("{reference}");
     }
     Ok(())
