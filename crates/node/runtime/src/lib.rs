@@ -5,6 +5,7 @@
 
 mod capabilities;
 pub mod compose;
+pub mod cri;
 pub mod docker;
 pub mod fake;
 pub mod images;
