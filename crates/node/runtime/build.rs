@@ -1,5 +1,5 @@
-//! Compiles the helper programs (pause, and the sample server of crates/node/sample) into static
-//! binaries that the crate embeds: images are made from them without any registry.
+//! Compiles the helper programs (pause, init, and the sample server of crates/node/sample) into
+//! static binaries that the crate embeds, so that they need no registry.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,6 +7,7 @@ use std::process::Command;
 fn main() {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets it"));
     compile(&root.join("helpers/pause.rs"), "pause");
+    compile(&root.join("helpers/init.rs"), "init");
     compile(&root.join("../sample/src/main.rs"), "sample");
 }
 

@@ -1,14 +1,58 @@
 //! containerd 1.7 and 2.x through CRI, and through containerd's own API where CRI has no call.
+//!
+//! CRI ignores fields that it does not know, so whatever depends on containerd's version or
+//! configuration is checked first, and refused if it would have no effect. What CRI does not report
+//! back is kept in an annotation (see `records`), so this client has no state but caches.
 
+mod config_messages;
 mod connection;
+mod containers;
+mod create;
+mod events;
+mod exec;
+mod features;
+mod images;
+mod inspect;
+mod logs;
+mod messages;
+mod mounts;
+mod native_messages;
+mod oci;
+mod records;
+mod sandboxes;
+mod seccomp;
+mod security;
+mod sessions;
+mod usage;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use tokio::sync::OnceCell;
+
 use self::connection::Connection;
+use self::create::ImageDefaults;
+pub use self::oci::base_runtime_spec;
+use self::records::{Cache, ContainerRecord};
+use self::sandboxes::Sandbox;
+use crate::defaults::Defaults;
+use crate::process_tree::KillOrder;
+use crate::{
+    Archive, AttachSpec, Capabilities, Container, ContainerResources, ContainerSpec, Credentials,
+    Disk, Error, Event, ExecResult, ExecSpec, Fill, Image, Info, LogOptions, Result, Runtime,
+    SandboxNetwork, SandboxSpec, Session, Stats, Summary, ulimits,
+};
 
 /// The time-out of ordinary calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time-out of calls that wait for the end of a process.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Debug, Clone)]
 pub struct CriConfig {
@@ -28,11 +72,197 @@ pub struct CriConfig {
 pub struct Cri {
     config: CriConfig,
     connection: Connection,
+    defaults: Defaults,
+    sandboxes: Cache<Arc<Sandbox>>,
+    /// The records of containers that have been created and not yet started.
+    unstarted: Cache<ContainerRecord>,
+    /// The first processes of containers and sandboxes, which only ever start once.
+    pids: Cache<u32>,
+    /// By the id of the image.
+    image_defaults: Cache<Arc<ImageDefaults>>,
+    /// The file of the init program, once it has been written.
+    init_program: OnceCell<PathBuf>,
 }
 
 impl Cri {
     /// containerd is not contacted before the first call.
     pub fn new(config: CriConfig) -> Self {
-        Self { connection: Connection::new(&config.socket), config }
+        Self {
+            connection: Connection::new(&config.socket),
+            defaults: Defaults::detect(config.open_files),
+            config,
+            sandboxes: Cache::default(),
+            unstarted: Cache::default(),
+            pids: Cache::default(),
+            image_defaults: Cache::default(),
+            init_program: OnceCell::new(),
+        }
     }
+
+    /// The default limit of open files of containers; 0 for containerd's own.
+    async fn open_files(&self) -> u64 {
+        self.defaults.within_engine_limits(&self.config.socket).await.open_files
+    }
+}
+
+impl Runtime for Cri {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::CONTAINERD
+    }
+
+    fn run_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BoxFuture<'a, Result<String>> {
+        self.run_sandbox_inner(spec).boxed()
+    }
+
+    fn stop_sandbox<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.stop_sandbox_inner(id).boxed()
+    }
+
+    fn sandbox_network<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<SandboxNetwork>>> {
+        self.sandbox_network_inner(id).boxed()
+    }
+
+    fn info(&self) -> BoxFuture<'_, Result<Info>> {
+        self.info_inner().boxed()
+    }
+
+    fn list(&self, labels: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>> {
+        self.list_inner(labels).boxed()
+    }
+
+    fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>> {
+        self.inspect_inner(id).boxed()
+    }
+
+    fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>> {
+        self.create_inner(spec).boxed()
+    }
+
+    fn ulimits<'a>(
+        &'a self,
+        spec: &'a ContainerSpec,
+    ) -> BoxFuture<'a, BTreeMap<String, (i64, i64)>> {
+        async move { ulimits::granted(spec, self.open_files().await) }.boxed()
+    }
+
+    fn fill<'a>(&'a self, fill: &'a Fill) -> BoxFuture<'a, Result<()>> {
+        self.fill_inner(fill).boxed()
+    }
+
+    fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.start_inner(id).boxed()
+    }
+
+    fn update<'a>(
+        &'a self,
+        id: &'a str,
+        resources: ContainerResources,
+    ) -> BoxFuture<'a, Result<()>> {
+        self.update_inner(id, resources).boxed()
+    }
+
+    fn kill<'a>(&'a self, id: &'a str, signal: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.kill_inner(id, signal).boxed()
+    }
+
+    fn remove<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.remove_inner(id).boxed()
+    }
+
+    fn exec<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
+        self.exec_inner(id, argv, KillOrder::AtOnce).boxed()
+    }
+
+    fn probe<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
+        self.exec_inner(id, argv, KillOrder::ChildrenFirst).boxed()
+    }
+
+    fn exec_session<'a>(
+        &'a self,
+        id: &'a str,
+        spec: &'a ExecSpec,
+    ) -> BoxFuture<'a, Result<Session>> {
+        self.exec_session_inner(id, spec).boxed()
+    }
+
+    fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Session>> {
+        self.attach_inner(id, spec).boxed()
+    }
+
+    fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>> {
+        self.stats_inner(id).boxed()
+    }
+
+    fn disk<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Disk>> {
+        self.disk_inner(id).boxed()
+    }
+
+    fn logs<'a>(
+        &'a self,
+        id: &'a str,
+        options: &'a LogOptions,
+    ) -> BoxFuture<'a, Result<BoxStream<'static, Result<Bytes>>>> {
+        self.logs_inner(id, options).boxed()
+    }
+
+    fn events(
+        &self,
+        labels: Vec<(&'static str, String)>,
+    ) -> BoxFuture<'_, Result<BoxStream<'static, Event>>> {
+        self.events_inner(labels).boxed()
+    }
+
+    fn image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>>> {
+        self.image_inner(reference).boxed()
+    }
+
+    fn images(&self) -> BoxFuture<'_, Result<Vec<Image>>> {
+        self.images_inner().boxed()
+    }
+
+    fn layers<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<PathBuf>>>> {
+        self.layers_inner(id).boxed()
+    }
+
+    fn pull<'a>(
+        &'a self,
+        reference: &'a str,
+        credentials: Option<&'a Credentials>,
+    ) -> BoxFuture<'a, Result<Image>> {
+        self.pull_inner(reference, credentials).boxed()
+    }
+
+    fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {
+        self.load_inner(archive).boxed()
+    }
+
+    fn save<'a>(&'a self, references: &'a [String]) -> BoxFuture<'a, Result<Archive>> {
+        self.save_inner(references).boxed()
+    }
+
+    fn remove_image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.remove_image_inner(reference).boxed()
+    }
+}
+
+/// `None` in place of [`Error::NotFound`].
+fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::NotFound(_)) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// containerd reports a name that is taken without a status code.
+fn name_conflict(error: Error) -> Error {
+    match error {
+        Error::Refused(message) if message.starts_with("failed to reserve") => {
+            Error::Conflict(message)
+        }
+        other => other,
+    }
+}
+
+fn file_error(path: &std::path::Path, error: &std::io::Error) -> Error {
+    Error::Refused(format!("{}: {error}", path.display()))
 }

@@ -7,18 +7,15 @@
 
 mod convert;
 mod create;
-mod defaults;
 mod fill;
 mod hijack;
 mod image_mounts;
 mod logs;
-mod process_tree;
 mod processes;
 mod pull;
 mod registry_auth;
 mod sandbox;
 mod system;
-mod ulimits;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -37,10 +34,10 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 
-use self::defaults::Defaults;
-use self::process_tree::KillOrder;
 pub use self::pull::DEFAULT_PROGRESS_TIMEOUT;
 pub use self::system::{SystemContainer, SystemMount};
+use crate::defaults::Defaults;
+use crate::process_tree::KillOrder;
 use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
@@ -211,7 +208,7 @@ impl Runtime for Docker {
     ) -> BoxFuture<'a, BTreeMap<String, (i64, i64)>> {
         async move {
             let defaults = self.defaults.within_engine_limits(&self.socket).await;
-            ulimits::granted(spec, defaults.open_files)
+            crate::ulimits::granted(spec, defaults.open_files)
         }
         .boxed()
     }

@@ -1,19 +1,23 @@
-//! The container runtime: a trait that the agent uses, its implementation for Docker Engine, and an
-//! in-memory fake for tests and hollow nodes.
+//! The container runtime: a trait that the agent uses, its implementations for Docker Engine and
+//! containerd, and an in-memory fake for tests and hollow nodes.
 //!
 //! This crate knows containers, images and labels. Pods are the agent's concern.
 
 mod capabilities;
 pub mod compose;
 pub mod cri;
+mod defaults;
 pub mod docker;
 pub mod fake;
 pub mod images;
 pub mod labels;
+mod logs;
 pub mod node_container;
+mod process_tree;
 mod sandbox;
 mod streams;
 mod types;
+mod ulimits;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -303,6 +303,11 @@ pub struct ExecResult {
     pub output: String,
 }
 
+impl ExecResult {
+    /// Bytes of a command's output that are kept (probe messages and hooks need no more).
+    pub(crate) const MAX_OUTPUT_BYTES: usize = 10 * 1024;
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
     Started,

@@ -4,24 +4,25 @@ use std::collections::HashMap;
 
 use bollard::models::{
     ContainerCreateBody, ContainerUpdateBody, DeviceMapping, DeviceRequest, HealthConfig,
-    HostConfig, HostConfigLogConfig, Mount as DockerMount, MountBindOptions,
-    MountBindOptionsPropagationEnum, MountType, ResourcesUlimits,
+    HostConfig, HostConfigCgroupnsModeEnum, HostConfigLogConfig, Mount as DockerMount,
+    MountBindOptions, MountBindOptionsPropagationEnum, MountType, ResourcesUlimits,
 };
 use kontiki_base::limits::CONTAINER_LOG_BYTES;
 
-use super::defaults::Defaults;
 use crate::Capabilities;
+use crate::defaults::Defaults;
 use crate::types::{
     ContainerResources, ContainerSpec, Device, Mount, Namespace, RecursiveReadOnly, Seccomp,
 };
 
 const CPU_PERIOD_US: i64 = 100_000;
+const SHM_BYTES: i64 = 64 << 20;
 
 pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
     let mut host_config = host_config(spec);
-    defaults.apply(&mut host_config);
+    apply_defaults(defaults, &mut host_config);
     host_config.init = Some(spec.init);
-    for (name, (soft, hard)) in super::ulimits::granted(spec, defaults.open_files) {
+    for (name, (soft, hard)) in crate::ulimits::granted(spec, defaults.open_files) {
         let limits = host_config.ulimits.get_or_insert_default();
         limits.retain(|limit| limit.name.as_ref() != Some(&name));
         limits.push(ResourcesUlimits { name: Some(name), soft: Some(soft), hard: Some(hard) });
@@ -50,6 +51,23 @@ pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
         host_config: Some(host_config),
         ..ContainerCreateBody::default()
     }
+}
+
+fn apply_defaults(defaults: &Defaults, config: &mut HostConfig) {
+    // The container's users are the machine's (`hostUsers`).
+    config.userns_mode = Some("host".into());
+    config.shm_size = Some(SHM_BYTES);
+    // As with containerd, only unprivileged containers get a cgroup namespace, and only with
+    // cgroup v2.
+    config.cgroupns_mode = Some(if defaults.has_cgroup_v2 && config.privileged != Some(true) {
+        HostConfigCgroupnsModeEnum::PRIVATE
+    } else {
+        HostConfigCgroupnsModeEnum::HOST
+    });
+    let limit = i64::try_from(defaults.open_files).ok().filter(|it| *it > 0);
+    config.ulimits = limit.map(|limit| {
+        vec![ResourcesUlimits { name: Some("nofile".into()), soft: Some(limit), hard: Some(limit) }]
+    });
 }
 
 fn host_config(spec: &ContainerSpec) -> HostConfig {

@@ -10,12 +10,10 @@ use kontiki_base::task::{TaskKind, spawn};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::process_tree::{KillOrder, ProcessTree};
 use super::{CALL_TIMEOUT, Docker, STREAM_TIMEOUT, convert, hijack};
+use crate::process_tree::{KillOrder, ProcessTree};
 use crate::{AttachSpec, Error, ExecResult, ExecSpec, Resize, Result, Session, Size};
 
-/// Bytes of a command's output that are kept (probe messages and hooks need no more).
-const EXEC_OUTPUT_BYTES: usize = 10 * 1024;
 /// The pause between checks whether a command has started or ended.
 const EXEC_POLL: Duration = Duration::from_millis(100);
 /// How often an abandoned command is checked until it has started. A busy engine can take longer
@@ -130,7 +128,7 @@ impl Docker {
             client.start_exec(&exec, None).await?
         {
             while let Some(chunk) = output.try_next().await? {
-                let max_bytes = EXEC_OUTPUT_BYTES - buffer.len();
+                let max_bytes = ExecResult::MAX_OUTPUT_BYTES - buffer.len();
                 let bytes = chunk.into_bytes();
                 buffer.extend_from_slice(&bytes[..bytes.len().min(max_bytes)]);
             }

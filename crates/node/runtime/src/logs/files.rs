@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub(super) struct LogFiles {
     path: PathBuf,
@@ -13,17 +14,21 @@ pub(super) struct LogFiles {
     current: File,
     /// The position at which `current` begins.
     current_start: u64,
+    /// How long a file can still grow once it has a successor.
+    write_delay: Duration,
 }
 
 impl LogFiles {
-    pub fn open(path: &Path) -> io::Result<Self> {
-        let current = File::open(path)?;
+    pub fn open(path: &Path, write_delay: Duration) -> io::Result<Self> {
+        // During a rotation, there is a moment without a current file.
+        let current =
+            File::open(path).or_else(|error| File::open(rotated_path(path)).map_err(|_| error))?;
         let rotated = open_other(&rotated_path(path), &current)?;
         let current_start = match &rotated {
             Some(rotated) => rotated.metadata()?.len(),
             None => 0,
         };
-        Ok(Self { path: path.to_owned(), rotated, current, current_start })
+        Ok(Self { path: path.to_owned(), rotated, current, current_start, write_delay })
     }
 
     /// The position after the last byte of the current file.
@@ -57,6 +62,9 @@ impl LogFiles {
     pub fn advance(&mut self, position: u64) -> io::Result<bool> {
         // The order matters: once there is a successor, the length of the current file is final.
         let successor = open_other(&self.path, &self.current)?;
+        if successor.is_some() {
+            std::thread::sleep(self.write_delay);
+        }
         let end = self.end()?;
         if end > position && position >= self.current_start {
             return Ok(true);
@@ -74,7 +82,8 @@ impl LogFiles {
     }
 }
 
-fn rotated_path(path: &Path) -> PathBuf {
+/// Where the file at `path` is after its rotation.
+pub(crate) fn rotated_path(path: &Path) -> PathBuf {
     let mut rotated = path.as_os_str().to_owned();
     rotated.push(".1");
     rotated.into()

@@ -9,7 +9,7 @@ use crate::ContainerSpec;
 
 /// The soft and hard limits to set; -1 for none. `open_files` is the limit that containers get by
 /// default, or 0.
-pub(super) fn granted(spec: &ContainerSpec, open_files: u64) -> BTreeMap<String, (i64, i64)> {
+pub(crate) fn granted(spec: &ContainerSpec, open_files: u64) -> BTreeMap<String, (i64, i64)> {
     let limits = spec.ulimits.iter();
     limits.map(|(name, wanted)| (name.clone(), allowed(spec, name, *wanted, open_files))).collect()
 }

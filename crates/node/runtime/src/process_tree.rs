@@ -1,6 +1,6 @@
 //! Kills a command that was run in a container, with all processes that it has started.
 //!
-//! The engine has no call for this. The OCI runtime makes the command the leader of a session, so
+//! Neither engine has a call for this. The OCI runtime makes the command the leader of a session, so
 //! its processes are the members of that session and their descendants. Only a daemon, which has
 //! left both its session and its parent, is not found.
 
@@ -22,7 +22,7 @@ const REAP_PAUSES: usize = 100;
 const REAP_PAUSE: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum KillOrder {
+pub(crate) enum KillOrder {
     /// No process continues, not even to react to the end of another.
     AtOnce,
     /// Parents see their children fail, and reap them. If both were killed together, the children
@@ -37,7 +37,7 @@ struct Process {
     session: i32,
 }
 
-pub(super) struct ProcessTree {
+pub(crate) struct ProcessTree {
     /// The process id of the command.
     pub leader: i32,
     /// A part of the path of the processes' cgroup: the container's id. No process outside of this

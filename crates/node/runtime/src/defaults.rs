@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use bollard::models::{HostConfig, HostConfigCgroupnsModeEnum, ResourcesUlimits};
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::net::UnixStream;
 
@@ -13,12 +12,11 @@ use tokio::net::UnixStream;
 const OPEN_FILES: u64 = 1 << 20;
 /// The hard limit that systemd gives to a service, and so probably to the engine.
 const SERVICE_OPEN_FILES: u64 = 1 << 19;
-const SHM_BYTES: i64 = 64 << 20;
 /// The number of the capability to raise hard limits.
 const CAP_SYS_RESOURCE: u32 = 24;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Defaults {
+pub(crate) struct Defaults {
     /// The soft and hard limit of open files; 0 for the engine's.
     pub open_files: u64,
     pub may_raise_limits: bool,
@@ -46,39 +44,18 @@ impl Defaults {
 
     /// Caps `open_files` at the hard limit of the engine at `socket`, unless hard limits can be
     /// raised. The engine may have been started with a lower limit than the agent.
-    pub async fn within_engine_limits(mut self, socket: &str) -> Self {
+    pub async fn within_engine_limits(mut self, socket: impl AsRef<Path>) -> Self {
         if !self.may_raise_limits
-            && let Some(hard) = engine_open_files(socket).await
+            && let Some(hard) = engine_open_files(socket.as_ref()).await
         {
             self.open_files = self.open_files.min(hard);
         }
         self
     }
-
-    pub fn apply(&self, config: &mut HostConfig) {
-        // The container's users are the machine's (`hostUsers`).
-        config.userns_mode = Some("host".into());
-        config.shm_size = Some(SHM_BYTES);
-        // As with containerd, only unprivileged containers get a cgroup namespace, and only with
-        // cgroup v2.
-        config.cgroupns_mode = Some(if self.has_cgroup_v2 && config.privileged != Some(true) {
-            HostConfigCgroupnsModeEnum::PRIVATE
-        } else {
-            HostConfigCgroupnsModeEnum::HOST
-        });
-        let limit = i64::try_from(self.open_files).ok().filter(|it| *it > 0);
-        config.ulimits = limit.map(|limit| {
-            vec![ResourcesUlimits {
-                name: Some("nofile".into()),
-                soft: Some(limit),
-                hard: Some(limit),
-            }]
-        });
-    }
 }
 
 /// The hard limit of open files of the process that listens at a socket.
-async fn engine_open_files(socket: &str) -> Option<u64> {
+async fn engine_open_files(socket: &Path) -> Option<u64> {
     let peer = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?;
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", peer.pid()?)).ok()?;
     let mut lines = limits.lines();
@@ -110,9 +87,16 @@ fn may_raise_limits(status: &str, uid_map: &str) -> bool {
         .lines()
         .find_map(|line| line.strip_prefix("CapEff:"))
         .and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
+    maps_all_users(uid_map) && held.is_some_and(|held| held & (1 << CAP_SYS_RESOURCE) != 0)
+}
+
+pub(crate) fn is_in_initial_user_namespace() -> bool {
+    maps_all_users(&std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default())
+}
+
+fn maps_all_users(uid_map: &str) -> bool {
     // A kernel without user namespaces has no map.
-    let is_first = uid_map.is_empty() || uid_map.split_whitespace().eq(["0", "0", "4294967295"]);
-    is_first && held.is_some_and(|held| held & (1 << CAP_SYS_RESOURCE) != 0)
+    uid_map.is_empty() || uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
 #[cfg(test)]

@@ -4,14 +4,19 @@ use std::io;
 
 use super::READ_BYTES;
 use super::files::LogFiles;
-use super::record::{MAX_RECORD_BYTES, Record};
+use super::record::{Format, MAX_RECORD_BYTES, Record};
 
 /// How far the search for an earlier part of a line goes through the records of the other stream.
 const MAX_GAP_BYTES: u64 = 1024 * 1024;
 
 /// For each stream, the position of its first record that belongs to the last `n_lines` lines
 /// before `end`.
-pub(super) fn starts(files: &LogFiles, end: u64, n_lines: u64) -> io::Result<[u64; 2]> {
+pub(super) fn starts(
+    files: &LogFiles,
+    format: Format,
+    end: u64,
+    n_lines: u64,
+) -> io::Result<[u64; 2]> {
     let mut search = Search { n_missing: n_lines, starts: [end; 2], is_in_wanted_line: [None; 2] };
     let (mut position, mut unparsed) = (end, Vec::new());
     while position > 0 && !search.is_done(position + unparsed.len() as u64) {
@@ -20,14 +25,14 @@ pub(super) fn starts(files: &LogFiles, end: u64, n_lines: u64) -> io::Result<[u6
         let mut block = files.read(position, n_bytes as usize)?;
         block.append(&mut unparsed);
         let mut at = position + block.len() as u64;
-        for json in block.split_inclusive(|byte| *byte == b'\n').rev() {
-            at -= json.len() as u64;
+        for line in block.split_inclusive(|byte| *byte == b'\n').rev() {
+            at -= line.len() as u64;
             if at == position && position > 0 {
                 // This record may begin in the preceding block.
-                if json.len() <= MAX_RECORD_BYTES {
-                    unparsed = json.to_vec();
+                if line.len() <= MAX_RECORD_BYTES {
+                    unparsed = line.to_vec();
                 }
-            } else if let Some(record) = Record::parse(json) {
+            } else if let Some(record) = format.parse(line) {
                 search.visit(&record, at);
             }
         }

@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::path::PathBuf;
 
+use futures::FutureExt as _;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -47,7 +47,7 @@ impl LogDir {
     }
 
     async fn text(&self, options: LogOptions) -> String {
-        collect(read(Reader::open(&self.path(), &options).unwrap(), None)).await
+        collect(read(Reader::open(&self.path(), Format::Docker, &options).unwrap(), None)).await
     }
 
     async fn tail(&self, n_lines: i64) -> String {
@@ -124,7 +124,7 @@ async fn followed_log_survives_rotation_and_truncation_and_ends_with_the_contain
     dir.write("stdout", 1, "old\n");
     let options = LogOptions { follow: true, tail_lines: Some(0), ..LogOptions::default() };
     let (end, ended) = tokio::sync::oneshot::channel::<()>();
-    let reader = Reader::open(&dir.path(), &options).unwrap();
+    let reader = Reader::open(&dir.path(), Format::Docker, &options).unwrap();
     let mut log = read(reader, Some(ended.map(drop).boxed()));
     dir.write("stdout", 2, "a\n");
     dir.rotate();
@@ -140,4 +140,22 @@ async fn followed_log_survives_rotation_and_truncation_and_ends_with_the_contain
     dir.write("stderr", 6, "last words");
     drop(end);
     assert_eq!(collect(log).await, "last words");
+}
+
+#[tokio::test]
+async fn cri_records_keep_any_bytes_and_are_found_in_the_middle_of_a_rotation() {
+    let dir = LogDir::new();
+    dir.append(b"1970-01-01T02:00:01.5+02:00 stdout P a \n");
+    dir.append(b"1970-01-01T00:00:02.5Z stderr F \n");
+    dir.append(b"damaged\n\0\0");
+    dir.append(b"1970-01-01T00:00:03.5Z stdout F:later \xff b\n");
+    dir.append(b"1970-01-01T00:00:04.5Z stdout F still being writ");
+    fs::rename(dir.path(), rotated_path(&dir.path())).unwrap();
+    let bytes = async |options: LogOptions| {
+        let log = read(open(dir.path(), Format::Cri, &options).await.unwrap(), None);
+        log.try_collect::<Vec<Bytes>>().await.unwrap().concat()
+    };
+    assert_eq!(bytes(LogOptions::default()).await, b"\na \xff b\n");
+    let last = bytes(LogOptions { tail_lines: Some(1), ..with_timestamps() }).await;
+    assert_eq!(last, [stamp(1).as_bytes(), b" a \xff b\n"].concat());
 }

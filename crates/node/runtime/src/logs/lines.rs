@@ -38,9 +38,9 @@ impl Lines {
         if line.is_wanted {
             if record.ends_line() || line.held.len() + record.log.len() > MAX_HELD_BYTES {
                 text.append(&mut line.held);
-                text.extend_from_slice(record.log.as_bytes());
+                text.extend_from_slice(&record.log);
             } else {
-                line.held.extend_from_slice(record.log.as_bytes());
+                line.held.extend_from_slice(&record.log);
             }
         }
         self.unfinished[stream] = (!record.ends_line()).then_some(line);
@@ -58,7 +58,7 @@ impl Lines {
             let since = self.since_unix_ms.unwrap_or(i64::MIN);
             line.is_wanted = time.timestamp_millis() >= since;
             if self.timestamps && line.is_wanted {
-                line.held = time.to_rfc3339_opts(SecondsFormat::Nanos, true).into();
+                line.held = time.to_utc().to_rfc3339_opts(SecondsFormat::Nanos, true).into();
                 line.held.push(b' ');
             }
         }

@@ -1,0 +1,243 @@
+//! Lists and inspects containers and sandboxes, which CRI keeps apart.
+
+use std::collections::BTreeMap;
+
+use super::connection::Connection;
+use super::messages::{
+    self, CONTAINER_STATUS, ContainerFilter, ContainerStatus, ContainerStatusResponse, Id,
+    LIST_CONTAINERS, LIST_POD_SANDBOX, ListContainersRequest, ListContainersResponse,
+    ListPodSandboxRequest, ListPodSandboxResponse, PodSandbox, PodSandboxFilter, PodSandboxState,
+    PodSandboxStatus,
+};
+use super::native_messages::{GET_PROCESS, GetProcessResponse, ProcessId, ProcessStatus};
+use super::records::{self, ContainerRecord, SandboxRecord};
+use super::{CALL_TIMEOUT, Cri, if_found};
+use crate::images::PAUSE_IMAGE;
+use crate::{Container, ContainerResources, ContainerState, Error, Result, Summary};
+
+/// The exit code of a process whose end containerd has not seen.
+const UNKNOWN_EXIT_CODE: i32 = 255;
+/// The exit code of the pause process, which only SIGKILL ends.
+const KILLED: i32 = 137;
+/// The reason of a container that failed to start.
+const START_ERROR: &str = "StartError";
+
+pub(super) type Selector = BTreeMap<String, String>;
+
+pub(super) enum Status {
+    Container(ContainerStatus),
+    Sandbox(PodSandboxStatus),
+}
+
+pub(super) fn selector(labels: Vec<(&'static str, String)>) -> Selector {
+    labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+pub(super) async fn container_status(connection: &Connection, id: &str) -> Result<ContainerStatus> {
+    let found: ContainerStatusResponse =
+        connection.unary(CONTAINER_STATUS, Id { id: id.into() }, CALL_TIMEOUT).await?;
+    found.status.ok_or_else(|| Error::NotFound(format!("no such container: {id}")))
+}
+
+pub(super) async fn list_containers(
+    connection: &Connection,
+    filter: ContainerFilter,
+) -> Result<Vec<messages::Container>> {
+    let request = ListContainersRequest { filter: Some(filter) };
+    let found: ListContainersResponse =
+        connection.unary(LIST_CONTAINERS, request, CALL_TIMEOUT).await?;
+    Ok(found.containers)
+}
+
+impl Cri {
+    async fn list_both(
+        &self,
+        label_selector: Selector,
+    ) -> Result<(Vec<PodSandbox>, Vec<messages::Container>)> {
+        let filter = Some(PodSandboxFilter { label_selector: label_selector.clone() });
+        let sandboxes =
+            self.unary(LIST_POD_SANDBOX, ListPodSandboxRequest { filter }, CALL_TIMEOUT);
+        let filter = ContainerFilter { label_selector, ..ContainerFilter::default() };
+        let (ListPodSandboxResponse { items }, containers) =
+            tokio::try_join!(sandboxes, list_containers(&self.connection, filter))?;
+        Ok((items, containers))
+    }
+
+    pub(super) async fn list_inner(
+        &self,
+        labels: Vec<(&'static str, String)>,
+    ) -> Result<Vec<Summary>> {
+        let (sandboxes, containers) = self.list_both(selector(labels)).await?;
+        let sandboxes = sandboxes.into_iter().map(|it| Summary {
+            running: it.state() == PodSandboxState::Ready,
+            id: it.id,
+            labels: it.labels,
+        });
+        let containers = containers.into_iter().map(|it| Summary {
+            running: it.state() == messages::ContainerState::Running,
+            id: it.id,
+            labels: records::join_labels(it.labels, &it.annotations),
+        });
+        Ok(sandboxes.chain(containers).collect())
+    }
+
+    /// The status of a container or a sandbox, by its id or its name.
+    pub(super) async fn status(&self, id_or_name: &str) -> Result<Status> {
+        let absent = || Error::NotFound(format!("no such container: {id_or_name}"));
+        let is_id = id_or_name.len() == 64 && id_or_name.bytes().all(|it| it.is_ascii_hexdigit());
+        let id = if is_id {
+            id_or_name.to_owned()
+        } else {
+            self.find_by_name(id_or_name).await?.ok_or_else(absent)?
+        };
+        if self.sandboxes.get(&id).is_none()
+            && let Some(status) = if_found(container_status(&self.connection, &id).await)?
+        {
+            return Ok(Status::Container(status));
+        }
+        let status = if_found(self.sandbox_status(&id).await)?;
+        status.map(Status::Sandbox).ok_or_else(|| {
+            self.forget(&id);
+            absent()
+        })
+    }
+
+    async fn find_by_name(&self, name: &str) -> Result<Option<String>> {
+        let (sandboxes, containers) = self.list_both(Selector::new()).await?;
+        let sandboxes = sandboxes
+            .into_iter()
+            .map(|it| (records::read::<SandboxRecord>(&it.annotations).name, it.id));
+        let containers = containers
+            .into_iter()
+            .map(|it| (records::read::<ContainerRecord>(&it.annotations).name, it.id));
+        // The objects of other clients have the empty name.
+        Ok(sandboxes.chain(containers).find(|it| !name.is_empty() && it.0 == name).map(|it| it.1))
+    }
+
+    pub(super) fn forget(&self, id: &str) {
+        self.sandboxes.remove(id);
+        self.unstarted.remove(id);
+        self.pids.remove(id);
+    }
+
+    pub(super) async fn inspect_inner(&self, id: &str) -> Result<Container> {
+        let mut found = match self.status(id).await? {
+            Status::Sandbox(status) => sandbox(status),
+            // Docker would start such a container later. containerd cannot, so it is removed for
+            // the caller to create it again, instead of counting as a failure.
+            Status::Container(status) if is_start_canceled(&status) => {
+                self.remove_inner(&status.id).await?;
+                return Err(Error::NotFound(format!("the start of {id} was interrupted")));
+            }
+            Status::Container(mut status) => {
+                // After its restart, containerd may have failed to load a running container.
+                if status.state() == messages::ContainerState::Unknown {
+                    self.pids.remove(&status.id);
+                    if self.pid(&status.id).await? != 0 {
+                        status.set_state(messages::ContainerState::Running);
+                    }
+                }
+                container(status)
+            }
+        };
+        if found.state.is_running() {
+            found.pid = self.pid(&found.id).await?;
+        }
+        Ok(found)
+    }
+
+    /// The first process of a container or a sandbox; 0 if it has just ended. CRI only reports it
+    /// together with the whole OCI spec.
+    pub(super) async fn pid(&self, id: &str) -> Result<u32> {
+        if let Some(pid) = self.pids.get(id) {
+            return Ok(pid);
+        }
+        let request = ProcessId { container_id: id.into(), exec_id: String::new() };
+        match self.unary(GET_PROCESS, request, CALL_TIMEOUT).await {
+            Ok(GetProcessResponse { process: Some(it) })
+                if it.status() != ProcessStatus::Stopped =>
+            {
+                self.pids.insert(id, it.pid);
+                Ok(it.pid)
+            }
+            Err(error @ Error::Unreachable(_)) => Err(error),
+            // The shim of a process that is ending fails in several ways.
+            _ => Ok(0),
+        }
+    }
+}
+
+/// Whether containerd gave up a start because its client went away, as a killed agent does. It
+/// records only the text of Go's error.
+fn is_start_canceled(status: &ContainerStatus) -> bool {
+    status.reason == START_ERROR && status.message.contains("context canceled")
+}
+
+fn unix_ms(unix_ns: i64) -> u64 {
+    u64::try_from(unix_ns / 1_000_000).unwrap_or(0)
+}
+
+fn container(status: ContainerStatus) -> Container {
+    let record: ContainerRecord = records::read(&status.annotations);
+    let (created_ms, started_ms) = (unix_ms(status.created_at), unix_ms(status.started_at));
+    let exited = |code| ContainerState::Exited {
+        code,
+        oom: status.reason == "OOMKilled",
+        started_ms,
+        finished_ms: unix_ms(status.finished_at).max(started_ms).max(created_ms),
+        error: if status.reason == START_ERROR { status.message.clone() } else { String::new() },
+    };
+    let state = match status.state() {
+        messages::ContainerState::Created => ContainerState::Created,
+        messages::ContainerState::Running => ContainerState::Running { started_ms },
+        messages::ContainerState::Exited => exited(status.exit_code),
+        messages::ContainerState::Unknown => exited(UNKNOWN_EXIT_CODE),
+    };
+    let resources = status.resources.and_then(|it| it.linux).unwrap_or_default();
+    let limit = |value: i64| (value > 0).then_some(value);
+    Container {
+        id: status.id,
+        name: record.name,
+        labels: records::join_labels(status.labels, &status.annotations),
+        state,
+        pid: 0,
+        image: record.image,
+        image_id: record.image_id,
+        stop_signal: record.stop_signal,
+        created_ms,
+        resources: ContainerResources {
+            cpu_shares: limit(resources.cpu_shares),
+            cpu_quota_us: limit(resources.cpu_quota),
+            memory_bytes: limit(resources.memory_limit_in_bytes),
+        },
+        log_path: if started_ms == 0 { String::new() } else { status.log_path },
+    }
+}
+
+/// CRI reports neither when nor how a sandbox has ended.
+fn sandbox(status: PodSandboxStatus) -> Container {
+    let created_ms = unix_ms(status.created_at);
+    let state = match status.state() {
+        PodSandboxState::Ready => ContainerState::Running { started_ms: created_ms },
+        PodSandboxState::NotReady => ContainerState::Exited {
+            code: KILLED,
+            oom: false,
+            started_ms: created_ms,
+            finished_ms: created_ms,
+            error: String::new(),
+        },
+    };
+    Container {
+        id: status.id,
+        name: records::read::<SandboxRecord>(&status.annotations).name,
+        labels: status.labels,
+        state,
+        pid: 0,
+        image: PAUSE_IMAGE.into(),
+        image_id: String::new(),
+        stop_signal: "SIGKILL".into(),
+        created_ms,
+        resources: ContainerResources::default(),
+        log_path: String::new(),
+    }
+}

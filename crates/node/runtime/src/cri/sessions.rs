@@ -1,0 +1,140 @@
+//! Interactive exec and attach. CRI returns a URL of containerd's streaming server, to which we
+//! speak SPDY, because the WebSocket protocols of that server cannot close standard input.
+
+use bytes::BytesMut;
+use futures::{FutureExt as _, StreamExt as _};
+use http::Uri;
+use kontiki_base::limits::TUNNEL_CHUNK_BYTES;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::tunnel::{Frame, Tunnel, channel};
+use kontiki_streaming::client::{self, Channels, REMOTE_COMMAND};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, DuplexStream};
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
+
+use super::messages::{ATTACH, AttachRequest, EXEC, ExecRequest, StreamResponse};
+use super::{CALL_TIMEOUT, Cri};
+use crate::{AttachSpec, Error, ExecSpec, Input, Output, Resize, Result, Session, Size, Streams};
+
+impl Cri {
+    pub(super) async fn exec_session_inner(&self, id: &str, spec: &ExecSpec) -> Result<Session> {
+        let ExecSpec { stdin, stdout, stderr, tty, .. } = *spec;
+        let wanted = Channels { stdin, stdout, stderr, tty };
+        let Channels { stdout, stderr, .. } = requested(wanted);
+        let (container_id, cmd) = (id.into(), spec.argv.clone());
+        let request = ExecRequest { container_id, cmd, tty, stdin, stdout, stderr };
+        let StreamResponse { url } = self.unary(EXEC, request, CALL_TIMEOUT).await?;
+        Ok(session(connect(&url, requested(wanted)).await?, wanted))
+    }
+
+    pub(super) async fn attach_inner(&self, id: &str, spec: &AttachSpec) -> Result<Session> {
+        let AttachSpec { stdin, stdout, stderr, tty } = *spec;
+        let wanted = Channels { stdin, stdout, stderr, tty };
+        let Channels { stdout, stderr, .. } = requested(wanted);
+        let request = AttachRequest { container_id: id.into(), stdin, tty, stdout, stderr };
+        let StreamResponse { url } = self.unary(ATTACH, request, CALL_TIMEOUT).await?;
+        Ok(session(connect(&url, requested(wanted)).await?, wanted))
+    }
+}
+
+/// containerd refuses a request without any stream, and one for standard error with a terminal.
+fn requested(wanted: Channels) -> Channels {
+    let stderr = wanted.stderr && !wanted.tty;
+    Channels { stdout: wanted.stdout || !stderr, stderr, ..wanted }
+}
+
+async fn connect(url: &str, channels: Channels) -> Result<Tunnel> {
+    let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme_str() == Some("http"));
+    let Some((server, path)) = uri.as_ref().and_then(|it| Some((it.authority()?, it.path())))
+    else {
+        return Err(Error::Refused(
+            "containerd's streaming server does not use plain HTTP: set enable_tls_streaming = \
+             false in its configuration"
+                .into(),
+        ));
+    };
+    let stream = TcpStream::connect(server.as_str())
+        .await
+        .and_then(|stream| stream.set_nodelay(true).map(|()| stream))
+        .map_err(|error| Error::Unreachable(format!("streaming server {server}: {error}")))?;
+    let upgraded = client::upgrade(stream, server.as_str(), path, REMOTE_COMMAND)
+        .await
+        .map_err(|status| Error::Refused(status.message))?;
+    Ok(client::remote_command(upgraded, channels))
+}
+
+fn session(Tunnel { to_node, from_node }: Tunnel, wanted: Channels) -> Session {
+    let input: Input = if wanted.stdin {
+        let (writer, reader) = tokio::io::duplex(TUNNEL_CHUNK_BYTES);
+        drop(spawn(TaskKind::Request, send_input(reader, to_node.clone())));
+        Box::new(writer)
+    } else {
+        Box::new(tokio::io::sink())
+    };
+    let (ended, code) = oneshot::channel();
+    let mut ended = Some(ended);
+    let wants_stdout = wanted.stdout || wanted.tty && wanted.stderr;
+    let output = from_node.filter_map(move |frame| {
+        std::future::ready(match frame {
+            Err(status) => Some(Err(Error::Unreachable(status.message))),
+            Ok(Frame { channel: channel::ERROR, data, .. }) => {
+                if let Some(ended) = ended.take() {
+                    // The caller need not want the exit code.
+                    let _ = ended.send(exit_code(&data));
+                }
+                None
+            }
+            Ok(Frame { data, .. }) if data.is_empty() => None,
+            Ok(Frame { channel: channel::STDERR, data, .. }) => Some(Ok(Output::Stderr(data))),
+            Ok(Frame { data, .. }) => wants_stdout.then_some(Ok(Output::Stdout(data))),
+        })
+    });
+    let lost = |_| Err(Error::Unreachable("the stream ended without an exit code".into()));
+    Session {
+        streams: Streams { input, output: output.boxed() },
+        resize: resize(to_node),
+        exit_code: code.map(move |code| code.unwrap_or_else(lost)).boxed(),
+    }
+}
+
+async fn send_input(mut reader: DuplexStream, to_server: mpsc::Sender<Frame>) {
+    let mut buffer = BytesMut::new();
+    loop {
+        buffer.reserve(TUNNEL_CHUNK_BYTES);
+        let frame = match reader.read_buf(&mut buffer).await {
+            Ok(1..) => Frame::data(channel::STDIN, buffer.split()),
+            _ => Frame::end(channel::STDIN),
+        };
+        let is_end = frame.is_end;
+        if to_server.send(frame).await.is_err() || is_end {
+            return;
+        }
+    }
+}
+
+fn resize(to_server: mpsc::Sender<Frame>) -> Resize {
+    Box::new(move |Size { width, height }| {
+        let to_server = to_server.clone();
+        let size = json!({"Width": width, "Height": height}).to_string();
+        async move {
+            let sent = to_server.send(Frame::data(channel::RESIZE, size)).await;
+            sent.map_err(|_| Error::Conflict("the session has ended".into()))
+        }
+        .boxed()
+    })
+}
+
+/// Reads the `v1.Status` with which a session ends.
+fn exit_code(status: &[u8]) -> Result<i32> {
+    let unknown = || Error::Refused(String::from_utf8_lossy(status).into_owned());
+    let status: Value = serde_json::from_slice(status).map_err(|_| unknown())?;
+    if status["status"] == "Success" {
+        return Ok(0);
+    }
+    let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
+    let code = causes.find(|it| it["reason"] == "ExitCode").and_then(|it| it["message"].as_str());
+    code.and_then(|code| code.parse().ok()).ok_or_else(|| {
+        status["message"].as_str().map_or_else(unknown, |message| Error::Refused(message.into()))
+    })
+}
