@@ -82,6 +82,11 @@ pub struct Disabled {
     /// The proxy, for both Ingresses and Gateways.
     pub ingress: bool,
     pub dns: bool,
+    /// The interfaces, addresses and routes of pods.
+    pub pod_network: bool,
+    /// The rules for the addresses and node ports of Services.
+    pub services: bool,
+    pub network_policies: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -225,13 +230,18 @@ fn ca_bundle(text: &str) -> Result<String, Error> {
 }
 
 fn disabled(text: &str) -> Result<Disabled, Error> {
+    const COMPONENTS: &str =
+        "load-balancer, ingress, dns, pod-network, services or network-policies";
     let mut disabled = Disabled::default();
     for item in lines(text)?.flat_map(items) {
         match item {
             "load-balancer" => disabled.load_balancer = true,
             "ingress" => disabled.ingress = true,
             "dns" => disabled.dns = true,
-            _ => return Err(invalid(item, "load-balancer, ingress or dns")),
+            "pod-network" => disabled.pod_network = true,
+            "services" => disabled.services = true,
+            "network-policies" => disabled.network_policies = true,
+            _ => return Err(invalid(item, COMPONENTS)),
         }
     }
     Ok(disabled)

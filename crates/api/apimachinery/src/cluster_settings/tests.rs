@@ -66,3 +66,12 @@ fn invalid_value_keeps_the_default_and_names_the_cause() {
         assert!(error.contains(expected), "{key}: {error}");
     }
 }
+
+#[test]
+fn parts_of_the_network_are_disabled_separately() {
+    let disabled = |text| parse("disable", text).unwrap().disabled;
+    let none = Disabled::default();
+    assert_eq!(disabled("pod-network"), Disabled { pod_network: true, ..none });
+    assert_eq!(disabled("services"), Disabled { services: true, ..none });
+    assert_eq!(disabled("network-policies"), Disabled { network_policies: true, ..none });
+}
