@@ -4,11 +4,16 @@
 //! An image is an archive for `docker load`. It contains no timestamps or host names, so it gets
 //! the same id on every node.
 
+pub mod layers;
+pub(crate) mod name;
+pub(crate) mod tar;
+
 use bytes::Bytes;
 use futures::StreamExt as _;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use self::tar::Tar;
 use crate::Archive;
 
 /// Reference of the pause image. Nodes only load an image that they do not have, so each change of
@@ -40,9 +45,9 @@ pub fn build_sample(version: &str) -> Bytes {
 pub fn build(reference: &str, program: &str, binary: &[u8], env: &[String]) -> Bytes {
     let mut layer = Tar::default();
     for dir in ["dev/", "etc/", "proc/", "sys/", "tmp/"] {
-        layer.add(dir, 0o755, b'5', &[]);
+        layer.add(dir, 0o755, tar::DIRECTORY, &[]);
     }
-    layer.add(program, 0o755, b'0', binary);
+    layer.add(program, 0o755, tar::FILE, binary);
     let layer = layer.finish();
     let layer_digest = sha256_hex(&layer);
     let env = [&["PATH=/".to_owned()], env].concat();
@@ -63,10 +68,10 @@ pub fn build(reference: &str, program: &str, binary: &[u8], env: &[String]) -> B
         json!([{ "Config": config_name, "RepoTags": [reference], "Layers": [layer_name] }]);
 
     let mut archive = Tar::default();
-    archive.add(&format!("{layer_digest}/"), 0o755, b'5', &[]);
-    archive.add(&layer_name, 0o644, b'0', &layer);
-    archive.add(&config_name, 0o644, b'0', config.as_bytes());
-    archive.add("manifest.json", 0o644, b'0', manifest.to_string().as_bytes());
+    archive.add(&format!("{layer_digest}/"), 0o755, tar::DIRECTORY, &[]);
+    archive.add(&layer_name, 0o644, tar::FILE, &layer);
+    archive.add(&config_name, 0o644, tar::FILE, config.as_bytes());
+    archive.add("manifest.json", 0o644, tar::FILE, manifest.to_string().as_bytes());
     Bytes::from(archive.finish())
 }
 
@@ -76,44 +81,6 @@ pub const fn architecture() -> &'static str {
 
 fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
-}
-
-/// A minimal writer of ustar archives. All files belong to root and have the time zero.
-#[derive(Default)]
-struct Tar(Vec<u8>);
-
-impl Tar {
-    fn add(&mut self, path: &str, mode: u32, kind: u8, content: &[u8]) {
-        assert!(path.len() <= 100, "paths of our images are short");
-        let mut header = [0u8; 512];
-        header[..path.len()].copy_from_slice(path.as_bytes());
-        octal(&mut header[100..108], u64::from(mode));
-        octal(&mut header[108..116], 0);
-        octal(&mut header[116..124], 0);
-        octal(&mut header[124..136], content.len() as u64);
-        octal(&mut header[136..148], 0);
-        header[148..156].fill(b' ');
-        header[156] = kind;
-        header[257..265].copy_from_slice(b"ustar\x0000");
-        let sum: u64 = header.iter().map(|byte| u64::from(*byte)).sum();
-        octal(&mut header[148..155], sum);
-        self.0.extend_from_slice(&header);
-        self.0.extend_from_slice(content);
-        self.0.resize(self.0.len().next_multiple_of(512), 0);
-    }
-
-    fn finish(mut self) -> Vec<u8> {
-        self.0.resize(self.0.len() + 1024, 0);
-        self.0
-    }
-}
-
-/// Writes a number in tar's format: octal digits and a NUL.
-fn octal(field: &mut [u8], number: u64) {
-    let width = field.len() - 1;
-    let digits = format!("{number:0width$o}");
-    field[..width].copy_from_slice(digits.as_bytes());
-    field[width] = 0;
 }
 
 #[cfg(test)]

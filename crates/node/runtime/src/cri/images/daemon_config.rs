@@ -1,0 +1,159 @@
+//! The settings about images of the running containerd.
+//!
+//! containerd 2 reports none of them through its API. So the program behind the socket is asked to
+//! print its configuration, with its defaults and imports, once for each of its processes.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::net::UnixStream;
+use tokio::process::Command;
+
+use crate::cri::Cri;
+use crate::images::PAUSE_IMAGE;
+
+pub(super) const DEFAULT_SNAPSHOTTER: &str = "overlayfs";
+const DUMP_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct DaemonConfig {
+    pub sandbox_image: String,
+    pub snapshotter: String,
+    /// The directories of `hosts.toml` files, or the reason why they are unknown.
+    pub hosts_dirs: Result<Vec<PathBuf>, String>,
+}
+
+impl DaemonConfig {
+    fn unknown(error: &io::Error) -> Self {
+        Self {
+            sandbox_image: PAUSE_IMAGE.to_owned(),
+            snapshotter: DEFAULT_SNAPSHOTTER.to_owned(),
+            hosts_dirs: Err(error.to_string()),
+        }
+    }
+
+    fn parse(dump: &str) -> io::Result<Self> {
+        let config: toml::Table = dump.parse().map_err(io::Error::other)?;
+        let text = |plugin: &str, path: &[&str]| {
+            let section = config.get("plugins")?.get(plugin)?;
+            path.iter().try_fold(section, |table, key| table.get(*key))?.as_str()
+        };
+        // containerd 2 has moved the keys of 1.7 to another plugin.
+        let setting = |new: &[&str], old: &[&str]| {
+            text("io.containerd.cri.v1.images", new)
+                .or_else(|| text("io.containerd.grpc.v1.cri", old))
+                .filter(|value| !value.is_empty())
+        };
+        let sandbox_image = setting(&["pinned_images", "sandbox"], &["sandbox_image"]);
+        let snapshotter = setting(&["snapshotter"], &["containerd", "snapshotter"]);
+        let hosts = setting(&["registry", "config_path"], &["registry", "config_path"]);
+        Ok(Self {
+            sandbox_image: sandbox_image.unwrap_or(PAUSE_IMAGE).to_owned(),
+            snapshotter: snapshotter.unwrap_or(DEFAULT_SNAPSHOTTER).to_owned(),
+            hosts_dirs: Ok(hosts.into_iter().flat_map(std::env::split_paths).collect()),
+        })
+    }
+}
+
+impl Cri {
+    /// Falls back to the settings of the built-in containerd.
+    pub(super) async fn daemon_config(&self) -> DaemonConfig {
+        let pid = match listener_pid(&self.config.socket).await {
+            Ok(pid) => pid,
+            Err(error) => return DaemonConfig::unknown(&error),
+        };
+        let mut cached = self.images.daemon_config.lock().await;
+        if let Some((_, config)) = cached.as_ref().filter(|(of, _)| *of == pid) {
+            return config.clone();
+        }
+        let config = dump(pid).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to read containerd's configuration");
+            DaemonConfig::unknown(&error)
+        });
+        *cached = Some((pid, config.clone()));
+        config
+    }
+}
+
+/// 0 if the process is in another PID namespace.
+async fn listener_pid(socket: &Path) -> io::Result<i32> {
+    Ok(UnixStream::connect(socket).await?.peer_cred()?.pid().unwrap_or(0))
+}
+
+async fn dump(pid: i32) -> io::Result<DaemonConfig> {
+    let process = PathBuf::from(format!("/proc/{pid}"));
+    let command_line = std::fs::read(process.join("cmdline")).unwrap_or_default();
+    let words: Vec<&OsStr> = command_line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
+    // The listener may also be a proxy or systemd, which must not be run.
+    if !words.first().is_some_and(|program| Path::new(program).ends_with("containerd")) {
+        return Err(io::Error::other("the socket's process is not a visible containerd"));
+    }
+    let output = Command::new(process.join("exe"))
+        .arg0("containerd")
+        .args(config_file(&words).into_iter().flat_map(|file| [OsStr::new("--config"), file]))
+        .args(["config", "dump"])
+        .current_dir(process.join("cwd"))
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let output = tokio::time::timeout(DUMP_TIMEOUT, output).await??;
+    if !output.status.success() {
+        let cause = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("`containerd config dump` failed: {}", cause.trim())));
+    }
+    DaemonConfig::parse(&String::from_utf8_lossy(&output.stdout))
+}
+
+fn config_file<'a>(words: &[&'a OsStr]) -> Option<&'a OsStr> {
+    words.iter().enumerate().find_map(|(index, word)| {
+        let flag = word.to_str()?.strip_prefix('-')?.trim_start_matches('-');
+        match flag.split_once('=') {
+            Some(("c" | "config", file)) => Some(OsStr::new(file)),
+            None if matches!(flag, "c" | "config") => words.get(index + 1).copied(),
+            _ => None,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_found_in_the_sections_of_both_versions() {
+        let old = r#"
+            [plugins."io.containerd.grpc.v1.cri"]
+            sandbox_image = "pause:3"
+            containerd.snapshotter = "native"
+            registry.config_path = "/a:/b""#;
+        let new = r#"
+            [plugins."io.containerd.cri.v1.images"]
+            pinned_images.sandbox = "pause:3"
+            snapshotter = "native"
+            registry.config_path = "/a:/b""#;
+        let expected = DaemonConfig {
+            sandbox_image: "pause:3".into(),
+            snapshotter: "native".into(),
+            hosts_dirs: Ok(vec!["/a".into(), "/b".into()]),
+        };
+        for dump in [old, new] {
+            assert_eq!(DaemonConfig::parse(dump).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn config_file_is_found_in_each_spelling() {
+        for (line, file) in [
+            ("containerd --log-level info -c /a", Some("/a")),
+            ("containerd --config=/a", Some("/a")),
+            ("containerd --root config", None),
+        ] {
+            let words: Vec<&OsStr> = line.split(' ').map(OsStr::new).collect();
+            assert_eq!(config_file(&words), file.map(OsStr::new));
+        }
+    }
+}

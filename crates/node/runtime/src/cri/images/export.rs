@@ -1,0 +1,61 @@
+//! Saves images in the format of `docker save`, straight from the content store.
+//!
+//! containerd's own export is not used, because it does not end its stream: a client cannot tell
+//! the last byte from a pause.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::json;
+
+use super::Grpc;
+use super::content::{Manifest, read_blob};
+use crate::cri::Cri;
+use crate::images::name::Name;
+use crate::images::tar::{self, Tar};
+use crate::{Archive, Error, Result};
+
+impl Cri {
+    pub(crate) async fn save_inner(&self, references: &[String]) -> Result<Archive> {
+        let mut images: BTreeMap<String, (Manifest, Vec<String>)> = BTreeMap::new();
+        for reference in references {
+            let absent = || Error::NotFound(format!("no such image: {reference}"));
+            let image = self.image_status(reference).await?.ok_or_else(absent)?;
+            let name = Name::parse(reference);
+            let is_tag = image.repo_tags.contains(&name.full());
+            let target =
+                self.target_of(&if is_tag { name.full() } else { image.id.clone() }).await?;
+            let mut manifests = self.manifests(&target).await?.into_iter();
+            let manifest = manifests.find(|it| it.config.digest == image.id).ok_or_else(absent)?;
+            let (_, tags) = images.entry(image.id).or_insert((manifest, Vec::new()));
+            tags.extend(is_tag.then(|| name.familiar()));
+        }
+        let (mut blobs, mut index) = (BTreeMap::new(), Vec::new());
+        for (Manifest { config, layers }, tags) in images.into_values() {
+            let paths: Vec<String> = layers.iter().map(|layer| path(&layer.digest)).collect();
+            index.push(json!({"Config": path(&config.digest), "RepoTags": tags, "Layers": paths}));
+            blobs.extend(layers.into_iter().chain([config]).map(|blob| (blob.digest, blob.size)));
+        }
+        let mut end = Tar::default();
+        end.add("manifest.json", 0o644, tar::FILE, json!(index).to_string().as_bytes());
+        let grpc = self.grpc().await?;
+        let entries =
+            stream::iter(blobs).flat_map(move |(digest, size)| entry(grpc.clone(), digest, size));
+        Ok(entries.chain(stream::iter([Ok(end.finish().into())])).boxed())
+    }
+}
+
+/// The name of a blob in the archive, cut to what a tar header holds.
+fn path(digest: &str) -> String {
+    let hex = digest.split_once(':').map_or(digest, |(_, hex)| hex);
+    hex.chars().filter(char::is_ascii_hexdigit).take(64).collect()
+}
+
+fn entry(grpc: Grpc, digest: String, size: u64) -> Archive {
+    let header = Bytes::copy_from_slice(&tar::header(&path(&digest), 0o644, tar::FILE, size));
+    let padding = Bytes::from(vec![0; (size.next_multiple_of(512) - size) as usize]);
+    let content =
+        stream::once(read_blob(grpc, digest)).try_flatten().map_err(std::io::Error::other);
+    stream::iter([Ok(header)]).chain(content).chain(stream::iter([Ok(padding)])).boxed()
+}
