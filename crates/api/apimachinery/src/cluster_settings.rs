@@ -5,6 +5,7 @@
 //! still skip an invalid or unknown key, because another version may have stored it.
 
 mod address_pool;
+mod registries;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 pub use self::address_pool::AddressPool;
+pub use self::registries::{CREDENTIALS_SECRET, RegistryUrl};
 use crate::{duration, names};
 
 pub const NAMESPACE: &str = "kube-system";
@@ -30,7 +32,7 @@ const MAX_STUB_SERVERS: usize = 8;
 type Parser = fn(&mut ClusterSettings, &str) -> Result<(), Error>;
 
 /// The keys of the ConfigMap.
-const KEYS: [(&str, Parser); 12] = [
+const KEYS: [(&str, Parser); 15] = [
     ("access-log", |it, text| set(&mut it.access_log, boolean(text))),
     ("acme-ca-bundle", |it, text| set(&mut it.acme_ca_bundle, ca_bundle(text).map(Some))),
     ("acme-email", |it, text| set(&mut it.acme_email, email(text).map(Some))),
@@ -45,9 +47,16 @@ const KEYS: [(&str, Parser); 12] = [
     ("disable", |it, text| set(&mut it.disabled, disabled(text))),
     ("dns-hosts", |it, text| set(&mut it.dns_hosts, hosts(text))),
     ("dns-stub-domains", |it, text| set(&mut it.dns_stub_domains, stub_domains(text))),
+    ("insecure-registries", |it, text| {
+        set(&mut it.insecure_registries, registries::insecure(text))
+    }),
     ("node-monitor-grace-period", |it, text| {
         set(&mut it.node_monitor_grace_period, grace_period(text))
     }),
+    ("registry-ca-bundles", |it, text| {
+        set(&mut it.registry_ca_bundles, registries::ca_bundles(text))
+    }),
+    ("registry-mirrors", |it, text| set(&mut it.registry_mirrors, registries::mirrors(text))),
     ("reserved-hosts", |it, text| set(&mut it.reserved_hosts, reserved_hosts(text))),
 ];
 
@@ -68,6 +77,12 @@ pub struct ClusterSettings {
     pub dns_stub_domains: BTreeMap<String, Vec<SocketAddr>>,
     /// The addresses of each name. Names are in lower case and have no final dot.
     pub dns_hosts: BTreeMap<String, Vec<IpAddr>>,
+    /// The mirrors of each image registry, in the order in which they are tried.
+    pub registry_mirrors: BTreeMap<String, Vec<RegistryUrl>>,
+    /// Further authorities for the certificate of each registry or mirror, in PEM format.
+    pub registry_ca_bundles: BTreeMap<String, String>,
+    /// The hosts that are reached by plain HTTP, or by TLS with any certificate.
+    pub insecure_registries: BTreeMap<String, RegistryUrl>,
     pub disabled: Disabled,
     /// How long a node may miss heartbeats before it is marked `Unknown`.
     pub node_monitor_grace_period: Duration,
@@ -121,6 +136,9 @@ impl Default for ClusterSettings {
             access_log: false,
             dns_stub_domains: BTreeMap::new(),
             dns_hosts: BTreeMap::new(),
+            registry_mirrors: BTreeMap::new(),
+            registry_ca_bundles: BTreeMap::new(),
+            insecure_registries: BTreeMap::new(),
             disabled: Disabled::default(),
             node_monitor_grace_period: Duration::from_secs(40),
             default_not_ready_toleration_s: 300,

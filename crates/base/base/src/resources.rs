@@ -225,6 +225,8 @@ known_resources! {
     INGRESS_CERTIFICATES = "certificates.ingress";
     /// Never stored: the cluster-wide settings in an agent's assignments.
     NODE_SETTINGS = "settings.kontiki";
+    /// Never stored: the cluster's credentials for image registries in an agent's assignments.
+    REGISTRY_CREDENTIALS = "registrycredentials.kontiki";
 }
 
 /// All resources of the core group, in discovery order. A test compares them with the kinds.

@@ -75,3 +75,45 @@ fn parts_of_the_network_are_disabled_separately() {
     assert_eq!(disabled("services"), Disabled { services: true, ..none });
     assert_eq!(disabled("network-policies"), Disabled { network_policies: true, ..none });
 }
+
+#[test]
+fn mirrors_keep_their_order_and_lose_the_api_prefix() {
+    let text =
+        "index.docker.io http://b.test:5000/ https://a.test/v2/hub\ndocker.io https://c.test/v2";
+    let mirrors = parse("registry-mirrors", text).unwrap().registry_mirrors;
+    let found: Vec<_> =
+        mirrors["docker.io"].iter().map(|it| (it.is_plain_http, &*it.host, &*it.path)).collect();
+    assert_eq!(
+        found,
+        [(true, "b.test:5000", ""), (false, "a.test", "/hub"), (false, "c.test", "")]
+    );
+}
+
+#[test]
+fn certificates_belong_to_the_hosts_above_them() {
+    let pem = |body| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+    let (one, two) = (pem("MAE="), pem("MAI="));
+    let text = format!("a.test b.test:5000\n{one}# another\na.test\n{two}").replace('\n', "\r\n");
+    let bundles = parse("registry-ca-bundles", &text).unwrap().registry_ca_bundles;
+    assert_eq!((&bundles["a.test"], &bundles["b.test:5000"]), (&format!("{one}{two}"), &one));
+    for text in [one.clone(), format!("{text}c.test"), format!("a.test\n{}", pem("text"))] {
+        assert!(parse("registry-ca-bundles", &text).unwrap_err().contains("a line of hosts"));
+    }
+}
+
+#[test]
+fn invalid_registry_names_the_cause() {
+    for (key, text, expected) in [
+        ("registry-mirrors", "docker.io", "a registry and the URLs"),
+        ("registry-mirrors", "docker.io m.test", "https://HOST"),
+        ("registry-mirrors", "../etc https://m.test", "a registry as in an image's name"),
+        ("registry-mirrors", "* https://m.test", "a registry as in an image's name"),
+        ("registry-mirrors", "docker.io https://m.test/a\"b", "a path that is valid"),
+        ("registry-mirrors", "docker.io https://me:secret@m.test", "\"...\": expected a URL"),
+        ("insecure-registries", "http://a.test https://a.test", "each host once"),
+        ("registry-ca-bundles", "a.test\n-----BEGIN PRIVATE KEY-----\nMAE=", "\"...\""),
+    ] {
+        let error = parse(key, text).unwrap_err();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}

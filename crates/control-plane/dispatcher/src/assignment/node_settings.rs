@@ -1,15 +1,16 @@
 //! The cluster-wide settings that nodes need, as one object of their assignments. Without it, a
 //! node uses the defaults. Agents of earlier releases store it unread, like any unknown resource.
 //!
-//! The object also lists the pool's addresses that are in use.
+//! The object also lists the pool's addresses that are in use. The credentials for image
+//! registries are an object of their own, because an agent passes the settings on to its traffic process.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kontiki_apimachinery::cluster_settings::{NAME, NAMESPACE};
-use kontiki_base::resources::{CONFIG_MAPS, NODE_SETTINGS};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kontiki_apimachinery::cluster_settings::{CREDENTIALS_SECRET, NAME, NAMESPACE};
+use kontiki_base::resources::{CONFIG_MAPS, NODE_SETTINGS, REGISTRY_CREDENTIALS, SECRETS};
 use kontiki_proto::node::AssignmentChange;
 use kontiki_queries::{POOL_ADDRESSES_FIELD, pool_addresses_key};
 use kontiki_state::{Key, Object, Snapshot};
@@ -18,31 +19,63 @@ use serde_json::{Value, json};
 
 use crate::assignment::removal;
 
-/// The keys of the ConfigMaps that hold the settings and the pool's addresses.
-pub(crate) fn keys() -> [Key; 2] {
-    [Key::new(CONFIG_MAPS, NAMESPACE, NAME), pool_addresses_key()]
+/// The keys of the objects that hold the settings, the pool's addresses and the credentials.
+pub(crate) fn keys() -> [Key; 3] {
+    [
+        Key::new(CONFIG_MAPS, NAMESPACE, NAME),
+        pool_addresses_key(),
+        Key::new(SECRETS, NAMESPACE, CREDENTIALS_SECRET),
+    ]
 }
 
-/// The settings that an agent has been sent; empty for none.
+/// The JSON that an agent has been sent; empty for none.
 #[derive(Default)]
-pub(crate) struct SentSettings(Bytes);
+pub(crate) struct SentSettings {
+    settings: Bytes,
+    credentials: Bytes,
+}
 
 impl SentSettings {
-    /// Records the current settings as sent, and returns them if they have changed.
-    pub(crate) fn diff(&mut self, snapshot: &Snapshot) -> Option<AssignmentChange> {
-        let [settings, addresses] = keys().map(|key| snapshot.get(&key));
-        let mut json = settings.map_or_else(Bytes::new, |object| node_json(&object));
-        if let Some(addresses) = addresses.filter(|_| !json.is_empty()) {
-            json = with_addresses(&json, &addresses);
+    /// Records the current settings and credentials as sent, and returns those that have changed.
+    pub(crate) fn diff(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
+        let [settings, addresses, secret] = keys().map(|key| snapshot.get(&key));
+        let mut settings = settings.map_or_else(Bytes::new, |object| node_json(&object));
+        if let Some(addresses) = addresses.filter(|_| !settings.is_empty()) {
+            settings = with_addresses(&settings, &addresses);
         }
-        if self.0 == json {
-            return None;
+        let credentials = secret.map_or_else(Bytes::new, |object| credentials_json(&object));
+        let mut changes = Vec::new();
+        for (sent, json, resource, name) in [
+            (&mut self.credentials, credentials, REGISTRY_CREDENTIALS, CREDENTIALS_SECRET),
+            (&mut self.settings, settings, NODE_SETTINGS, NAME),
+        ] {
+            if *sent != json {
+                *sent = json.clone();
+                let mut change = removal(&Key::new(resource, "", name), "", snapshot.revision());
+                change.object_json = json;
+                changes.push(change);
+            }
         }
-        self.0 = json.clone();
-        let mut change = removal(&Key::new(NODE_SETTINGS, "", NAME), "", snapshot.revision());
-        change.object_json = json;
-        Some(change)
+        changes
     }
+}
+
+struct CredentialsJson(Bytes);
+
+/// The Secret with only its name and the keys of a pull secret.
+fn credentials_json(object: &Object) -> Bytes {
+    let Ok(cached) = object.project(|object: &Object| {
+        // The node reports a Secret without credentials, which includes one that cannot be decoded.
+        let secret = object.typed::<Secret>().ok();
+        let data: BTreeMap<_, _> = secret
+            .iter()
+            .flat_map(|it| it.data.iter().flatten())
+            .filter(|(key, _)| matches!(key.as_str(), ".dockerconfigjson" | ".dockercfg"))
+            .collect();
+        let json = json!({"metadata": {"name": CREDENTIALS_SECRET}, "data": data});
+        Ok::<_, Infallible>(CredentialsJson(json.to_string().into()))
+    });
+    cached.0.clone()
 }
 
 struct NodeJson(Bytes);
@@ -84,6 +117,8 @@ fn with_addresses(settings: &Bytes, addresses: &Object) -> Bytes {
 fn is_for_nodes(key: &str) -> bool {
     matches!(key, "access-log" | "address-pool" | "disable" | "node-monitor-grace-period")
         || key.starts_with("dns-")
+        || key.starts_with("registry-")
+        || key == "insecure-registries"
 }
 
 #[cfg(test)]
@@ -124,5 +159,22 @@ mod tests {
 
         cluster.delete("configmaps", NAMESPACE, NAME);
         first.expect(&["-settings.kontiki/kontiki-settings"]).await;
+    }
+
+    #[tokio::test]
+    async fn nodes_follow_the_credentials_for_registries() {
+        let cluster = TestCluster::new();
+        let dispatcher = cluster.replica(1);
+        let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+        let secret = json!({"data": {".dockerconfigjson": "e30=", "other": "e30="}});
+        cluster.put("secrets", NAMESPACE, CREDENTIALS_SECRET, secret);
+        let assignment = agent.assignment().await;
+        let sent = assignment.changes.iter().find_map(|change| change.object()).unwrap();
+        assert_eq!(sent.resource, REGISTRY_CREDENTIALS.as_str());
+        let sent: Value = serde_json::from_slice(&sent.object_json).unwrap();
+        assert_eq!(sent["data"], json!({".dockerconfigjson": "e30="}));
+
+        cluster.delete("secrets", NAMESPACE, CREDENTIALS_SECRET);
+        agent.expect(&["-registrycredentials.kontiki/kontiki-registry-credentials"]).await;
     }
 }
