@@ -1,9 +1,11 @@
 //! Provides the images of containers: pull policy, credentials, back-off, and a single download per
 //! missing image.
 
+pub mod archives;
 pub mod credentials;
 pub mod gc;
 pub mod pulled;
+pub mod registries;
 #[cfg(test)]
 mod tests;
 
@@ -55,6 +57,8 @@ impl ImageManager {
             return Err(ImageError { reason: "InvalidImageName", message, retry_ms: None });
         };
         let request = ImageRequest { images: self, pod, container, reference, parts };
+        // A pod may arrive together with the settings that its image needs.
+        registries::apply(self).await;
         let policy = container.image_pull_policy.as_deref();
         let local = self.runtime.image(reference).await.map_err(|error| ImageError {
             reason: "ImageInspectError",
@@ -108,6 +112,7 @@ pub struct PullTracker {
     failed: Mutex<BTreeMap<(String, String), Failure>>,
     running: Mutex<BTreeMap<String, PullLock>>,
     machine_credentials: MachineCredentials,
+    registries: tokio::sync::Mutex<Option<registries::Applied>>,
 }
 
 /// The lock that is held while a missing image is pulled. The lock passes the error of a stalled
@@ -305,18 +310,22 @@ impl ImageRequest<'_> {
         Ok((image, started.elapsed()))
     }
 
-    /// Tries the pod's credentials in turn and then the machine's, or pulls anonymously if there
-    /// are none. Also returns the secret that worked. The machine's credentials come last, because
-    /// getting them may mean running a program that calls a cloud's API.
+    /// Tries the pod's credentials in turn, then the cluster's and the machine's, or pulls
+    /// anonymously if there are none. Also returns the pod's secret that worked. The machine's
+    /// credentials come last, because getting them may mean running a program that calls a cloud's
+    /// API.
     async fn pull_with_any<'s>(
         &self,
         auths: &'s [RegistryAuth],
     ) -> Result<(Image, Option<&'s PullSecret>), PullError> {
         let (images, reference) = (self.images, self.reference);
         let mut refusal = None;
-        for auth in auths {
-            match images.runtime.pull(reference, Some(&auth.credentials)).await {
-                Ok(image) => return Ok((image, Some(&auth.secret))),
+        let of_pod = auths.iter().map(|auth| (auth.credentials.clone(), Some(&auth.secret)));
+        let of_cluster = credentials::of_cluster(&images.cache, &self.parts.repository());
+        let known: Vec<_> = of_pod.chain(of_cluster.into_iter().map(|it| (it, None))).collect();
+        for (credentials, secret) in known {
+            match images.runtime.pull(reference, Some(&credentials)).await {
+                Ok(image) => return Ok((image, secret)),
                 Err(error @ RuntimeError::Stalled(_)) => return Err(error.into()),
                 Err(error) => refusal = Some(error),
             }
@@ -387,12 +396,4 @@ fn duration(duration: Duration) -> String {
         0..1000 => format!("{ms}ms"),
         _ => format!("{}s", ms as f64 / 1000.0),
     }
-}
-
-pub async fn ensure_pause(runtime: &dyn Runtime) -> Result<(), RuntimeError> {
-    use kontiki_runtime::images::{PAUSE_IMAGE, archive_stream, build_pause};
-    if runtime.image(PAUSE_IMAGE).await?.is_none() {
-        runtime.load(archive_stream(build_pause())).await?;
-    }
-    Ok(())
 }

@@ -18,8 +18,8 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Copy images of the local Docker Engine, or archives made by `docker save`, to the cluster's
-    /// nodes
+    /// Copy image archives (`docker save` or OCI), or images of the local Docker Engine, to the
+    /// cluster's nodes
     Load(Load),
     /// Build the sample images in the local Docker Engine
     Sample,
@@ -27,7 +27,7 @@ enum Action {
 
 #[derive(Debug, clap::Args)]
 struct Load {
-    /// A file, or the name of a local image
+    /// An archive, which needs no Docker, or the name of a local image
     #[arg(required = true, value_name = "FILE|IMAGE")]
     sources: Vec<String>,
     /// Load only into this node; repeatable [default: all nodes]

@@ -1,5 +1,5 @@
-//! The credentials for a registry: a pod's pull secrets, then those of the machine (upstream
-//! `pkg/credentialprovider`).
+//! The credentials for a registry: a pod's pull secrets, then those of the cluster and of the
+//! machine (upstream `pkg/credentialprovider`).
 
 mod helper;
 pub mod machine;
@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
+use kontiki_apimachinery::cluster_settings::CREDENTIALS_SECRET;
 use kontiki_apimachinery::pod::image::Reference;
 use kontiki_base::resources;
 use kontiki_runtime::Credentials;
@@ -98,6 +99,20 @@ pub fn from_pull_secrets(
         }
     }
     (found, missing)
+}
+
+/// The credentials that all nodes have for a repository, the most specific first.
+pub(super) fn of_cluster(cache: &ObjectCache, repository: &str) -> Vec<Credentials> {
+    matching(cluster_entries(cache), repository)
+}
+
+pub(super) fn cluster_has_any(cache: &ObjectCache) -> bool {
+    cluster_entries(cache).values().any(|entry| *entry != Entry::default())
+}
+
+fn cluster_entries(cache: &ObjectCache) -> BTreeMap<String, Entry> {
+    let secret: Option<Secret> = cache.get(resources::REGISTRY_CREDENTIALS, "", CREDENTIALS_SECRET);
+    secret.as_ref().map(entries).unwrap_or_default()
 }
 
 fn entries(secret: &Secret) -> BTreeMap<String, Entry> {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use kontiki_runtime::Result;
 
-use crate::images::ImageManager;
+use crate::images::{ImageManager, archives};
 use crate::machine;
 use crate::volumes::image_volume;
 
@@ -54,9 +54,11 @@ impl ImageCollector {
         let pods = images.cache.desired_pods();
         let mounted: Vec<&str> =
             pods.values().flat_map(|pod| image_volume::references(pod)).collect();
+        let imported = archives::imported_ids(&images.node);
         let since_ms = now_ms.saturating_sub(MIN_AGE_MS);
         for (id, references) in images.pulled.unused(&images.node, since_ms) {
-            if references.iter().any(|it| mounted.contains(&it.as_str())) {
+            if imported.contains(&id) || references.iter().any(|it| mounted.contains(&it.as_str()))
+            {
                 continue;
             }
             if !is_low && used_percent() <= LOW_PERCENT {

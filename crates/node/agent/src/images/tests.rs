@@ -52,6 +52,14 @@ impl Node {
         self.agent.cache.apply(false, vec![change]);
     }
 
+    fn give_cluster_credentials(&self, config: &Value) {
+        let data = json!({".dockerconfigjson": BASE64_STANDARD.encode(config.to_string())});
+        let name = kontiki_apimachinery::cluster_settings::CREDENTIALS_SECRET;
+        let resource = resources::REGISTRY_CREDENTIALS.as_str();
+        let change = testing::change(resource, "", name, "", &json!({"data": data}));
+        self.agent.cache.apply(false, vec![change]);
+    }
+
     fn has_run_helper(&self) -> bool {
         self.dir.join("docker-credential-test.called").exists()
     }
@@ -154,4 +162,15 @@ async fn preloaded_image_waits_for_a_stalling_registry_only_once() {
         node.ensure("p", IMAGE, "Always").await.unwrap();
     }
     assert_eq!(node.pulls().len(), 2);
+}
+
+#[tokio::test]
+async fn credentials_of_the_cluster_come_before_those_of_the_machine() {
+    let node = Node::new(&json!({"credHelpers": {"reg.example": "test"}}));
+    node.engine.set_owner(IMAGE, "cluster");
+    let login = json!({"username": "cluster", "password": "p"});
+    node.give_cluster_credentials(&json!({"auths": {"reg.example": login}}));
+    node.ensure("first", IMAGE, "IfNotPresent").await.unwrap();
+    node.ensure("second", IMAGE, "Never").await.unwrap();
+    assert!(!node.has_run_helper());
 }

@@ -1,14 +1,14 @@
 //! Read-only volumes with the contents of an image, without copying them.
 //!
 //! Docker 28 and newer can mount images themselves. Then only the image's id is recorded, so that
-//! all containers of the pod see the same image. For older engines, the agent mounts the layers as
-//! an overlay.
+//! all containers of the pod see the same image. For older engines and for containerd, the agent
+//! mounts the layers as an overlay.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
-use nix::mount::{MsFlags, mount};
+use kontiki_runtime::images::layers;
 
 use super::dirs::is_mounted;
 use super::{Error, VolumeError};
@@ -18,8 +18,6 @@ use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 use crate::volumes::dirs::volume_dir;
 
-/// The kernel accepts one page of mount options.
-const OPTION_BYTES: usize = 4095;
 /// Pause after an image could not be mounted.
 const RETRY_MS: u64 = 5_000;
 
@@ -68,7 +66,7 @@ pub async fn ensure(
 async fn mount_image(images: &ImageManager, pod: &Pod, name: &str, id: &str) -> Result<(), Error> {
     let target = volume_dir(&images.node, pod, name);
     let mounted = match images.runtime.layers(id).await? {
-        Some(layers) => fs::create_dir_all(&target).and_then(|()| mount_layers(&layers, &target)),
+        Some(dirs) => fs::create_dir_all(&target).and_then(|()| layers::mount(&dirs, &target)),
         None => write_record(&record_path(&images.node, pod, name), id),
     };
     Ok(mounted.map_err(with_path(&target))?)
@@ -88,37 +86,6 @@ pub fn engine_mounted_image(node: &NodeInfo, pod: &Pod, volume: &Volume) -> Opti
     volume.image.as_ref()?;
     let id = fs::read_to_string(record_path(node, pod, &volume.name)).ok()?;
     Some(id).filter(|id| !id.is_empty())
-}
-
-fn mount_layers(layers: &[PathBuf], target: &Path) -> std::io::Result<()> {
-    let none = None::<&str>;
-    if let [only] = layers {
-        mount(Some(only), target, none, MsFlags::MS_BIND, none)?;
-        // A bind mount needs a remount to become read-only. Otherwise, a missing `subPath` would be
-        // created in the image.
-        let read_only = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-        mount(none, target, none, read_only, none)?;
-        return Ok(());
-    }
-    let layers: Vec<String> = layers.iter().map(|layer| short(layer)).collect();
-    let options = format!("lowerdir={}", layers.join(":"));
-    if options.len() > OPTION_BYTES {
-        return Err(std::io::Error::other("the image has too many layers"));
-    }
-    let (kind, flags) = (Some("overlay"), MsFlags::MS_RDONLY);
-    Ok(mount(kind, target, kind, flags, Some(options.as_str()))?)
-}
-
-/// The engine's short link to a layer, which lets more layers fit into the mount options.
-fn short(layer: &Path) -> String {
-    let name = || {
-        let dir = layer.parent()?;
-        let link = fs::read_to_string(dir.join("link")).ok()?;
-        let short = dir.parent()?.join("l").join(link.trim());
-        short.exists().then_some(short)
-    };
-    let path = name().unwrap_or_else(|| layer.to_owned());
-    path.to_string_lossy().into_owned()
 }
 
 /// The images that a pod mounts as volumes. No container uses them, but they must not be garbage

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::StreamExt as _;
+
 use super::Fake;
 use crate::docker::DEFAULT_PROGRESS_TIMEOUT;
 use crate::types::{Credentials, Image};
-use crate::{Error, Result};
+use crate::{Archive, Error, Result};
 
 #[derive(Default)]
 pub(super) struct Images {
@@ -98,6 +100,22 @@ pub(super) fn not_found(reference: &str) -> Error {
 }
 
 impl Fake {
+    /// A simulated archive is a list of references. Any other has no images.
+    pub(super) async fn load_names(&self, mut archive: Archive) -> Result<Vec<String>> {
+        let first = archive.next().await.and_then(std::result::Result::ok).unwrap_or_default();
+        let text = std::str::from_utf8(&first).ok().filter(|text| !text.contains('\0'));
+        let names: Vec<String> =
+            text.unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        self.ready(|state| {
+            for name in &names {
+                state.images.pulled(name);
+                state.calls.push(format!("load {name}"));
+            }
+            Ok(names)
+        })
+        .await
+    }
+
     /// Makes an image absent (its pull fails) or present again.
     pub fn set_absent(&self, reference: &str, absent: bool) {
         let mut state = self.0.state.lock();
