@@ -43,6 +43,7 @@ use self::records::{Cache, ContainerRecord};
 use self::sandboxes::Sandbox;
 use crate::defaults::Defaults;
 use crate::process_tree::KillOrder;
+use crate::registries::Registries;
 use crate::{
     Archive, AttachSpec, Capabilities, Container, ContainerResources, ContainerSpec, Credentials,
     Disk, Error, Event, ExecResult, ExecSpec, Fill, Image, Info, LogOptions, Result, Runtime,
@@ -72,6 +73,7 @@ pub struct CriConfig {
 pub struct Cri {
     config: CriConfig,
     connection: Connection,
+    images: images::ImageState,
     defaults: Defaults,
     sandboxes: Cache<Arc<Sandbox>>,
     /// The records of containers that have been created and not yet started.
@@ -91,6 +93,7 @@ impl Cri {
             connection: Connection::new(&config.socket),
             defaults: Defaults::detect(config.open_files),
             config,
+            images: images::ImageState::default(),
             sandboxes: Cache::default(),
             unstarted: Cache::default(),
             pids: Cache::default(),
@@ -230,6 +233,13 @@ impl Runtime for Cri {
         credentials: Option<&'a Credentials>,
     ) -> BoxFuture<'a, Result<Image>> {
         self.pull_inner(reference, credentials).boxed()
+    }
+
+    fn configure_registries<'a>(
+        &'a self,
+        registries: &'a Registries,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        self.configure_registries_inner(registries).boxed()
     }
 
     fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {

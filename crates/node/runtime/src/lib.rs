@@ -14,6 +14,7 @@ pub mod labels;
 mod logs;
 pub mod node_container;
 mod process_tree;
+pub mod registries;
 mod sandbox;
 mod streams;
 mod types;
@@ -142,6 +143,14 @@ pub trait Runtime: Send + Sync + 'static {
         reference: &'a str,
         credentials: Option<&'a Credentials>,
     ) -> BoxFuture<'a, Result<Image>>;
+    /// Replaces the settings for later pulls, and returns a warning for each one that the engine
+    /// cannot follow. The default suits an engine that contacts no registry.
+    fn configure_registries<'a>(
+        &'a self,
+        _registries: &'a registries::Registries,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
     /// Loads an archive, and returns the references or ids of its images.
     fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>>;
     fn save<'a>(&'a self, references: &'a [String]) -> BoxFuture<'a, Result<Archive>>;

@@ -119,7 +119,9 @@ impl From<Status> for Error {
         match status.code() {
             // Only a failure of the connection has a source; containerd's answers have none.
             _ if status.source().is_some() => Self::Unreachable(message),
-            Code::Unavailable => Self::Unreachable(message),
+            Code::Unavailable | Code::Cancelled => Self::Unreachable(message),
+            // containerd 1.7 reports this without a code while it recovers its state.
+            _ if message == "server is not initialized yet" => Self::Unreachable(message),
             Code::NotFound => Self::NotFound(message),
             Code::AlreadyExists | Code::FailedPrecondition => Self::Conflict(message),
             _ => Self::Refused(message),

@@ -41,6 +41,8 @@ impl Cri {
         let status = self.sandbox_status(&spec.sandbox).await?;
         let mut sandbox = Sandbox::of(&status);
         self.check(spec, &sandbox).await?;
+        // An ephemeral container can be the first privileged one of its pod.
+        sandbox.record.privileged |= spec.privileged;
         if !spec.cgroup_parent.is_empty() {
             sandbox.record.cgroup_parent.clone_from(&spec.cgroup_parent);
         }

@@ -81,7 +81,7 @@ impl Cri {
             },
             ..LinuxContainerSecurityContext::default()
         };
-        if !spec.privileged {
+        if !spec.privileged && !spec.unmasked_proc {
             context.masked_paths = masked_paths();
             context.readonly_paths = READ_ONLY_PATHS.map(String::from).into();
         }

@@ -1,0 +1,9 @@
+//! Tests `Cri` against a real containerd, each feature by its effect.
+//!
+//! They need root, the CNI plugins in `/usr/lib/cni`, a static `busybox`, and containerd with its
+//! shim and runc in the directory that `KONTIKI_CONTAINERD` names.
+
+mod lifecycle;
+mod node;
+mod settings;
+mod streams;
