@@ -170,7 +170,9 @@ impl Cri {
 /// Whether containerd gave up a start because its client went away, as a killed agent does. It
 /// records only the text of Go's error.
 fn is_start_canceled(status: &ContainerStatus) -> bool {
-    status.reason == START_ERROR && status.message.contains("context canceled")
+    // Earlier parts of the message can quote the container's command.
+    let cause = status.message.trim_end_matches(": unknown");
+    status.reason == START_ERROR && cause.ends_with(": context canceled")
 }
 
 fn unix_ms(unix_ns: i64) -> u64 {
@@ -239,5 +241,21 @@ fn sandbox(status: PodSandboxStatus) -> Container {
         created_ms,
         resources: ContainerResources::default(),
         log_path: String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_interrupted_start_counts_as_canceled() {
+        let is_canceled = |message: &str| {
+            let (reason, message) = (START_ERROR.into(), message.into());
+            is_start_canceled(&ContainerStatus { reason, message, ..ContainerStatus::default() })
+        };
+        assert!(is_canceled("failed to create shim task: context canceled"));
+        assert!(is_canceled("failed to create shim task: context canceled: unknown"));
+        assert!(!is_canceled("exec: \": context canceled\": executable file not found: unknown"));
     }
 }

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use kontiki_runtime::{
-    ContainerSpec, ContainerState, Device, Error, IdRange, Mount, Namespace, RecursiveReadOnly,
-    Runtime as _, SandboxSpec, Seccomp,
+    ContainerSpec, ContainerState, Device, Error, IdRange, Mount, Namespace, PortMapping,
+    RecursiveReadOnly, Runtime as _, SandboxSpec, Seccomp,
 };
 use serde_json::json;
 
@@ -216,7 +216,9 @@ async fn user_namespace_maps_processes_and_volumes() {
     let node = Node::start().await;
     let user_namespace = Some(IdRange { first: 131_072, length: 65_536 });
     let pod = SandboxSpec { user_namespace, ..pod("web") };
-    if !node.cri.info().await.unwrap().user_namespaces.contains("") {
+    let info = node.cri.info().await.unwrap();
+    if !info.user_namespaces.contains("") {
+        assert!(info.version.starts_with("containerd://1."), "{info:?}");
         assert!(matches!(node.cri.run_sandbox(&pod).await, Err(Error::Refused(_))));
         return;
     }
@@ -230,4 +232,28 @@ async fn user_namespace_maps_processes_and_volumes() {
     node.wait_for_log(&id, "up").await;
     assert_eq!(node.sh(&id, "xargs </proc/self/uid_map").await, "0 131072 65536\n");
     assert_eq!(path("volume/a").metadata().unwrap().uid(), 0);
+}
+
+#[tokio::test]
+async fn pod_has_its_cgroup_and_cni_plugins_get_its_ports_and_annotations() {
+    let node = Node::start().await;
+    let port = PortMapping { protocol: "UDP", host_ip: None, host_port: 8053, pod_port: 53 };
+    let annotations = [("example.com/a".into(), "b".into())].into();
+    // Any other parent would stay on the machine.
+    let cgroup_parent = "/".into();
+    let spec = SandboxSpec { host_ports: vec![port], annotations, cgroup_parent, ..pod("web") };
+    let sandbox = node.sandbox(&spec).await;
+    let app = node.run(&container(&sandbox, "app", "sleep 600")).await;
+    for id in [&sandbox, &app] {
+        let pid = node.cri.inspect(id).await.unwrap().pid;
+        let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+        assert!(cgroups.contains(&format!(":/{id}\n")), "{cgroups}");
+    }
+    let call = fs::read(format!("/var/lib/cni/results/test-{sandbox}-eth0")).unwrap();
+    let arguments = &serde_json::from_slice::<serde_json::Value>(&call).unwrap()["capabilityArgs"];
+    assert_eq!(
+        arguments["portMappings"],
+        json!([{"HostPort": 8053, "ContainerPort": 53, "Protocol": "udp", "HostIP": ""}])
+    );
+    assert_eq!(arguments["io.kubernetes.cri.pod-annotations"]["example.com/a"], "b");
 }
