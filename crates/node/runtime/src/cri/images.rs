@@ -79,6 +79,8 @@ impl Cri {
         if image.repo_tags.len() > 1 || self.is_in_use(&image).await? {
             return Ok(());
         }
+        // First, so that the removal also deletes the layers.
+        self.remove_view(&image.id).await?;
         let remove = pb::ImageRequest::new(&image.id);
         let (): () = self.unary(pb::REMOVE_IMAGE, remove, REMOVE_TIMEOUT).await?;
         self.release_views().await

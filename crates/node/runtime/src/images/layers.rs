@@ -39,7 +39,7 @@ pub(crate) fn is_mounted(layers: &[PathBuf]) -> io::Result<bool> {
         return Ok(false);
     };
     let top = top.to_string_lossy().replace('\\', "\\134").replace(' ', "\\040");
-    let table = fs::read("/proc/self/mountinfo")?;
+    let table = fs::read("/proc/thread-self/mountinfo")?;
     Ok(String::from_utf8_lossy(&table).lines().any(|line| {
         // A bind mount shows its source as a path within the source's file system.
         let root = line.split(' ').nth(3).filter(|root| *root != "/");

@@ -90,7 +90,8 @@ fn write_host(root: &Path, host: &str, registries: &Registries) -> io::Result<()
 
 /// The file is written line by line, because the order of its tables is that of the mirrors.
 fn hosts_file(host: &str, registries: &Registries) -> String {
-    let quote = |text: String| toml::Value::String(text).to_string();
+    // A string of JSON is also a basic string of TOML, which can be a key.
+    let quote = |text: String| serde_json::Value::String(text).to_string();
     let tls = |host: &str| match registries.insecure.get(host) {
         Some(Insecure::Unverified) => "skip_verify = true\n".to_owned(),
         None if registries.authorities.contains_key(host) => {

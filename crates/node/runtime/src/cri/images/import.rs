@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use super::content::managed_labels;
 use super::daemon_config::DEFAULT_SNAPSHOTTER;
-use super::{messages as pb, only};
+use super::{CALL_TIMEOUT, messages as pb, only};
 use crate::cri::Cri;
 use crate::images::architecture;
 use crate::images::name::Name;
@@ -37,8 +37,9 @@ impl Cri {
         registered
     }
 
-    /// Returns the names that containerd has stored. The first is that of the archive's own index.
+    /// Returns the names that containerd has stored.
     async fn import(&self, archive: Archive) -> Result<Vec<String>> {
+        self.ensure_namespace().await?;
         let id = format!("{:016x}", SystemRandom.bits());
         let (data_id, progress_id) = (format!("kontiki-data-{id}"), format!("kontiki-log-{id}"));
         let (failed, failure) = oneshot::channel();
@@ -70,10 +71,25 @@ impl Cri {
             done = futures::future::try_join(transfer, saved_names(progress)) => match done {
                 Ok(((), names)) => Ok(names),
                 Err(error @ Error::Unreachable(_)) => Err(error),
+                // containerd has only this text for an archive without a matching platform.
+                Err(Error::NotFound(text) | Error::Refused(text)) if text.contains("filtered out") => {
+                    Err(wrong_platform("its images"))
+                }
                 Err(error) => Err(Error::Refused(format!("failed to load the archive: {error}"))),
             },
             never = drain => never,
             error = read_error => Err(Error::Refused(format!("failed to read the archive: {error}"))),
+        }
+    }
+
+    /// containerd's garbage collector closes the streams of a namespace that does not exist yet, as
+    /// on a node without images.
+    async fn ensure_namespace(&self) -> Result<()> {
+        let namespace = Some(pb::Namespace { name: "k8s.io".into() });
+        let create = pb::CreateNamespaceRequest { namespace };
+        match self.unary(pb::CREATE_NAMESPACE, create, CALL_TIMEOUT).await {
+            Err(Error::Conflict(_)) => Ok(()),
+            created => created,
         }
     }
 
@@ -91,31 +107,41 @@ impl Cri {
         Ok(replies)
     }
 
+    /// Returns the name of each image, or else its id.
     async fn register_all(&self, names: &[String]) -> Result<Vec<String>> {
-        let is_index = |name: &&String| name.starts_with(TEMPORARY_PREFIX);
-        let images = &names[usize::from(names.first().filter(is_index).is_some())..];
-        let (mut loaded, mut foreign) = (Vec::new(), Vec::new());
-        for name in images {
+        let (temporary, named): (Vec<_>, Vec<_>) =
+            names.iter().partition(|name| name.starts_with(TEMPORARY_PREFIX));
+        let (mut loaded, mut foreign, mut ids) = (Vec::new(), Vec::new(), Vec::new());
+        // Some versions also store the archive's own index, before the images that it lists. Taken
+        // last, it adds nothing.
+        for name in named.into_iter().chain(temporary.into_iter().rev()) {
+            let has_name = !name.starts_with(TEMPORARY_PREFIX);
             match self.register(name).await? {
-                Some(reference) => loaded.push(reference),
+                Some((id, target)) => {
+                    let is_new = !ids.contains(&id);
+                    if is_new {
+                        // As after a pull, this record keeps the image when its tag moves on.
+                        self.put_name(&id, target).await?;
+                        ids.push(id.clone());
+                    }
+                    let unnamed = is_new.then_some(id);
+                    loaded.extend(has_name.then(|| Name::parse(name).familiar()).or(unnamed));
+                }
+                None if has_name => foreign.push(name.as_str()),
                 // Attestations have no name, and are for no platform.
-                None if name.starts_with(TEMPORARY_PREFIX) => {}
-                None => foreign.push(name.as_str()),
+                None => {}
             }
         }
-        if !foreign.is_empty() || (loaded.is_empty() && !images.is_empty()) {
-            let of = if foreign.is_empty() { "its images".into() } else { foreign.join(", ") };
-            let platform = architecture();
-            return Err(Error::Refused(format!(
-                "the archive has no variant of {of} for this node; build one for linux/{platform}"
-            )));
+        match &foreign[..] {
+            [] if loaded.is_empty() && !names.is_empty() => Err(wrong_platform("its images")),
+            [] => Ok(loaded),
+            foreign => Err(wrong_platform(&foreign.join(", "))),
         }
-        Ok(loaded)
     }
 
-    /// Makes an imported image known to CRI, and returns its name or else its id. An image for
+    /// Waits until CRI knows an imported image, and returns its id and its manifest. An image for
     /// another architecture, which CRI would never list, is removed.
-    async fn register(&self, stored: &str) -> Result<Option<String>> {
+    async fn register(&self, stored: &str) -> Result<Option<(String, pb::Descriptor)>> {
         let target = self.target_of(stored).await?;
         let mut ids = Vec::new();
         for manifest in self.manifests(&target).await? {
@@ -128,20 +154,25 @@ impl Cri {
             self.delete_name(stored).await?;
             return Ok(None);
         }
-        // An OCI archive may have a short name, but CRI only looks up full ones.
+        // An OCI archive may have a short name, but CRI only looks up full ones. The name is
+        // written even if it is the same, because containerd 1.7 does not tell CRI about imports.
         let name = Name::parse(stored).full();
+        self.put_name(&name, target.clone()).await?;
         if name != stored {
-            self.put_name(&name, target.clone()).await?;
             self.delete_name(stored).await?;
         }
         let id = self
             .wait_for_cri(&name, |found| found.map(|it| it.id).filter(|id| ids.contains(id)))
             .await?;
-        // As after a pull, this record keeps the image when its tag moves to another one.
-        self.put_name(&id, target).await?;
-        let has_name = !name.starts_with(TEMPORARY_PREFIX);
-        Ok(Some(if has_name { Name::parse(&name).familiar() } else { id }))
+        Ok(Some((id, target)))
     }
+}
+
+fn wrong_platform(images: &str) -> Error {
+    let platform = architecture();
+    Error::Refused(format!(
+        "the archive has no variant of {images} for this node; build one for linux/{platform}"
+    ))
 }
 
 fn image_store(id: &str, snapshotter: String) -> pb::ImageStore {

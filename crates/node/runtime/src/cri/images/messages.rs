@@ -11,6 +11,7 @@ pub const LIST_IMAGES: &str = "/runtime.v1.ImageService/ListImages";
 pub const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
 pub const REMOVE_IMAGE: &str = "/runtime.v1.ImageService/RemoveImage";
 pub const LIST_CONTAINERS: &str = "/runtime.v1.RuntimeService/ListContainers";
+pub const CREATE_NAMESPACE: &str = "/containerd.services.namespaces.v1.Namespaces/Create";
 pub const GET_RECORD: &str = "/containerd.services.images.v1.Images/Get";
 pub const CREATE_RECORD: &str = "/containerd.services.images.v1.Images/Create";
 pub const UPDATE_RECORD: &str = "/containerd.services.images.v1.Images/Update";
@@ -98,6 +99,18 @@ pub struct Descriptor {
     pub digest: String,
     #[prost(int64, tag = "3")]
     pub size: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Namespace {
+    #[prost(string, tag = "1")]
+    pub name: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateNamespaceRequest {
+    #[prost(message, optional, tag = "1")]
+    pub namespace: Option<Namespace>,
 }
 
 /// A name in containerd's image store.

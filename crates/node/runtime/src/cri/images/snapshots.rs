@@ -74,11 +74,15 @@ impl Cri {
         for key in self.snapshots_named(VIEW_PREFIX).await? {
             let id = key.trim_start_matches(VIEW_PREFIX);
             if self.image_status(id).await?.is_none() && !self.is_view_mounted(id).await? {
-                let view = self.snapshot_request(&key).await;
-                optional::<()>(self.unary(pb::REMOVE_SNAPSHOT, view, CALL_TIMEOUT).await)?;
+                self.remove_view(id).await?;
             }
         }
         Ok(())
+    }
+
+    pub(super) async fn remove_view(&self, id: &str) -> Result<()> {
+        let view = self.snapshot_request(&format!("{VIEW_PREFIX}{id}")).await;
+        optional::<()>(self.unary(pb::REMOVE_SNAPSHOT, view, CALL_TIMEOUT).await).map(drop)
     }
 
     pub(super) async fn snapshot_request(&self, key: &str) -> pb::SnapshotRequest {
