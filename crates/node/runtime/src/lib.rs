@@ -1,19 +1,24 @@
-//! The container runtime: a trait that the agent uses, its implementation for Docker Engine, and an
-//! in-memory fake for tests and hollow nodes.
+//! The container runtime: a trait that the agent uses, its implementations for Docker Engine and
+//! containerd, and an in-memory fake for tests and hollow nodes.
 //!
 //! This crate knows containers, images and labels. Pods are the agent's concern.
 
 mod capabilities;
 pub mod compose;
 pub mod cri;
+mod defaults;
 pub mod docker;
 pub mod fake;
 pub mod images;
 pub mod labels;
+mod logs;
 pub mod node_container;
+mod process_tree;
+pub mod registries;
 mod sandbox;
 mod streams;
 mod types;
+mod ulimits;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -138,6 +143,14 @@ pub trait Runtime: Send + Sync + 'static {
         reference: &'a str,
         credentials: Option<&'a Credentials>,
     ) -> BoxFuture<'a, Result<Image>>;
+    /// Replaces the settings for later pulls, and returns a warning for each one that the engine
+    /// cannot follow. The default suits an engine that contacts no registry.
+    fn configure_registries<'a>(
+        &'a self,
+        _registries: &'a registries::Registries,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
     /// Loads an archive, and returns the references or ids of its images.
     fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>>;
     fn save<'a>(&'a self, references: &'a [String]) -> BoxFuture<'a, Result<Archive>>;
