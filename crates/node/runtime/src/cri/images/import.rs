@@ -1,0 +1,231 @@
+//! Loads an archive through containerd's transfer service, which reads the formats of
+//! `docker save` and OCI, plain or compressed.
+//!
+//! The archive and the progress travel on streams of their own, which the transfer refers to by id.
+
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use kontiki_base::random::{Random as _, SystemRandom};
+use prost::Message as _;
+
+use super::content::managed_labels;
+use super::daemon_config::DEFAULT_SNAPSHOTTER;
+use super::{CALL_TIMEOUT, messages as pb, only};
+use crate::cri::Cri;
+use crate::images::architecture;
+use crate::images::name::Name;
+use crate::{Archive, Error, Result};
+
+/// containerd needs a name for each image of an archive. Those without one get a name with this
+/// prefix until the load ends.
+pub(super) const TEMPORARY_PREFIX: &str = "kontiki.invalid/import-";
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// The size of containerd's window. Its window updates are ignored, because HTTP/2 already holds
+/// back a sender that is too fast.
+const CHUNK_BYTES: usize = 64 << 10;
+
+impl Cri {
+    pub(crate) async fn load_inner(&self, archive: Archive) -> Result<Vec<String>> {
+        let names = self.import(archive).await?;
+        let registered = self.register_all(&names).await;
+        for name in names.iter().filter(|name| name.starts_with(TEMPORARY_PREFIX)) {
+            self.delete_name(name).await?;
+        }
+        registered
+    }
+
+    /// Returns the names that containerd has stored.
+    async fn import(&self, archive: Archive) -> Result<Vec<String>> {
+        self.ensure_namespace().await?;
+        let id = format!("{:016x}", SystemRandom.bits());
+        let (data_id, progress_id) = (format!("kontiki-data-{id}"), format!("kontiki-log-{id}"));
+        let (failed, failure) = oneshot::channel();
+        let mut updates = self.open_stream(&data_id, data_messages(archive, failed)).await?;
+        let progress = self.open_stream(&progress_id, stream::empty().boxed()).await?;
+        let source = pb::StreamId { id: data_id };
+        let store = image_store(&id, self.daemon_config().await.snapshotter);
+        let transfer = pb::TransferRequest {
+            source: Some(pb::Any::new("containerd.types.transfer.ImageImportStream", &source)),
+            destination: Some(pb::Any::new("containerd.types.transfer.ImageStore", &store)),
+            options: Some(pb::TransferOptions { progress_stream: progress_id }),
+        };
+        let transfer = async {
+            let (): () = self.unary(pb::TRANSFER, transfer, IMPORT_TIMEOUT).await?;
+            Ok(())
+        };
+        let read_error = async {
+            match failure.await {
+                Ok(error) => error,
+                Err(oneshot::Canceled) => std::future::pending().await,
+            }
+        };
+        // containerd stops reading the archive unless its window updates are taken.
+        let drain = async {
+            while updates.next().await.is_some() {}
+            std::future::pending().await
+        };
+        tokio::select! {
+            done = futures::future::try_join(transfer, saved_names(progress)) => match done {
+                Ok(((), names)) => Ok(names),
+                Err(error @ Error::Unreachable(_)) => Err(error),
+                // containerd has only this text for an archive without a matching platform.
+                Err(Error::NotFound(text) | Error::Refused(text)) if text.contains("filtered out") => {
+                    Err(wrong_platform("its images"))
+                }
+                Err(error) => Err(Error::Refused(format!("failed to load the archive: {error}"))),
+            },
+            never = drain => never,
+            error = read_error => Err(Error::Refused(format!("failed to read the archive: {error}"))),
+        }
+    }
+
+    /// containerd's garbage collector closes the streams of a namespace that does not exist yet, as
+    /// on a node without images.
+    async fn ensure_namespace(&self) -> Result<()> {
+        let namespace = Some(pb::Namespace { name: "k8s.io".into() });
+        let create = pb::CreateNamespaceRequest { namespace };
+        match self.unary(pb::CREATE_NAMESPACE, create, CALL_TIMEOUT).await {
+            Err(Error::Conflict(_)) => Ok(()),
+            created => created,
+        }
+    }
+
+    /// Registers a stream under `id`, and returns the messages that containerd sends on it.
+    async fn open_stream(
+        &self,
+        id: &str,
+        messages: BoxStream<'static, pb::Any>,
+    ) -> Result<BoxStream<'static, Result<pb::Any>>> {
+        let init = pb::StreamId { id: id.to_owned() };
+        let init = pb::Any::new("containerd.services.streaming.v1.StreamInit", &init);
+        let mut replies = self.call_streams(pb::STREAM, only(init).chain(messages).boxed()).await?;
+        // The first reply confirms the registration.
+        replies.try_next().await?;
+        Ok(replies)
+    }
+
+    /// Returns the name of each image, or else its id.
+    async fn register_all(&self, names: &[String]) -> Result<Vec<String>> {
+        let (temporary, named): (Vec<_>, Vec<_>) =
+            names.iter().partition(|name| name.starts_with(TEMPORARY_PREFIX));
+        let (mut loaded, mut foreign, mut ids) = (Vec::new(), Vec::new(), Vec::new());
+        // Some versions also store the archive's own index, before the images that it lists. Taken
+        // last, it adds nothing.
+        for name in named.into_iter().chain(temporary.into_iter().rev()) {
+            let has_name = !name.starts_with(TEMPORARY_PREFIX);
+            match self.register(name).await? {
+                Some((id, target)) => {
+                    let is_new = !ids.contains(&id);
+                    if is_new {
+                        // As after a pull, this record keeps the image when its tag moves on.
+                        self.put_name(&id, target).await?;
+                        ids.push(id.clone());
+                    }
+                    let unnamed = is_new.then_some(id);
+                    loaded.extend(has_name.then(|| Name::parse(name).familiar()).or(unnamed));
+                }
+                None if has_name => foreign.push(name.as_str()),
+                // Attestations have no name, and are for no platform.
+                None => {}
+            }
+        }
+        match &foreign[..] {
+            [] if loaded.is_empty() && !names.is_empty() => Err(wrong_platform("its images")),
+            [] => Ok(loaded),
+            foreign => Err(wrong_platform(&foreign.join(", "))),
+        }
+    }
+
+    /// Waits until CRI knows an imported image, and returns its id and its manifest. An image for
+    /// another architecture, which CRI would never list, is removed.
+    async fn register(&self, stored: &str) -> Result<Option<(String, pb::Descriptor)>> {
+        let target = self.target_of(stored).await?;
+        let mut ids = Vec::new();
+        for manifest in self.manifests(&target).await? {
+            let config = self.image_config(&manifest.config.digest).await?;
+            if config.is_some_and(|it| it.architecture.as_deref() == Some(architecture())) {
+                ids.push(manifest.config.digest);
+            }
+        }
+        if ids.is_empty() {
+            self.delete_name(stored).await?;
+            return Ok(None);
+        }
+        // An OCI archive may have a short name, but CRI only looks up full ones. The name is
+        // written even if it is the same, because containerd 1.7 does not tell CRI about imports.
+        let name = Name::parse(stored).full();
+        self.put_name(&name, target.clone()).await?;
+        if name != stored {
+            self.delete_name(stored).await?;
+        }
+        let id = self
+            .wait_for_cri(&name, |found| found.map(|it| it.id).filter(|id| ids.contains(id)))
+            .await?;
+        Ok(Some((id, target)))
+    }
+}
+
+fn wrong_platform(images: &str) -> Error {
+    let platform = architecture();
+    Error::Refused(format!(
+        "the archive has no variant of {images} for this node; build one for linux/{platform}"
+    ))
+}
+
+fn image_store(id: &str, snapshotter: String) -> pb::ImageStore {
+    let platform = pb::Platform { os: "linux".into(), architecture: architecture().into() };
+    // The transfer service refuses other snapshotters unless it is configured for them. With those,
+    // CRI unpacks an image for its first container.
+    let unpack = (snapshotter == DEFAULT_SNAPSHOTTER)
+        .then(|| pb::UnpackConfiguration { platform: Some(platform.clone()), snapshotter });
+    pb::ImageStore {
+        labels: managed_labels(),
+        platforms: vec![platform],
+        extra_references: vec![pb::ImageReference {
+            name: format!("{TEMPORARY_PREFIX}{id}"),
+            is_prefix: true,
+            allow_overwrite: true,
+            add_digest: true,
+            skip_named_digest: true,
+        }],
+        unpacks: unpack.into_iter().collect(),
+    }
+}
+
+/// The archive as messages. After an error, which goes to `failed`, the stream stays open, because
+/// containerd would take its end for the end of the archive.
+fn data_messages(
+    archive: Archive,
+    failed: oneshot::Sender<std::io::Error>,
+) -> BoxStream<'static, pb::Any> {
+    let start = (archive, bytes::Bytes::new(), failed);
+    stream::unfold(start, |(mut archive, mut rest, failed)| async move {
+        while rest.is_empty() {
+            match archive.next().await? {
+                Ok(chunk) => rest = chunk,
+                Err(error) => {
+                    let _ = failed.send(error);
+                    return std::future::pending().await;
+                }
+            }
+        }
+        let data = pb::Data { data: rest.split_to(rest.len().min(CHUNK_BYTES)) };
+        Some((pb::Any::new("containerd.types.transfer.Data", &data), (archive, rest, failed)))
+    })
+    .boxed()
+}
+
+async fn saved_names(mut progress: BoxStream<'static, Result<pb::Any>>) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    while let Some(message) = progress.try_next().await? {
+        let progress = pb::Progress::decode(message.value)
+            .map_err(|error| Error::Refused(format!("invalid progress message: {error}")))?;
+        if progress.event == "saved" && !names.contains(&progress.name) {
+            names.push(progress.name);
+        }
+    }
+    Ok(names)
+}
