@@ -15,6 +15,11 @@ runtime_pins() {
     esac
 }
 
+# Where runc comes from. Debian's runs everything but pods with user namespaces.
+runc_source() {
+    if command -v micromamba >/dev/null; then echo conda_forge; else echo debian; fi
+}
+
 # Sets KONTIKI_RUNTIME_BUNDLE to the archive, which a binary without an appended one uses, and KONTIKI_CONTAINERD to a folder with its
 # programs.
 need_runtime_bundle() {
@@ -26,7 +31,7 @@ need_runtime_bundle() {
 # runtime_folder ARCH: prints the cached folder of the archive, and builds it first if this file has changed.
 runtime_folder() {
     local folder
-    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/runtime-$1-$(sha256sum <"${BASH_SOURCE[0]}" | cut -c 1-8)
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/runtime-$1-$(runc_source)-$(sha256sum <"${BASH_SOURCE[0]}" | cut -c 1-8)
     if [ ! -e "$folder/complete" ]; then
         mkdir -p "${folder%/*}"
         # A shell of its own, because `set -e` has no effect in a command whose status is tested.
@@ -40,7 +45,7 @@ runtime_folder() {
 
 # build_runtime ARCH FOLDER
 build_runtime() {
-    local arch=$1 folder=$2 work=$2/work files=$2/files package sha256 program needs library_path
+    local arch=$1 folder=$2 work=$2/work files=$2/files program needs library_path
     [ ! -e "$folder/complete" ] || return 0
     [ -n "$(runtime_pins "$arch")" ] || die "no build of runc is pinned for $arch; add one to scripts/lib/runtime.sh"
     need_packages binutils ca-certificates curl debian-archive-keyring jq unzip zstd
@@ -49,21 +54,17 @@ build_runtime() {
     rm -rf "$folder"
     mkdir -p "$work" "$files"/{bin,lib,licenses}
     add_containerd "$arch" "$work" "$files" >"$work/components"
-    while read -r package sha256; do
-        add_conda_package "$arch" "$work" "$files" "$package" "$sha256" >>"$work/components"
-    done < <(runtime_pins "$arch")
-    install -m 755 "$work/runc/bin/runc" "$files/bin/"
-    install -m 644 "$work/libseccomp/lib/libseccomp.so.2" "$files/lib/"
-    for program in "$files"/{bin,lib}/*; do
-        needs=$(unportable_needs "$program" | sed -E '/ lib(seccomp|resolv|pthread)\.so\.[0-9]$/d')
+    "add_runc_of_$(runc_source)" "$arch" "$work" "$files" >>"$work/components"
+    for program in $(cd "$files" && find bin lib -type f); do
+        needs=$(unportable_needs "$files/$program" | sed -E '/ lib(seccomp|resolv|pthread)\.so\.[0-9]$/d')
         [ -z "$needs" ] || die "${program##*/} needs more than glibc $OLDEST_GLIBC: $needs"
     done
 
     # runc starts a copy of itself that has no path, so it cannot find libseccomp by $ORIGIN. Whoever unpacks it overwrites this long
     # search path with the real one.
     library_path=$(LC_ALL=C readelf --dynamic "$files/bin/runc" | sed -n 's/.*(RPATH).*\[\(.*\)\]$/\1/p')
-    [ ${#library_path} -ge 255 ] || die "runc has no long RPATH that could be overwritten"
-    (cd "$files" && sha256sum bin/* lib/*) |
+    [ "$(runc_source)" = debian ] || [ ${#library_path} -ge 255 ] || die "runc has no long RPATH that could be overwritten"
+    (cd "$files" && find bin lib -type f -exec sha256sum {} + | sort -k 2) |
         jq --raw-input --null-input --slurpfile components "$work/components" --arg architecture "$arch" --arg path "$library_path" \
             '{$architecture, $components, files: ([inputs | {(.[66:]): .[:64]}] | add), libraryPathPlaceholder: $path}' >"$files/manifest.json"
     chmod -R u=rwX,go=rX "$files"
@@ -71,8 +72,10 @@ build_runtime() {
     tar -C "$files" --create --sort=name --mtime=@1 --owner=0 --group=0 --numeric-owner manifest.json licenses lib bin |
         zstd --quiet -15 -T0 >"$folder/runtime.tar.zst"
 
-    [ $((${#files} + 4)) -le ${#library_path} ] || die "the path $files is too long for runc's RPATH"
-    OLD=$library_path NEW=$files/lib perl -0777 -pi -e 's/\Q$ENV{OLD}\E/pack("a" . length($ENV{OLD}), $ENV{NEW})/ge' "$files/bin/runc"
+    if [ -n "$library_path" ]; then
+        [ $((${#files} + 4)) -le ${#library_path} ] || die "the path $files is too long for runc's RPATH"
+        OLD=$library_path NEW=$files/lib perl -0777 -pi -e 's/\Q$ENV{OLD}\E/pack("a" . length($ENV{OLD}), $ENV{NEW})/ge' "$files/bin/runc"
+    fi
     rm -r "$work"
     touch "$folder/complete"
 }
@@ -97,11 +100,37 @@ add_containerd() {
     runtime_component containerd "${version%%[+~-]*}" Apache-2.0 "Debian containerd_${version}_$1.deb" "$apt"/containerd_*.deb
 }
 
+# add_runc_of_conda_forge ARCH WORK FILES: adds runc and its libseccomp, and prints their entries of the manifest.
+add_runc_of_conda_forge() {
+    local package sha256
+    while read -r package sha256; do
+        add_conda_package "$@" "$package" "$sha256"
+    done < <(runtime_pins "$1")
+    install -m 755 "$2/runc/bin/runc" "$3/bin/"
+    install -m 644 "$2/libseccomp/lib/libseccomp.so.2" "$3/lib/"
+}
+
+# add_runc_of_debian ARCH WORK FILES: the same for the runc of this machine's Debian, which uses a node's own libseccomp.
+add_runc_of_debian() {
+    local version
+    echo "warning: without micromamba, the built-in runtime gets Debian's runc, which may refuse pods with user namespaces" >&2
+    [ "$(id -u)" != 0 ] || apt-get update -qq >&2
+    (cd "$2" && apt-get download -qq -o APT::Sandbox::User=root "runc:$1" >&2)
+    version=$(dpkg-deb --field "$2"/runc_*.deb Version)
+    dpkg-deb -x "$2"/runc_*.deb "$2/runc"
+    install -m 755 "$2/runc/usr/sbin/runc" "$3/bin/"
+    install -D -m 644 "$2/runc/usr/share/doc/runc/copyright" "$3/licenses/runc/copyright"
+    runtime_component runc "${version%%[+~-]*}" Apache-2.0 "Debian runc_${version}_$1.deb" "$2"/runc_*.deb
+}
+
 # add_conda_package ARCH WORK FILES PACKAGE SHA256: unpacks a package into WORK/NAME, adds its licences, and prints its entry.
 add_conda_package() {
     local name=${4%%-*} file=$2/$4.conda platform=linux-64 part version license
     [ "$1" = amd64 ] || platform=linux-aarch64
-    curl --fail --silent --show-error --location --retry 3 --output "$file" "https://conda.anaconda.org/conda-forge/$platform/$4.conda"
+    version=${4#*-}
+    CONDA_PKGS_DIRS=$2/packages micromamba create --quiet --yes --download-only --no-deps --prefix "$2/unused" --platform "$platform" \
+        --channel conda-forge "$name=${version/-/=}" >&2 </dev/null
+    cp "$(find "$2/packages" -name "$4.conda")" "$file"
     sha256sum --check --status <<<"$5  $file" || die "$4.conda does not have the pinned checksum"
     mkdir "$2/$name"
     for part in pkg info; do

@@ -65,6 +65,10 @@ fn fill(folder: &Path, archive: &Archive) -> Result<(), Error> {
 /// Points runc to the folder's libseccomp. runc starts a copy of itself that has no path and no
 /// environment, so neither `$ORIGIN` nor `LD_LIBRARY_PATH` would work.
 fn set_library_path(folder: &Path, placeholder: &str, archive: &Archive) -> Result<(), Error> {
+    // Debian's runc uses the machine's libseccomp.
+    if placeholder.is_empty() {
+        return Ok(());
+    }
     let (runc, path, max_bytes) = (folder.join(RUNC), folder.join("lib"), placeholder.len());
     let is_usable = |text: &&str| text.len() <= max_bytes && !text.contains([':', ';', '$']);
     let Some(text) = path.to_str().filter(is_usable) else {
