@@ -1,5 +1,7 @@
 //! Private images: a registry with authentication, and pods with and without pull secrets.
 
+mod archives;
+mod cluster_wide;
 mod machine;
 
 use std::fs::File;
@@ -7,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually, run_checked};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::busybox::{IMAGE, load_busybox};
 
@@ -31,12 +33,16 @@ struct Registry {
 
 impl Registry {
     async fn start(dir: &Path) -> Self {
+        Self::start_with(dir, json!({"addr": "127.0.0.1:0"})).await
+    }
+
+    async fn start_with(dir: &Path, http: Value) -> Self {
         let (users, config) = (dir.join("users"), dir.join("registry.yaml"));
         std::fs::write(&users, format!("{USER}:{HASH}\n")).unwrap();
         let settings = json!({
             "version": 0.1,
             "storage": {"filesystem": {"rootdirectory": dir.join("images")}},
-            "http": {"addr": "127.0.0.1:0"},
+            "http": http,
             "auth": {"htpasswd": {"realm": "test", "path": users}},
         });
         std::fs::write(&config, settings.to_string()).unwrap();
@@ -52,7 +58,7 @@ impl Registry {
         registry.address = eventually("the registry listens", || async {
             let text = std::fs::read_to_string(&log).unwrap();
             let (_, address) = text.split_once("listening on ")?;
-            Some(address.split_once('"')?.0.to_owned())
+            Some(address.split_once(['"', ','])?.0.to_owned())
         })
         .await;
         registry.image = format!("{}/private:v1", registry.address);
