@@ -1,8 +1,8 @@
 //! The cluster-wide settings that nodes need, as one object of their assignments. Without it, a
 //! node uses the defaults. Agents of earlier releases store it unread, like any unknown resource.
 //!
-//! The object also lists the pool's addresses that are in use. The credentials for image
-//! registries are an object of their own, because an agent passes the settings on to its traffic process.
+//! The object also lists the pool's addresses that are in use. The credentials for image registries
+//! are an object of their own, because an agent passes the settings on to its traffic process.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

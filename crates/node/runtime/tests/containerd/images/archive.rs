@@ -62,9 +62,9 @@ fn layer(entries: &[Entry<'_>]) -> Vec<u8> {
                 tar.append_link(&mut header(EntryType::Link, 0o4751, 0), path, to)
             }
         };
-        added.unwrap();
+        added.expect("the archive is written");
     }
-    tar.into_inner().unwrap()
+    tar.into_inner().expect("the archive is written")
 }
 
 impl TestImage {
@@ -122,8 +122,8 @@ impl TestImage {
         let mut tar = tar::Builder::new(Vec::new());
         for (path, content) in blobs.chain(documents) {
             let mut header = header(EntryType::Regular, 0o644, content.len());
-            tar.append_data(&mut header, path, &content[..]).unwrap();
+            tar.append_data(&mut header, path, &content[..]).expect("the archive is written");
         }
-        tar.into_inner().unwrap()
+        tar.into_inner().expect("the archive is written")
     }
 }

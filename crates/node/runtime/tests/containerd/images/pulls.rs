@@ -77,14 +77,15 @@ async fn each_host_sees_only_its_own_credentials() {
 
 /// A registry with a self-signed certificate, which is also returned.
 async fn with_tls() -> (Registry, String) {
-    let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let signed =
+        rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("TLS is set up");
     let key = PrivateKeyDer::Pkcs8(signed.signing_key.serialize_der().into());
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
-        .unwrap()
+        .expect("TLS is set up")
         .with_no_client_auth()
         .with_single_cert(vec![signed.cert.der().clone()], key)
-        .unwrap();
+        .expect("TLS is set up");
     let behavior = Behavior { tls: Some(Arc::new(config).into()), ..serving(None) };
     (Registry::start(behavior).await, signed.cert.pem())
 }

@@ -13,6 +13,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::archive::{MANIFEST_TYPE, TestImage, digest};
 
+/// The path of a request, and the user that it named.
+type Request = (String, Option<String>);
+
 #[derive(Clone, Default)]
 pub struct Behavior {
     pub image: Option<TestImage>,
@@ -26,8 +29,7 @@ pub struct Behavior {
 #[derive(Clone)]
 pub struct Registry {
     pub host: String,
-    /// The path of each request, and the user that it named.
-    pub requests: Arc<Mutex<Vec<(String, Option<String>)>>>,
+    pub requests: Arc<Mutex<Vec<Request>>>,
     behavior: Behavior,
 }
 
@@ -37,8 +39,8 @@ pub fn login(user: &str) -> Credentials {
 
 impl Registry {
     pub async fn start(behavior: Behavior) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let host = listener.local_addr().unwrap().to_string();
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("the registry listens");
+        let host = listener.local_addr().expect("the registry listens").to_string();
         let registry = Self { host, requests: Arc::default(), behavior };
         let server = registry.clone();
         spawn(TaskKind::Listener, async move {
@@ -74,7 +76,10 @@ impl Registry {
         while connection.read_line(&mut head).await? > "\r\n".len() {}
         let path = head.split(' ').nth(1).unwrap_or_default();
         let basic = head.lines().find_map(|line| line.strip_prefix("Authorization: Basic "));
-        let login = basic.map(|it| String::from_utf8(BASE64_STANDARD.decode(it).unwrap()).unwrap());
+        let login = basic.map(|it| {
+            String::from_utf8(BASE64_STANDARD.decode(it).expect("the login is text"))
+                .expect("the login is text")
+        });
         let user = login.and_then(|it| Some(it.strip_suffix(":secret")?.to_owned()));
         self.requests.lock().push((path.to_owned(), user.clone()));
         if self.behavior.stalls && path.contains("/blobs/") {
