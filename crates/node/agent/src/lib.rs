@@ -136,6 +136,8 @@ impl Agent {
                 devices::pod_resources::serve(Arc::clone(&agent.workers)),
             )),
             AbortOnDrop(spawn(TaskKind::Agent, static_pods)),
+            AbortOnDrop(spawn(TaskKind::Agent, images::archives::watch(agent.images.clone()))),
+            AbortOnDrop(spawn(TaskKind::Agent, images::registries::follow(agent.images.clone()))),
             AbortOnDrop(spawn(TaskKind::Agent, agent.workers.cgroups.clone().run())),
         ];
         let _host_tasks = watch_host(&config, &agent, &pods);
@@ -178,6 +180,7 @@ impl Agent {
             node_info(config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
         let agent = Components::from_config(config, node);
         let engine = pods::remove_everything(&agent.workers, grace).await;
+        images::registries::remove(&agent.images).await;
         // The rest is cleaned up even if the engine does not answer.
         kontiki_traffic::remove(&config.data_dir, &agent.node.cluster_id, &config.node_name).await;
         let network = agent.network.pod_network.cleanup().await;

@@ -13,6 +13,7 @@ mod image_mounts;
 mod logs;
 mod processes;
 mod pull;
+mod registries;
 mod registry_auth;
 mod sandbox;
 mod system;
@@ -58,6 +59,7 @@ pub struct Docker {
     defaults: Defaults,
     client: Mutex<Option<bollard::Docker>>,
     progress_timeout: Duration,
+    registries: registries::RegistryState,
 }
 
 impl Docker {
@@ -69,6 +71,7 @@ impl Docker {
             defaults: Defaults::detect(None),
             client: Mutex::new(None),
             progress_timeout: DEFAULT_PROGRESS_TIMEOUT,
+            registries: registries::RegistryState::default(),
         }
     }
 
@@ -333,7 +336,7 @@ impl Runtime for Docker {
     }
 
     fn image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>>> {
-        self.image_inner(reference).boxed()
+        self.find_image(reference).boxed()
     }
 
     fn images(&self) -> BoxFuture<'_, Result<Vec<Image>>> {
@@ -367,7 +370,14 @@ impl Runtime for Docker {
         reference: &'a str,
         credentials: Option<&'a Credentials>,
     ) -> BoxFuture<'a, Result<Image>> {
-        self.pull_inner(reference, credentials).boxed()
+        self.pull_with_mirrors(reference, credentials).boxed()
+    }
+
+    fn configure_registries<'a>(
+        &'a self,
+        registries: &'a crate::registries::Registries,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        self.configure_registries_inner(registries).boxed()
     }
 
     fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {

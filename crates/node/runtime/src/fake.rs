@@ -540,8 +540,8 @@ impl Runtime for Fake {
         pulled.boxed()
     }
 
-    fn load(&self, _archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {
-        self.ready(|_| Ok(Vec::new()))
+    fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(self.load_names(archive))
     }
 
     fn save<'a>(&'a self, _references: &'a [String]) -> BoxFuture<'a, Result<Archive>> {

@@ -3,6 +3,7 @@
 //! They need root, the CNI plugins in `/usr/lib/cni`, a static `busybox`, and containerd with its
 //! shim and runc in the directory that `KONTIKI_CONTAINERD` names.
 
+mod images;
 mod lifecycle;
 mod node;
 mod settings;
