@@ -21,13 +21,15 @@ mod isolation;
 pub mod linux;
 mod localhost;
 mod paths;
+pub mod plugin;
 pub mod resolv_conf;
 mod services;
 mod warning;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 pub use address::{Address, SocketAddress};
 pub use cidr::Cidr;
@@ -45,8 +47,15 @@ pub const MTU_RANGE: RangeInclusive<u32> = 576..=65_535;
 /// A failure to configure the network.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the node's network is not configured yet: no pod CIDR")]
+    #[error("the node's network is not configured yet")]
     NotConfigured,
+    #[error("the node has no pod CIDR yet")]
+    NoPodCidr,
+    /// The built-in pod network is off, and no other one is installed.
+    #[error("cni plugin not initialized: no configuration in {}", .0.display())]
+    NoCniConfig(PathBuf),
+    #[error("this node has allocated no address for the pod")]
+    NoAddress,
     #[error("no address left in {0}")]
     Exhausted(Cidr),
     #[error(
@@ -68,6 +77,22 @@ pub enum Error {
 }
 
 pub type Result<T> = std::result::Result<T, Error>;
+
+/// The parts of the network that a node implements. Add-ons can replace each of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Features {
+    /// The links of pods, and the routes to other nodes.
+    pub pod_network: bool,
+    /// Without it, only the DNS address and the Service `kubernetes` are served.
+    pub services: bool,
+    pub network_policies: bool,
+}
+
+impl Default for Features {
+    fn default() -> Self {
+        Self { pod_network: true, services: true, network_policies: true }
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeNetwork {
@@ -143,7 +168,7 @@ pub struct PodAttachment {
     pub pod_uid: String,
     pub pod_namespace: String,
     pub pod_name: String,
-    /// The id of its pause container.
+    /// The id of its sandbox. Without one, no CNI plugins run.
     pub sandbox: String,
     /// A process within the pod's network namespace.
     pub pid: u32,
@@ -153,11 +178,43 @@ pub struct PodAttachment {
     pub host_ports: Vec<HostPort>,
     /// Whether the pod's sysctls turn IPv6 off, so that it gets no `::1`.
     pub disables_ipv6: bool,
+    /// For CNI plugins that ask for them, or for the limits of bandwidth among them.
+    pub annotations: BTreeMap<String, String>,
+    /// Present if the container runtime has run the CNI plugins.
+    pub connected: Option<Connected>,
+}
+
+impl PodAttachment {
+    /// The file of the pod's network namespace.
+    fn namespace(&self) -> PathBuf {
+        match &self.connected {
+            Some(connected) => connected.namespace.clone(),
+            None => format!("/proc/{}/ns/net", self.pid).into(),
+        }
+    }
+}
+
+/// The outcome of CNI plugins that the container runtime has run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Connected {
+    /// The file of the pod's network namespace.
+    pub namespace: PathBuf,
+    pub address: Ipv4Addr,
 }
 
 pub trait PodNetwork: Send + Sync + 'static {
     /// Sets up the bridge, routes and rules. It is idempotent, and called again after every change.
     fn configure(&self, network: NodeNetwork) -> BoxFuture<'_, Result<()>>;
+    /// Sets the features of the next configuration.
+    fn set_features(&self, _features: Features) {}
+    /// Whether pods are connected to the node's own bridge, and not by another network's plugins.
+    fn is_built_in(&self) -> bool {
+        true
+    }
+    /// Answers the built-in CNI plugin, once the network is prepared, until the future is dropped.
+    fn serve_plugin(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// The address at which pods reach this node, and at which its DNS server has to listen.
     fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
         network.node_ip
@@ -165,8 +222,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Sets the server to which the cluster's DNS address leads when the rules are next updated.
     /// Without one, that address is an ordinary cluster IP.
     fn set_dns_server(&self, _server: Option<SocketAddrV4>) {}
-    /// Allocates an address for a pod, or returns its existing one. `None` if CNI plugins choose
-    /// the address in `attach`.
+    /// Allocates an address for a pod, or returns its existing one. `None` if another network's
+    /// plugins choose the address. Call this before each of the pod's sandboxes is run.
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>>;
     /// The IPv6 address that corresponds to a pod's IPv4 address, on a dual-stack node.
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr>;
@@ -180,7 +237,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// The uids of the pods that hold CNI resources. If `release` has failed to free them, it has
     /// to be called again.
     fn held(&self) -> BTreeSet<String>;
-    /// Connects a pod and returns its address. It is idempotent.
+    /// Connects a pod unless the runtime has done so, opens its host ports, and returns its
+    /// address. It is idempotent.
     fn attach<'a>(&'a self, port: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>>;
     /// Connects to a port on the loopback interface of the pod that a process belongs to.
     fn dial_within(&self, pid: u32, port: u16) -> BoxFuture<'_, Result<TcpStream>>;

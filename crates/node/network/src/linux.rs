@@ -20,6 +20,7 @@ mod mesh;
 mod mtu;
 mod namespace;
 mod netlink;
+mod pods;
 pub mod probe;
 mod programs;
 pub mod reset;
@@ -35,27 +36,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixListener};
 
+use self::cni::socket::{self, Socket};
 use self::cni::{Cni, Plugins};
 use self::firewall::{Fingerprint, Firewall, Openings};
 use self::forwarding::Pods;
 use self::listeners::Listeners;
 use self::mesh::Mesh;
 use self::mtu::{PodLinks, Uplinks};
-use self::namespace::PodLinkState;
 use self::stack::Stack;
 use crate::health::HealthChecks;
 use crate::ipam::Ipam;
 use crate::localhost::Localhost;
 use crate::{
-    Announcement, Backend, Change, Cidr, Error, HostPort, Isolation, NodeNetwork, PodAttachment,
-    PodNetwork, Result, Warning, node_hash, short_hash,
+    Announcement, Backend, Change, Cidr, Error, Features, HostPort, Isolation, NodeNetwork,
+    PodAttachment, PodNetwork, Result, Warning, node_hash,
 };
 
 #[derive(Debug, Clone)]
@@ -69,8 +71,14 @@ struct Names {
 
 pub struct Linux {
     names: Names,
-    /// CNI plugins that replace the built-in bridge and routes.
+    /// `None` if pods are connected without CNI, as in benchmarks.
     plugins: Option<Arc<Plugins>>,
+    /// The socket of the built-in plugin, and its listener until that is served.
+    socket: Socket,
+    listener: Mutex<Option<UnixListener>>,
+    features: Mutex<Features>,
+    /// Whether the bridge and routes have been removed since the built-in network was last on.
+    is_withdrawn: AtomicBool,
     mesh: Mesh,
     firewall: Firewall,
     pod_links: PodLinks,
@@ -110,6 +118,10 @@ impl Linux {
         };
         Self {
             plugins: plugins.map(|paths| Arc::new(Plugins::new(paths))),
+            socket: Socket::new(&names.hash),
+            listener: Mutex::default(),
+            features: Mutex::default(),
+            is_withdrawn: AtomicBool::new(false),
             mesh: Mesh::new(cluster_id, names.clone(), mtu.into()),
             firewall: Firewall::default(),
             pod_links: PodLinks::new(&names.bridge),
@@ -145,17 +157,24 @@ impl Linux {
         Self { localhost: Some(Mutex::default()), ..self }
     }
 
-    fn host_link(&self, pod_uid: &str) -> String {
-        let hash = short_hash(&format!("{}/{pod_uid}", self.names.hash), 11);
-        format!("ktp{hash}")
+    fn features(&self) -> Features {
+        *self.features.lock()
     }
 
     async fn configure_inner(&self, mut network: NodeNetwork) -> Result<()> {
         programs::set_sysctl("net/ipv4/ip_forward", "1")?;
-        if self.plugins.is_some() {
-            // IPv6 is not supported with CNI plugins, which would have to assign those addresses
-            // too.
+        let is_built_in = self.is_built_in();
+        if let Some(plugins) = &self.plugins {
+            // This comes first, so that the runtime has read the list when the first pod starts.
+            plugins.update_files(is_built_in).await;
+        }
+        if is_built_in {
+            self.is_withdrawn.store(false, Ordering::SeqCst);
+        } else {
+            // The rules for IPv6 derive a pod's address from its IPv4 one, which only holds for the
+            // built-in network.
             network.ipv6 = None;
+            self.withdraw().await?;
         }
         host::align_local_peers(&mut network, &host::bridge_addresses());
         self.connect_machine(&network).await?;
@@ -167,8 +186,8 @@ impl Linux {
         kontiki_handover::set_serving();
         // Check this last, because the plugins may be installed by a pod that needs Services.
         match &self.plugins {
-            Some(plugins) => plugins.ready().await,
-            None => self.mesh.check_backend(),
+            Some(plugins) if !is_built_in => plugins.ready().await,
+            _ => self.mesh.check_backend(),
         }
     }
 
@@ -177,7 +196,7 @@ impl Linux {
         let (uplinks, fingerprint) = inspect_machine(network).await?;
         *self.machine.lock() = Some((uplinks.clone(), fingerprint));
         let mut problems = Vec::new();
-        if self.plugins.is_some() {
+        if !self.is_built_in() {
             let openings = Openings {
                 bridge: self.names.bridge.clone(),
                 has_other_links: true,
@@ -220,79 +239,50 @@ impl Linux {
         self.mesh.connect(node, problems).await
     }
 
-    /// Opens the host ports of a connected pod, unless CNI plugins have done that.
-    async fn open_ports(&self, attachment: &PodAttachment) -> Result<()> {
-        let desired = attachment.host_ports.clone();
-        let plugins = self.plugins.as_ref();
-        if desired.is_empty()
-            || self.host_ports.lock().get(&attachment.pod_uid) == Some(&desired)
-            || plugins.is_some_and(|plugins| plugins.handles_ports(attachment))
-        {
+    /// Makes room for another pod network, which may use the same addresses. The pods on the bridge
+    /// lose their links.
+    async fn withdraw(&self) -> Result<()> {
+        if self.is_withdrawn.load(Ordering::SeqCst) {
             return Ok(());
         }
-        self.host_ports.lock().insert(attachment.pod_uid.clone(), desired);
-        self.update_rules().await
-    }
-
-    async fn attach_inner(&self, attachment: &PodAttachment) -> Result<Ipv4Addr> {
-        let network = self.network.lock().clone().ok_or(Error::NotConfigured)?;
-        if let Some(plugins) = &self.plugins {
-            let address = plugins.add(attachment).await?;
-            self.ipam.lock().adopt(&attachment.pod_uid, address);
-            // The rules depend on the pod's address, which was unknown until now.
-            self.update_rules().await?;
-            return Ok(address);
-        }
-        let address = attachment.address.ok_or(Error::NotConfigured)?;
         let handle = connect()?;
-        let host_link = self.host_link(&attachment.pod_uid);
-        let gateway = network.ipv6.as_ref().map(|ipv6| Ipam::gateway(ipv6.pod_cidr));
-        let plan = namespace::Plan {
-            host_link: host_link.clone(),
-            address,
-            gateway: Ipam::gateway(network.pod_cidr),
-            ipv6: self.ipv6_address(address).zip(gateway),
-            mtu: self.pod_links.mtu(),
-            has_ipv6_loopback: !attachment.disables_ipv6,
-        };
-        match (namespace::has(attachment.pid, &plan).await?, plan.ipv6) {
-            (PodLinkState::Missing, _) => {
-                links::delete(&handle, &host_link).await?;
-                self.ipv4.sweeper.reclaim(address).await;
-                if let Some((address, _)) = plan.ipv6 {
-                    self.ipv6.sweeper.reclaim(address).await;
-                }
-                namespace::connect(attachment.pid, plan.clone()).await?;
-            }
-            // The pod was connected before the cluster became dual-stack.
-            (PodLinkState::Ipv4Only, Some((address, gateway))) => {
-                namespace::connect_ipv6(attachment.pid, address, gateway).await?;
-            }
-            _ => {}
-        }
-        let Names { hash, bridge, .. } = &self.names;
-        let group = bridge_filter::group(hash, network.pod_cidr, address);
-        links::join_bridge(&handle, &host_link, bridge, group).await?;
-        let (uid, pid) = (&attachment.pod_uid, attachment.pid);
-        self.pod_links.add(&handle, uid, pid, plan).await?;
-        Ok(address)
-    }
-
-    async fn cleanup_inner(&self) -> Result<()> {
-        if let Some(plugins) = &self.plugins {
-            plugins.clean_up().await;
-        }
-        let handle = connect()?;
+        self.mesh.suspend(&handle).await?;
         let pods = sweep::BridgePrefixes::of(&self.names.bridge);
-        self.mesh.remove(&handle).await?;
-        links::delete_ports(&handle, &self.names.bridge).await?;
-        links::delete(&handle, &self.names.bridge).await?;
+        self.remove_bridge(&handle).await?;
+        pods.forget().await;
+        for pod_uid in self.pod_links.pods() {
+            self.pod_links.remove(&pod_uid);
+            self.ipam.lock().release(&pod_uid);
+        }
+        self.host_ports.lock().clear();
+        self.is_withdrawn.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Removes the bridge, and the tables that only the built-in pod network has.
+    async fn remove_bridge(&self, handle: &rtnetlink::Handle) -> Result<()> {
+        links::delete_ports(handle, &self.names.bridge).await?;
+        links::delete(handle, &self.names.bridge).await?;
         if let Err(error) = bridge_filter::remove(&self.names.table).await {
             tracing::debug!(%error, "failed to remove the bridge filter");
         }
         if let Err(error) = self.ipv6.remove(&self.names.table).await {
             tracing::debug!(%error, "failed to remove the IPv6 table");
         }
+        Ok(())
+    }
+
+    async fn cleanup_inner(&self) -> Result<()> {
+        if let Some(plugins) = &self.plugins {
+            plugins.clean_up().await;
+            if let Err(error) = self.socket.remove() {
+                tracing::warn!(%error, "failed to remove the socket of the CNI plugin");
+            }
+        }
+        let handle = connect()?;
+        let pods = sweep::BridgePrefixes::of(&self.names.bridge);
+        self.mesh.remove(&handle).await?;
+        self.remove_bridge(&handle).await?;
         self.ipv4.remove(&self.names.table).await?;
         pods.forget().await;
         self.firewall.remove(&self.names.bridge).await
@@ -304,11 +294,24 @@ impl PodNetwork for Linux {
         self.configure_inner(network).boxed()
     }
 
-    fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
-        match self.plugins {
-            Some(_) => network.node_ip,
-            None => Ipam::gateway(network.pod_cidr),
+    fn set_features(&self, features: Features) {
+        *self.features.lock() = features;
+    }
+
+    fn is_built_in(&self) -> bool {
+        self.features().pod_network
+            && !self.plugins.as_ref().is_some_and(|plugins| plugins.replace_network())
+    }
+
+    fn serve_plugin(&self) -> BoxFuture<'_, ()> {
+        match self.listener.lock().take() {
+            Some(listener) => socket::serve(listener, |it| self.answer_plugin(it).boxed()).boxed(),
+            None => std::future::ready(()).boxed(),
         }
+    }
+
+    fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
+        if self.is_built_in() { Ipam::gateway(network.pod_cidr) } else { network.node_ip }
     }
 
     fn set_dns_server(&self, server: Option<SocketAddrV4>) {
@@ -316,10 +319,7 @@ impl PodNetwork for Linux {
     }
 
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>> {
-        match self.plugins {
-            Some(_) => Ok(None),
-            None => self.ipam.lock().allocate(pod_uid).map(Some),
-        }
+        self.allocate_address(pod_uid)
     }
 
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
@@ -333,7 +333,7 @@ impl PodNetwork for Linux {
     fn adopt_host_ports(&self, pod_uid: &str, ports: Vec<HostPort>) {
         // Once the network is configured, `attach` opens them and updates the rules.
         let network = self.network.lock();
-        if network.is_none() && self.plugins.is_none() && !ports.is_empty() {
+        if network.is_none() && self.is_built_in() && !ports.is_empty() {
             self.host_ports.lock().insert(pod_uid.to_owned(), ports);
         }
     }
@@ -352,6 +352,7 @@ impl PodNetwork for Linux {
             }
         }
         if let Some(plugins) = self.plugins.clone() {
+            self.socket.unlink(pod_uid);
             // Undo only the records that exist now, because the pod may be connected again in the
             // meantime.
             let records = plugins.records(pod_uid);
@@ -366,12 +367,7 @@ impl PodNetwork for Linux {
     }
 
     fn attach<'a>(&'a self, attachment: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>> {
-        async move {
-            let address = self.attach_inner(attachment).await?;
-            self.open_ports(attachment).await?;
-            Ok(address)
-        }
-        .boxed()
+        self.attach_pod(attachment).boxed()
     }
 
     fn dial_within(&self, pid: u32, port: u16) -> BoxFuture<'_, Result<TcpStream>> {
@@ -400,7 +396,14 @@ impl PodNetwork for Linux {
 
     fn prepare(&self) -> BoxFuture<'_, ()> {
         async move {
-            if self.plugins.is_some() {
+            if let Some(plugins) = &self.plugins {
+                plugins.log_directories();
+                match self.socket.listen() {
+                    Ok(listener) => *self.listener.lock() = Some(listener),
+                    Err(error) => tracing::warn!(%error, "failed to listen for the CNI plugin"),
+                }
+            }
+            if !self.is_built_in() {
                 return;
             }
             let prepared = async { self.mesh.prepare(&connect()?, &self.firewall).await };

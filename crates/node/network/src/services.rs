@@ -48,6 +48,13 @@ pub struct ServiceName {
     pub name: String,
 }
 
+impl ServiceName {
+    /// Whether this is the Service of the Kubernetes API.
+    fn is_api(&self) -> bool {
+        self.namespace == "default" && self.name == "kubernetes"
+    }
+}
+
 impl fmt::Display for ServiceName {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}", self.namespace, self.name)

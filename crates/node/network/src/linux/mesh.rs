@@ -386,11 +386,30 @@ impl Mesh {
         }
     }
 
+    /// Removes the routes and stops the tunnels. The node's announcement stays valid, so that the
+    /// next pass can bring them back.
+    pub async fn suspend(&self, handle: &Handle) -> Result<()> {
+        *self.applied.lock().await = None;
+        self.paths.lock().clear();
+        match self.tunnels.get().and_then(|tunnels| tunnels.vxlan.as_ref()) {
+            Some(vxlan) => {
+                vxlan.suspend(handle).await?;
+                self.remove_paths(handle).await
+            }
+            None => self.remove(handle).await,
+        }
+    }
+
     pub async fn remove(&self, handle: &Handle) -> Result<()> {
+        self.remove_paths(handle).await?;
+        links::delete(handle, &self.names.vxlan).await
+    }
+
+    /// Removes everything but the VXLAN interface, which reserves the node's VXLAN ID.
+    async fn remove_paths(&self, handle: &Handle) -> Result<()> {
         let names = &self.names;
         routes::remove_all::<Ipv4Addr>(handle, &names.hash).await?;
         routes::remove_all::<Ipv6Addr>(handle, &names.hash).await?;
-        links::delete(handle, &names.vxlan).await?;
         links::delete(handle, &names.wireguard).await?;
         if let Err(error) = guard::remove(&names.table).await {
             tracing::debug!(%error, "failed to remove the tunnels' table");

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
@@ -105,8 +106,8 @@ impl Limits {
 pub struct PodLinks {
     bridge: String,
     mtu: AtomicU32,
-    /// A process in the pod and the plan of its link, by pod uid.
-    pods: Mutex<BTreeMap<String, (u32, Plan)>>,
+    /// The pod's network namespace and the plan of its link, by pod uid.
+    pods: Mutex<BTreeMap<String, (PathBuf, Plan)>>,
     /// Held while MTUs change, so that an older value never overwrites a newer one.
     resizing: tokio::sync::Mutex<()>,
 }
@@ -127,14 +128,30 @@ impl PodLinks {
     }
 
     /// Records a connected pod, and corrects its MTU if it has been connected with another one.
-    pub async fn add(&self, handle: &Handle, pod_uid: &str, pid: u32, plan: Plan) -> Result<()> {
-        let pod = (pid, plan.clone());
+    pub async fn add(
+        &self,
+        handle: &Handle,
+        pod_uid: &str,
+        namespace: &Path,
+        plan: Plan,
+    ) -> Result<()> {
+        let pod = (namespace.to_owned(), plan.clone());
         self.pods.lock().insert(pod_uid.to_owned(), pod);
         let link = Link::from(&links::get(handle, &plan.host_link).await?);
         if link.mtu == self.mtu() {
             return Ok(());
         }
         self.resize(handle).await
+    }
+
+    /// Whether this agent has connected a pod in a namespace.
+    pub fn has(&self, pod_uid: &str, namespace: &Path, address: Ipv4Addr) -> bool {
+        let pods = self.pods.lock();
+        pods.get(pod_uid).is_some_and(|(known, plan)| known == namespace && plan.address == address)
+    }
+
+    pub fn pods(&self) -> Vec<String> {
+        self.pods.lock().keys().cloned().collect()
     }
 
     pub fn remove(&self, pod_uid: &str) {
@@ -170,12 +187,12 @@ impl PodLinks {
         links::set_mtu(handle, &self.bridge, smallest.max(least)).await?;
         let mut for_bridge = mtu;
         for port in ports.iter().filter(|port| port.mtu != mtu) {
-            let is_its_pod = |pod: &&(u32, Plan)| pod.1.host_link == port.name;
+            let is_its_pod = |pod: &&(PathBuf, Plan)| pod.1.host_link == port.name;
             let pod = self.pods.lock().values().find(is_its_pod).cloned();
             let is_resized = match pod {
                 // This pod has not been adopted yet. Its adoption will resize it.
                 None => false,
-                Some((pid, plan)) => resize_pod(handle, pid, &plan, mtu).await.unwrap_or_else(|error| {
+                Some((path, plan)) => resize_pod(handle, &path, &plan, mtu).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, link = port.name, "failed to change the MTU of a pod");
                     false
                 }),
@@ -188,12 +205,12 @@ impl PodLinks {
     }
 }
 
-/// Returns false if the process is no longer in the pod, because its id has been reused.
-async fn resize_pod(handle: &Handle, pid: u32, plan: &Plan, mtu: u32) -> Result<bool> {
-    if namespace::has(pid, plan).await? == PodLinkState::Missing {
+/// Returns false if the namespace is no longer the pod's, because a process id has been reused.
+async fn resize_pod(handle: &Handle, namespace: &Path, plan: &Plan, mtu: u32) -> Result<bool> {
+    if namespace::has(namespace, plan).await? == PodLinkState::Missing {
         return Ok(false);
     }
-    namespace::within(pid, move |handle, _host| async move {
+    namespace::within(namespace, move |handle, _host| async move {
         links::set_mtu(&handle, namespace::POD_LINK, mtu).await
     })
     .await?;

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -19,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use super::{check, kernel, links, programs, routes};
-use crate::Result;
+use crate::{Error, Result};
 
 pub const POD_LINK: &str = "eth0";
 
@@ -46,9 +47,9 @@ pub enum PodLinkState {
 }
 
 /// Checks how much of its link a pod already has.
-pub async fn has(pid: u32, plan: &Plan) -> Result<PodLinkState> {
+pub async fn has(namespace: &Path, plan: &Plan) -> Result<PodLinkState> {
     let (first, ipv6) = (plan.address, plan.ipv6);
-    within(pid, move |handle, _host| async move {
+    within(namespace, move |handle, _host| async move {
         let Some(index) = links::index_of(&handle, POD_LINK).await? else {
             return Ok(PodLinkState::Missing);
         };
@@ -69,8 +70,8 @@ pub async fn has(pid: u32, plan: &Plan) -> Result<PodLinkState> {
 }
 
 /// Creates the veth pair between a pod and the host, and the pod's addresses and routes.
-pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
-    within(pid, move |handle, host| async move {
+pub async fn connect(namespace: &Path, plan: Plan) -> Result<()> {
+    within(namespace, move |handle, host| async move {
         if let Some(index) = links::index_of(&handle, POD_LINK).await? {
             let gone = handle.link().del(index).execute().await;
             check(gone, &[Errno::ENODEV], "delete a half-made link")?;
@@ -92,6 +93,10 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
             if let Err(error) = programs::set_sysctl(&setting, "0") {
                 tracing::debug!(%error, "failed to disable ICMP redirects");
             }
+        }
+        if plan.ipv6.is_none() {
+            // A link-local address would bypass NetworkPolicies. A kernel without IPv6 has none.
+            let _ = programs::set_sysctl(&format!("net/ipv6/conf/{POD_LINK}/disable_ipv6"), "1");
         }
         up(&handle, "lo").await?;
         if plan.has_ipv6_loopback {
@@ -120,13 +125,17 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
     .await
 }
 
+/// Deletes a pod's link.
+pub async fn disconnect(namespace: &Path) -> Result<()> {
+    within(namespace, |handle, _host| async move { links::delete(&handle, POD_LINK).await }).await
+}
+
 /// Adds `::1` to a pod that CNI plugins have connected.
-pub async fn add_ipv6_loopback(pid: u32) -> Result<()> {
+pub async fn add_ipv6_loopback(namespace: &Path) -> Result<()> {
+    let namespace = namespace.to_owned();
     on_thread(move || {
-        let host = enter(pid)?.metadata().map(|it| it.ino()).ok();
-        let pod = std::fs::metadata("/proc/thread-self/ns/net");
         // The settings of the machine itself are never changed.
-        if pod.map(|it| it.ino()).ok() != host {
+        if !is_current(&enter(&namespace)?) {
             enable_ipv6_on_loopback();
         }
         Ok(())
@@ -145,8 +154,8 @@ fn enable_ipv6_on_loopback() {
 }
 
 /// Adds the IPv6 address to a pod that is already connected.
-pub async fn connect_ipv6(pid: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Result<()> {
-    within(pid, move |handle, _host| async move {
+pub async fn connect_ipv6(namespace: &Path, address: Ipv6Addr, gateway: Ipv6Addr) -> Result<()> {
+    within(namespace, move |handle, _host| async move {
         let index = links::index_of(&handle, POD_LINK).await?.unwrap_or(0);
         add_ipv6(&handle, index, address, gateway).await
     })
@@ -184,7 +193,7 @@ async fn up(handle: &Handle, name: &str) -> Result<u32> {
 /// Connects to a port on the loopback interface of the pod of a process: IPv4 first, as upstream.
 pub async fn dial(pid: u32, port: u16) -> Result<TcpStream> {
     let stream = on_thread(move || {
-        enter(pid)?;
+        enter(Path::new(&format!("/proc/{pid}/ns/net")))?;
         let at = |address: &SocketAddr| std::net::TcpStream::connect_timeout(address, DIAL);
         let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
@@ -199,27 +208,40 @@ pub async fn dial(pid: u32, port: u16) -> Result<TcpStream> {
     TcpStream::from_std(stream).map_err(failed)
 }
 
-/// Moves the thread into the network namespace of a process, and returns its previous namespace.
-fn enter(pid: u32) -> Result<File> {
-    let failed = |error: std::io::Error| kernel(format!("network of process {pid}"), &error);
+/// Moves the thread into a network namespace, and returns its previous namespace.
+fn enter(namespace: &Path) -> Result<File> {
+    let failed = |error: std::io::Error| not_entered(namespace, &error);
     let host = File::open("/proc/thread-self/ns/net").map_err(failed)?;
-    let namespace = File::open(format!("/proc/{pid}/ns/net")).map_err(failed)?;
-    setns(&namespace, CloneFlags::CLONE_NEWNET)
-        .map_err(|error| kernel(format!("enter the network of process {pid}"), &error))?;
+    setns(File::open(namespace).map_err(failed)?, CloneFlags::CLONE_NEWNET)
+        .map_err(|error| not_entered(namespace, &error))?;
     Ok(host)
 }
 
-/// Runs `work` on a thread in the network namespace of a process. It also gets the host's
-/// namespace.
-pub async fn within<T, W, F>(pid: u32, work: W) -> Result<T>
+fn not_entered(namespace: &Path, reason: &dyn std::fmt::Display) -> Error {
+    kernel(format!("enter the network namespace {}", namespace.display()), reason)
+}
+
+/// Whether the thread is in a network namespace.
+fn is_current(namespace: &File) -> bool {
+    let current = std::fs::metadata("/proc/thread-self/ns/net");
+    current.map(|it| it.ino()).ok() == namespace.metadata().map(|it| it.ino()).ok()
+}
+
+/// Runs `work` on a thread in the network namespace of a pod. It also gets the host's namespace.
+pub async fn within<T, W, F>(namespace: &Path, work: W) -> Result<T>
 where
     T: Send + 'static,
     W: FnOnce(Handle, File) -> F + Send + 'static,
     F: Future<Output = Result<T>>,
 {
+    let namespace = namespace.to_owned();
     on_thread(move || {
-        let failed = |error: std::io::Error| kernel(format!("network of process {pid}"), &error);
-        let host = enter(pid)?;
+        let host = enter(&namespace)?;
+        // The machine may have an `eth0` too, which must never be replaced.
+        if is_current(&host) {
+            return Err(not_entered(&namespace, &"it is the machine's, not a pod's"));
+        }
+        let failed = |error: std::io::Error| not_entered(&namespace, &error);
         let executor =
             tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(failed)?;
         executor.block_on(async move { work(super::connect()?, host).await })

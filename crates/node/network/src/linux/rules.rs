@@ -2,31 +2,37 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use super::listeners::Listeners;
 use super::{Linux, programs};
 use crate::ipam::Ipam;
-use crate::isolation::{self, Addresses};
+use crate::isolation::{self, Addresses, PolicyRules};
 use crate::services::frame::Frame;
 use crate::services::ownership::Machine;
-use crate::{Ipv6Config, NodeNetwork, PodNetwork as _, Protocol, Result, SocketAddress, localhost};
+use crate::{
+    Address, Ipv6Config, NodeNetwork, PodNetwork as _, Protocol, Result, SocketAddress, localhost,
+};
 
 impl Linux {
     pub(super) async fn update_rules(&self) -> Result<()> {
         let Some(network) = self.network.lock().clone() else {
             return Ok(());
         };
+        // Another implementation of Services needs their ports.
+        let has_services = self.features().services;
+        let served = if has_services { Arc::clone(&self.ipv4.catalog) } else { Arc::default() };
         let mut checks = self.checks.lock().await;
-        checks.follow(network.node_ip, &self.ipv4.catalog).await;
+        checks.follow(network.node_ip, &served).await;
         drop(checks);
         let machine = self.machine_ports(&network);
         self.update_ipv4(&network, &machine).await?;
         if let Some(localhost) = &self.localhost {
             let host_ports = localhost::relayed(self.host_ports.lock().values().flatten());
-            let (ip, catalog) = (self.own_address(&network), self.ipv4.catalog.read());
+            let (ip, catalog) = (self.own_address(&network), served.read());
             localhost.lock().follow(ip, &catalog, &host_ports);
         }
-        if self.plugins.is_none() && !self.host_ports.lock().is_empty() {
+        if self.is_built_in() && !self.host_ports.lock().is_empty() {
             // Lets local programs reach host ports from 127.0.0.1. The rules that keep pods away
             // from loopback addresses must be in place first.
             let bridge = &self.names.bridge;
@@ -42,6 +48,7 @@ impl Linux {
         let dns_server = *self.dns_server.lock();
         let dns_server = dns_server.map(|it| SocketAddress { ip: *it.ip(), port: it.port() });
         let frame = Frame {
+            features: self.features(),
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
             pod_cidr: network.pod_cidr,
@@ -59,11 +66,11 @@ impl Linux {
                 pod: &pod,
                 peer: &Some,
                 tunnels: sorted(tunnels.map(|it| (it.node_ip, it.pod_cidr.network()))),
-                are_nodes_adjacent: self.plugins.is_none(),
+                are_nodes_adjacent: self.is_built_in(),
             };
-            let mut rules = isolation::rules(&self.policies.lock(), &addresses);
+            let mut rules = self.policy_rules(&addresses);
             rules.base.add_host_ports(&self.host_ports.lock(), pod);
-            if self.plugins.is_some() {
+            if !self.is_built_in() {
                 rules.base.add_hairpins(ipam.addresses());
             }
             rules
@@ -78,6 +85,7 @@ impl Linux {
         machine: &Machine,
     ) -> Result<()> {
         let frame = Frame {
+            features: self.features(),
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
             pod_cidr: ipv6.pod_cidr,
@@ -98,20 +106,23 @@ impl Linux {
                 pod: &pod,
                 peer: &|ip| network.counterpart(ip),
                 tunnels: sorted(tunnels),
-                are_nodes_adjacent: self.plugins.is_none(),
+                are_nodes_adjacent: self.is_built_in(),
             };
-            let mut rules = isolation::rules(&self.policies.lock(), &addresses);
+            let mut rules = self.policy_rules(&addresses);
             rules.base.add_host_ports(&self.host_ports.lock(), pod);
             rules
         };
         self.ipv6.update(frame, machine, isolation).await
     }
 
+    fn policy_rules<A: Address>(&self, addresses: &Addresses<'_, A>) -> PolicyRules {
+        let is_enforced = self.features().network_policies;
+        let policies = self.policies.lock();
+        isolation::rules(if is_enforced { &policies } else { &[] }, addresses)
+    }
+
     fn n_pods(&self, network: &NodeNetwork) -> u64 {
-        match self.plugins {
-            Some(_) => 0,
-            None => network.pod_cidr.size(),
-        }
+        if self.is_built_in() { network.pod_cidr.size() } else { 0 }
     }
 
     /// The machine's sockets are only read again if Services ask for other ports, because that

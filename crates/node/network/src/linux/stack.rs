@@ -128,8 +128,8 @@ impl<A: Address> Stack<A> {
     ) -> Result<()> {
         let mut applied = self.applied.lock().await;
         // The flag is read before the catalog, so that if it is set, the new table has all
-        // Services.
-        let is_complete = self.is_complete.load(Ordering::SeqCst);
+        // Services. The flows of another implementation of Services must never count as orphans.
+        let is_complete = self.is_complete.load(Ordering::SeqCst) && frame.features.services;
         let touched = std::mem::take(&mut *self.touched.lock());
         let policies = isolation();
         let mut warnings = policies.warnings.clone();

@@ -64,9 +64,8 @@ pub type Endpoints = Arc<BTreeSet<SocketAddr>>;
 /// `kubernetes`: a replica only leaves that Service when it has stopped serving, so its clients
 /// would wait in vain.
 pub fn endpoints<A: Address>(service: &Service<A>, port: &Port<A>) -> Option<Endpoints> {
-    let is_api = service.name.namespace == "default" && service.name.name == "kubernetes";
     let allowed: Vec<&Endpoint<A>> = match port.protocol {
-        Protocol::Tcp if is_api => port.usable(false),
+        Protocol::Tcp if service.name.is_api() => port.usable(false),
         Protocol::Tcp => return None,
         Protocol::Udp | Protocol::Sctp => {
             port.endpoints.iter().filter(|end| end.ready || end.serving).collect()

@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 
 use super::pick::{MARK, MARK_INVERSE, MASQUERADED, PICKED};
-use crate::{Address, Cidr, SocketAddress};
+use crate::{Address, Cidr, Features, SocketAddress};
 
 /// The name of an empty chain, which the tables of releases without a traffic process lack.
 pub const MARKER_CHAIN: &str = "traffic_process";
@@ -12,6 +12,7 @@ pub const MARKER_CHAIN: &str = "traffic_process";
 /// The parameters of the fixed part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame<A = Ipv4Addr> {
+    pub features: Features,
     pub table: String,
     pub bridge: String,
     pub pod_cidr: Cidr<A>,
@@ -113,6 +114,19 @@ impl<A: Address> Frame<A> {
             0 => "iifname != \"lo\"".to_owned(),
             _ => format!("iifname \"{bridge}\""),
         };
+        // Other implementations use the same bits of the mark for purposes of their own.
+        let own = if self.features.services {
+            String::new()
+        } else {
+            format!("ct original {ip} daddr {} ", self.service_cidr)
+        };
+        let to_outside = if self.features.pod_network {
+            format!(
+                "{ip} saddr {pod_cidr} {ip} daddr != {cluster_cidr} oifname != \"ktk*\" masquerade"
+            )
+        } else {
+            String::new()
+        };
         format!(
             "  chain martians {{
     type filter hook prerouting priority raw; policy accept;
@@ -130,12 +144,12 @@ impl<A: Address> Frame<A> {
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
-    meta mark & {MASQUERADED} == {MASQUERADED} meta mark set 0 masquerade
-    meta mark & {PICKED} != 0 meta mark set 0
-    meta mark & {MARK} != 0 meta mark set meta mark & {MARK_INVERSE} masquerade
+    {own}meta mark & {MASQUERADED} == {MASQUERADED} meta mark set 0 masquerade
+    {own}meta mark & {PICKED} != 0 meta mark set 0
+    {own}meta mark & {MARK} != 0 meta mark set meta mark & {MARK_INVERSE} masquerade
     {ip} saddr {loopback} oifname \"{bridge}\" masquerade
     {ip} saddr . {ip} daddr @hairpin masquerade
-    {ip} saddr {pod_cidr} {ip} daddr != {cluster_cidr} oifname != \"ktk*\" masquerade
+    {to_outside}
   }}
 "
         )

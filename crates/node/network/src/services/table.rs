@@ -76,7 +76,12 @@ impl<A: Address> Table<A> {
     ) -> String {
         let mut touched: BTreeSet<ServiceName> = touched.into_iter().collect();
         let Ownership { mut owned, warnings } = ownership::assign(catalog, machine);
-        self.warnings = warnings;
+        if self.frame.features.services {
+            self.warnings = warnings;
+        } else {
+            // The implementation that takes over may need this Service to reach the API.
+            touched.retain(ServiceName::is_api);
+        }
         // Other Services may gain or lose a port at an external address.
         for (name, now) in &owned {
             if self.applied.get(name).is_some_and(|it| it.owned != *now) {

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod built_in_plugin;
 mod cluster;
 mod paths;
 mod plugins;

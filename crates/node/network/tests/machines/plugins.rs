@@ -23,7 +23,7 @@ const LIST: &str = r#"{"name":"n","cniVersion":"0.4.0","cniVersions":["1.0.0","9
 #[tokio::test]
 async fn cni_chain_runs_add_once_and_del_in_reverse_order() {
     let dir = std::env::temp_dir().join(format!("kontiki-cni-{}", std::process::id()));
-    let [config_dir, bin_dir, state_dir] = ["net.d", "bin", "state"].map(|it| dir.join(it));
+    let [config_dir, bin_dir, state_dir] = ["net.d", "bin", "cni"].map(|it| dir.join(it));
     fs::create_dir_all(&config_dir).unwrap();
     fs::create_dir_all(&bin_dir).unwrap();
     for name in ["one", "two"] {
@@ -31,11 +31,7 @@ async fn cni_chain_runs_add_once_and_del_in_reverse_order() {
         fs::write(&path, PLUGIN).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
-    let plugins = Plugins::new(Cni {
-        config_dir: config_dir.clone(),
-        bin_dir: bin_dir.clone(),
-        state_dir: state_dir.clone(),
-    });
+    let plugins = Plugins::new(Cni::new(&dir, Some(&config_dir), &bin_dir));
     let port = PodAttachment {
         pod_uid: "u".into(),
         sandbox: "s".into(),
@@ -49,7 +45,7 @@ async fn cni_chain_runs_add_once_and_del_in_reverse_order() {
     fs::write(config_dir.join("20-other.conf"), "{}").unwrap();
     plugins.ready().await.unwrap();
     for _ in 0..2 {
-        let address = plugins.add(&port).await.unwrap();
+        let address = plugins.add(&port, None).await.unwrap();
         assert_eq!(address, Ipv4Addr::new(10, 9, 8, 7));
     }
     let records = plugins.records("u");

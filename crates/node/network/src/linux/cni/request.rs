@@ -1,33 +1,27 @@
 //! The input of plugins: the network's configuration, reduced to the part that each plugin needs.
 
-use std::fs;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use serde_json::{Value, json};
+use kontiki_apimachinery::quantity::memory_bytes;
+use serde_json::{Map, Value, json};
 
 use super::failed;
-use crate::{HostPort, Result};
+use crate::plugin::lists;
+use crate::{HostPort, PodAttachment, Result};
 
-const EXTENSIONS: [&str; 3] = ["conflist", "conf", "json"];
+/// The capability by which plugins ask containerd for a pod's annotations.
+const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
+/// The bits per second that Kubernetes accepts as a limit of bandwidth.
+const BANDWIDTH_RANGE: std::ops::RangeInclusive<i128> = 1_000..=1_000_000_000_000_000;
 /// The newest supported version of the specification, which is also the first with the command
 /// `STATUS`.
 const NEWEST: [u32; 3] = [1, 1, 0];
 
-/// The first configuration in a directory, as a list of plugins.
-pub fn network(dir: &Path) -> Result<Value> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let is_config = |path: &PathBuf| {
-        let extension = path.extension().and_then(|extension| extension.to_str());
-        extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
-    };
-    let mut found: Vec<PathBuf> = entries.map(|it| it.path()).filter(is_config).collect();
-    found.sort();
-    let path =
-        found.first().ok_or_else(|| failed(format!("no configuration in {}", dir.display())))?;
-    let text = fs::read(path).map_err(failed)?;
-    let network: Value = serde_json::from_slice(&text)
-        .map_err(|error| failed(format!("{}: {error}", path.display())))?;
+/// A configuration file as a list of plugins.
+pub fn network(path: &Path) -> Result<Value> {
+    let invalid = |reason: &dyn std::fmt::Display| failed(format!("{}: {reason}", path.display()));
+    let network = lists::read(path).map_err(|error| invalid(&error))?;
     let mut network = if network["plugins"].is_array() {
         network
     } else {
@@ -35,6 +29,9 @@ pub fn network(dir: &Path) -> Result<Value> {
             "cniVersion": network["cniVersion"], "name": network["name"], "plugins": [network],
         })
     };
+    if !plugins(&network).all(Value::is_object) {
+        return Err(invalid(&"expected a JSON object for each plugin"));
+    }
     // Use the newest version that both the configuration and this client support.
     let versions =
         network["cniVersions"].as_array().into_iter().flatten().chain([&network["cniVersion"]]);
@@ -44,6 +41,10 @@ pub fn network(dir: &Path) -> Result<Value> {
         network["cniVersion"] = version;
     }
     Ok(network)
+}
+
+pub fn plugins(network: &Value) -> impl DoubleEndedIterator<Item = &Value> {
+    network["plugins"].as_array().into_iter().flatten()
 }
 
 fn numbers(version: &Value) -> Option<[u32; 3]> {
@@ -69,6 +70,26 @@ pub fn ports(open: &[HostPort]) -> Value {
     open.iter().map(one).collect()
 }
 
+/// The arguments of the capabilities that a list's plugins declare, other than `portMappings`.
+pub fn capability_args(network: &Value, attachment: &PodAttachment) -> Result<Value> {
+    let is_declared = |name: &str| plugins(network).any(|it| it["capabilities"][name] == true);
+    let mut args = json!({});
+    if is_declared(ANNOTATIONS) {
+        args[ANNOTATIONS] = json!(attachment.annotations);
+    }
+    for direction in ["ingress", "egress"].into_iter().filter(|_| is_declared("bandwidth")) {
+        let key = format!("kubernetes.io/{direction}-bandwidth");
+        let Some(text) = attachment.annotations.get(&key) else { continue };
+        let rate = memory_bytes(text).ok().filter(|rate| BANDWIDTH_RANGE.contains(rate));
+        let rate =
+            rate.ok_or_else(|| failed(format!("invalid {key} {text:?}: expected 1k to 1P")))?;
+        args["bandwidth"][format!("{direction}Rate")] = json!(rate);
+        // The plugin requires a burst. Like containerd, this does not limit it.
+        args["bandwidth"][format!("{direction}Burst")] = json!(u32::MAX);
+    }
+    Ok(args)
+}
+
 /// The standard input of a plugin, built from the pod's record.
 pub fn request(plugin: &Value, record: &Value) -> Value {
     let mut input = plugin.clone();
@@ -80,10 +101,17 @@ pub fn request(plugin: &Value, record: &Value) -> Value {
     }
     // A plugin only gets the runtime settings for which it declares a capability.
     let capabilities = input.as_object_mut().and_then(|it| it.remove("capabilities"));
-    if capabilities.is_some_and(|capabilities| capabilities["portMappings"] == true)
-        && record["ports"].is_array()
-    {
-        input["runtimeConfig"] = json!({"portMappings": record["ports"]});
+    let declared = capabilities.iter().filter_map(Value::as_object).flatten();
+    let settings: Map<String, Value> = declared
+        .filter(|(_, is_declared)| **is_declared == true)
+        .map(|(name, _)| match name.as_str() {
+            "portMappings" => (name.clone(), record["ports"].clone()),
+            _ => (name.clone(), record["capabilityArgs"][name].clone()),
+        })
+        .filter(|(_, value)| !value.is_null())
+        .collect();
+    if !settings.is_empty() {
+        input["runtimeConfig"] = settings.into();
     }
     input
 }
