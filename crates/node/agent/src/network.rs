@@ -16,8 +16,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
 use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
-use kontiki_network::{Error, NodeNetwork, PodNetwork, Result, Warning};
-use kontiki_traffic::{DnsConfig, Report};
+use kontiki_base::resources::NODE_SETTINGS;
+use kontiki_network::{Error, Features, NodeNetwork, PodNetwork, Result, Warning};
+use kontiki_traffic::{DnsConfig, Report, parse_settings};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -122,6 +123,16 @@ impl NetworkManager {
         self.pod_network.apply_policies(services::policies(&self.cache)).await
     }
 
+    /// The parts of the network that the cluster's settings leave to this node.
+    fn features(&self) -> Features {
+        let disabled = parse_settings(self.cache.list_json(NODE_SETTINGS).values().next()).disabled;
+        Features {
+            pod_network: !disabled.pod_network,
+            services: !disabled.services,
+            network_policies: !disabled.network_policies,
+        }
+    }
+
     /// Has the traffic process serve the DNS of a network, and tells the pod network where.
     async fn start_dns(&self, network: &NodeNetwork) -> Result<()> {
         let listen_ip = self.pod_network.own_address(network);
@@ -160,6 +171,8 @@ struct NetworkSyncer {
     changed: Arc<Notify>,
     traffic_reports: watch::Receiver<Report>,
     configured: Option<NodeNetwork>,
+    /// The features that the pod network was last given.
+    features: Option<Features>,
     slices: Slices<Ipv4Addr>,
     ipv6_slices: Slices<Ipv6Addr>,
     /// Whether the last update succeeded.
@@ -174,13 +187,18 @@ struct NetworkSyncer {
     reported: BTreeMap<Warning, Instant>,
 }
 
-/// Applies changes whenever `changed` is notified, until the agent stops.
+/// Applies changes whenever `changed` is notified, and answers the CNI plugin, until the agent
+/// stops.
 pub async fn follow(network: Arc<NetworkManager>, changed: Arc<Notify>) {
+    let pod_network = Arc::clone(&network.pod_network);
     let mut syncer = NetworkSyncer::new(network, changed);
-    loop {
-        syncer.sync().await;
-        syncer.report_warnings();
-    }
+    let syncing = async {
+        loop {
+            syncer.sync().await;
+            syncer.report_warnings();
+        }
+    };
+    let _: ((), ()) = tokio::join!(pod_network.serve_plugin(), syncing);
 }
 
 impl NetworkSyncer {
@@ -190,6 +208,7 @@ impl NetworkSyncer {
             network,
             changed,
             configured: None,
+            features: None,
             slices: Slices::default(),
             ipv6_slices: Slices::default(),
             is_synced: true,
@@ -207,7 +226,7 @@ impl NetworkSyncer {
         if self.without_addresses().is_some_and(|since| since.elapsed() >= RETRY)
             && self.network.error.borrow().is_none()
         {
-            self.network.set_error(Some(&Error::NotConfigured));
+            self.network.set_error(Some(&Error::NoPodCidr));
         }
         let has_changed = tokio::select! {
             () = self.changed.notified() => true,
@@ -335,13 +354,37 @@ impl NetworkSyncer {
         configured.and(served)
     }
 
+    /// Passes the settings' features on to the pod network. Returns whether they have changed.
+    fn update_features(&mut self) -> bool {
+        let NetworkManager { pod_network, events, .. } = &*self.network;
+        let features = self.network.features();
+        let was_built_in = pod_network.is_built_in();
+        pod_network.set_features(features);
+        let before = self.features.replace(features);
+        if before.is_some() && was_built_in != pod_network.is_built_in() {
+            let message = if was_built_in {
+                "The built-in pod network is turned off. Its pods have lost their network; delete them"
+            } else {
+                "The built-in pod network is turned on. Delete the pods that another one has connected"
+            };
+            tracing::warn!("{message}");
+            events.node_warning("PodNetworkChanged", message);
+        }
+        before != Some(features)
+    }
+
     async fn configure(&mut self) -> Result<()> {
         let Some(desired) = services::network(&self.network) else {
             return Ok(());
         };
         let network = Arc::clone(&self.network);
         let has_same_dns = *network.dns_server.lock() == network.traffic.dns_server();
-        if self.is_synced && has_same_dns && self.configured.as_ref() == Some(&desired) {
+        let has_same_features = !self.update_features();
+        if self.is_synced
+            && has_same_dns
+            && has_same_features
+            && self.configured.as_ref() == Some(&desired)
+        {
             return Ok(());
         }
         let is_first = self.configured.is_none();
@@ -351,14 +394,17 @@ impl NetworkSyncer {
             // without a new address, because they also connect the other nodes.
             let dns = network.start_dns(&desired).await;
             if dns.is_ok() || !is_first {
-                network.pod_network.configure(desired.clone()).await?;
-                is_applied = true;
+                let outcome = network.pod_network.configure(desired.clone()).await;
+                // Services and DNS work while another pod network is still to be installed.
+                is_applied = matches!(outcome, Ok(()) | Err(Error::NoCniConfig(_)));
+                outcome?;
             }
             dns
         };
         let outcome = self.serve_during(Box::pin(configuration)).await;
         // A node whose pods are connected remains ready even if a later change fails.
-        if outcome.is_ok() || is_first {
+        let is_unready = self.network.error.borrow().is_some();
+        if is_first || is_unready || matches!(outcome, Ok(()) | Err(Error::NoCniConfig(_))) {
             self.network.set_error(outcome.as_ref().err());
         }
         // `check` restores this network, so it must be the kernel's even if DNS has failed.
@@ -432,6 +478,12 @@ mod tests {
             assign_node(&agent.network.cache, complete);
             syncer.apply().await.unwrap();
             assert_eq!(syncer.configured.is_some(), complete);
+            assert_eq!(syncer.features, complete.then(Features::default));
         }
+        let settings = json!({"data": {"disable": "services"}});
+        let settings = change(NODE_SETTINGS.as_str(), "", "kontiki-settings", "2", &settings);
+        agent.network.cache.apply(false, vec![settings]);
+        syncer.apply().await.unwrap();
+        assert_eq!(syncer.features, Some(Features { services: false, ..Features::default() }));
     }
 }

@@ -71,13 +71,26 @@ struct Sample {
 impl NetworkProbe {
     /// Runs until the agent stops.
     pub async fn run(self) {
-        let (mut prober, mut history) = (None, History::default());
+        let (mut prober, mut history) = (None::<Prober>, History::default());
         let mut rounds = tokio::time::interval(PERIOD);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             rounds.tick().await;
+            let pod_network = self.network.pod_network.as_ref();
+            if !pod_network.is_built_in() {
+                if let Some(unused) = prober.take() {
+                    unused.detach(pod_network);
+                    history = History::default();
+                }
+                // This is no problem, so it gets no event.
+                let unknown = Some(Reachability::not_probed("CNI plugins provide it"));
+                self.reachability.send_if_modified(|current| {
+                    std::mem::replace(current, unknown.clone()) != unknown
+                });
+                continue;
+            }
             let probed = self.round(&mut prober, &mut history).await;
-            let problems = self.network.pod_network.problems();
+            let problems = pod_network.problems();
             self.report(match probed {
                 Ok(()) => history.verdict(&problems),
                 Err(error) => Reachability::not_probed(&error.to_string()),

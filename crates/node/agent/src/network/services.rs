@@ -16,6 +16,7 @@ use hints::{Hints, Topology};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_apimachinery::network_policy::Policy;
+use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
@@ -366,9 +367,7 @@ pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
 }
 
 fn named_ports(pod: &Pod) -> Vec<(String, String, u16)> {
-    let containers = pod.spec().containers.iter();
-    containers
-        .flat_map(|it| it.ports.iter().flatten())
+    long_running_ports(pod.spec())
         .filter_map(|port| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             let number = u16::try_from(port.container_port).ok()?;
@@ -418,4 +417,25 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
         node_ip: network.node.ip(),
         peers,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn policies_can_name_the_ports_of_sidecars() {
+        let pod = json!({"spec": {
+            "containers": [{"name": "main"}],
+            "initContainers": [
+                {"name": "once", "ports": [{"name": "setup", "containerPort": 81}]},
+                {"name": "proxy", "restartPolicy": "Always",
+                    "ports": [{"name": "mesh", "containerPort": 82}]},
+            ],
+        }});
+        let pod: Pod = kontiki_base::json::from_slice(pod.to_string().as_bytes()).unwrap();
+        assert_eq!(named_ports(&pod), [("TCP".to_owned(), "mesh".to_owned(), 82)]);
+    }
 }

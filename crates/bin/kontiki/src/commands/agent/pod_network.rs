@@ -1,8 +1,13 @@
-//! The keys `pod-network` and `mtu` of an agent.
+//! The keys `pod-network`, `mtu`, `cni-config-dir` and `cni-bin-dir` of an agent.
 
 use anyhow::{Context, Result, bail};
 use kontiki_config::AgentConfig;
-use kontiki_network::{Backend, MTU_RANGE};
+use kontiki_network::linux::cni::Cni;
+use kontiki_network::{Backend, MTU_RANGE, plugin};
+
+pub fn cni(config: &AgentConfig) -> Cni {
+    Cni::new(&config.data_dir, config.cni_config_dir.as_deref(), &config.cni_bin_dir)
+}
 
 pub fn backend(config: &AgentConfig) -> Result<Backend> {
     let backend = config.pod_network.as_deref().map(str::parse).transpose();
@@ -15,7 +20,8 @@ pub fn check(config: &AgentConfig) -> Result<()> {
         let (least, most) = MTU_RANGE.into_inner();
         bail!("mtu: {mtu} is out of range: expected {least} to {most}");
     }
-    if config.cni_config_dir.is_some() && (config.pod_network.is_some() || config.mtu.is_some()) {
+    let is_replaced = config.cni_config_dir.as_deref().is_some_and(plugin::replaces_network);
+    if is_replaced && (config.pod_network.is_some() || config.mtu.is_some()) {
         bail!(
             "pod-network and mtu configure the built-in pod network, which cni-config-dir replaces; remove them, and configure the CNI plugins instead"
         );
@@ -40,7 +46,7 @@ mod tests {
             let config = AgentConfig {
                 pod_network: pod_network.map(str::to_owned),
                 mtu,
-                cni_config_dir: has_plugins.then(|| "/etc/cni/net.d".into()),
+                cni_config_dir: has_plugins.then(|| "/nonexistent/net.d".into()),
                 ..AgentConfig::default()
             };
             let message = check(&config).err().map(|error| format!("{error:#}"));

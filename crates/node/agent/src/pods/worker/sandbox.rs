@@ -1,18 +1,20 @@
-//! The sandbox of a pod: the pause container that holds its namespaces, and its connection to the
-//! network.
+//! The sandbox of a pod, and its connection to the network.
+//!
+//! The pod's address is allocated before its sandbox runs. Then either the runtime runs the CNI
+//! plugins while it starts the sandbox, or the pod network does so afterwards. Either way, no
+//! container starts until the sandbox is attached, which applies NetworkPolicies and host ports.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::pod::sidecars::long_running_ports;
-use kontiki_network::{HostPort, PodAttachment};
-use kontiki_runtime::{Error as RuntimeError, labels};
+use kontiki_network::{Address as _, Connected, Error as NetworkError, HostPort, PodAttachment};
+use kontiki_runtime::{Error as RuntimeError, SandboxSpec, labels};
 
-use super::{RESYNC_PERIOD, RETRY, Worker};
+use super::{RESYNC_PERIOD, RETRY, Worker, sandbox_spec};
 use crate::containers::{etc_files, spec, sysctls};
-use crate::images;
 use crate::network::services::protocol;
 use crate::pod::PodExt as _;
 use crate::session::api_client;
@@ -36,18 +38,20 @@ pub(super) enum Connection {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error(
-        "the runtime does not support user namespaces of pods; remove `hostUsers: false` to run the pod without one"
-    )]
-    UserNamespaces,
+    #[error(transparent)]
+    Spec(#[from] sandbox_spec::Error),
+    #[error(transparent)]
+    Runtime(#[from] RuntimeError),
     #[error("failed to get sandbox runtime: {0}")]
     GetRuntimeClass(#[from] api_client::Error),
     #[error("failed to get sandbox runtime: RuntimeClass {0:?} not found")]
     MissingRuntimeClass(String),
     #[error("the pod's network could not be set up")]
     NotConnected,
+    #[error("the CNI plugins have given the pod no IPv4 address")]
+    NoIpv4Address,
     #[error(transparent)]
-    Network(#[from] kontiki_network::Error),
+    Network(#[from] NetworkError),
     #[error(transparent)]
     Hostname(#[from] etc_files::FqdnTooLong),
     #[error(transparent)]
@@ -66,62 +70,44 @@ impl Worker {
         Ok(found.handler)
     }
 
-    /// Creates the pause container, starts it, and connects it to the network.
+    /// Runs a new sandbox, and connects it to the network.
     pub(super) async fn create_sandbox(&mut self, attempt: u32) -> Result<(), RuntimeError> {
         self.connection = Connection::Settled;
-        let (runtime, hostname) = match self.prepare_sandbox().await {
-            Ok(prepared) => prepared,
+        match self.run_connected(attempt).await {
+            Ok(()) => Ok(()),
             Err(error) if self.is_too_early(&error) => {
                 self.connection = Connection::AwaitsNetwork;
-                return Ok(());
+                Ok(())
             }
-            Err(error) => return self.fail_sandbox(error),
-        };
-        if let Err(error) = images::ensure_pause(self.deps.runtime.as_ref()).await {
-            return self.fail_sandbox(error);
+            // The node's condition reports a runtime that is down.
+            Err(
+                Error::Runtime(error @ RuntimeError::Unreachable(_))
+                | Error::Spec(sandbox_spec::Error::Runtime(error @ RuntimeError::Unreachable(_))),
+            ) => Err(error),
+            Err(error) => Err(self.report_failure(&error)),
         }
-        let (deps, pod, addresses) = (&self.deps, &self.pod, &self.addresses);
-        let spec = spec::pause(&deps.node, pod, attempt, addresses, &hostname, &runtime);
-        let id = match self.create(&spec).await {
-            Err(error @ RuntimeError::Refused(_)) => return self.fail_sandbox(error),
-            created => created?,
-        };
-        if let Err(error) = self.deps.runtime.start(&id).await {
-            self.deps.runtime.remove(&id).await?;
-            return self.fail_sandbox(error);
-        }
-        // This also connects it to the network.
-        self.inspect(&id).await?;
-        match self.adopt_sandbox().await {
-            Ok(()) => {}
-            Err(error) if self.is_too_early(&error) => {
-                self.connection = Connection::AwaitsNetwork;
-                return Ok(());
-            }
-            Err(error) => return self.fail_sandbox(error),
-        }
-        if self.connected.as_ref() != Some(&id) {
-            return self.fail_sandbox(Error::NotConnected);
-        }
-        Ok(())
     }
 
-    /// Allocates the pod's address and writes its files. Returns its runtime handler and its host
-    /// name.
-    async fn prepare_sandbox(&mut self) -> Result<(String, String), Error> {
-        if self.pod.spec().host_users == Some(false) {
-            // The engine maps users for all of its containers or for none.
-            return Err(Error::UserNamespaces);
-        }
-        let runtime = self.runtime().await?;
+    async fn run_connected(&mut self, attempt: u32) -> Result<(), Error> {
+        let spec = self.prepare_sandbox(attempt).await?;
+        let id = self.run_sandbox(&spec).await?;
+        self.inspect(&id).await?;
+        self.adopt_sandbox().await?;
+        if self.connected.as_ref() == Some(&id) { Ok(()) } else { Err(Error::NotConnected) }
+    }
+
+    /// Allocates the pod's address and writes its files.
+    async fn prepare_sandbox(&mut self, attempt: u32) -> Result<SandboxSpec, Error> {
+        let handler = self.runtime().await?;
         if !self.pod.on_host_network() {
             match self.deps.network.pod_network.allocate(self.pod.uid())? {
                 Some(address) => self.set_pod_ip(address),
-                // CNI plugins only choose an address when the pod is connected.
-                None => self.addresses.pod_ip = None,
+                // Another network's plugins only choose an address when the pod is connected.
+                None => (self.addresses.pod_ip, self.addresses.pod_ipv6) = (None, None),
             }
         }
-        Ok((runtime, self.write_etc()?))
+        let hostname = self.write_etc()?;
+        Ok(self.sandbox_spec(attempt, &hostname, &handler).await?)
     }
 
     /// Writes the pod's files in `/etc`. Returns its host name.
@@ -135,20 +121,27 @@ impl Worker {
         Ok(hostname)
     }
 
-    fn fail_sandbox(&self, error: impl std::error::Error) -> Result<(), RuntimeError> {
-        let message = format!("Failed to create pod sandbox: {error}");
-        self.record_warning(None, "FailedCreatePodSandBox", &message);
-        Err(RuntimeError::Refused(message))
+    fn report_failure(&self, error: &Error) -> RuntimeError {
+        let of_node = self.deps.network.error.borrow().clone();
+        let (reason, message) = match (error, of_node) {
+            (
+                Error::Network(NetworkError::NotConfigured | NetworkError::NoCniConfig(_)),
+                Some(cause),
+            ) => ("NetworkNotReady", format!("network is not ready: {cause}")),
+            _ => ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}")),
+        };
+        self.record_warning(None, reason, &message);
+        RuntimeError::Refused(message)
     }
 
-    /// Connects the pod to the network through the process of its pause container. Returns its
-    /// address.
+    /// Connects a running sandbox unless the runtime has done so, and records the pod's addresses.
     async fn attach(
-        &self,
+        &mut self,
         sandbox: String,
         pid: u32,
         address: Option<Ipv4Addr>,
-    ) -> kontiki_network::Result<Ipv4Addr> {
+    ) -> Result<(), Error> {
+        let (connected, ipv6) = self.connection_of_runtime(&sandbox).await?;
         let attachment = PodAttachment {
             pod_uid: self.pod.uid().to_owned(),
             pod_namespace: self.pod.namespace().to_owned(),
@@ -158,12 +151,35 @@ impl Worker {
             address,
             host_ports: host_ports(&self.pod),
             disables_ipv6: disables_ipv6(&self.pod),
+            annotations: self.pod.metadata.annotations.clone().unwrap_or_default(),
+            connected,
         };
         if self.deps.cache.has_policies() {
             // The pod's address is known now, so apply policies before any container runs.
             self.deps.network.apply_policies().await?;
         }
-        self.deps.network.pod_network.attach(&attachment).await
+        let attached = self.deps.network.pod_network.attach(&attachment).await?;
+        self.set_pod_ip(attached);
+        if self.deps.network.is_dual_stack() {
+            self.addresses.pod_ipv6 = ipv6.or(self.addresses.pod_ipv6);
+        }
+        Ok(())
+    }
+
+    /// The outcome of the CNI plugins and the pod's IPv6 address, if the runtime runs the plugins.
+    async fn connection_of_runtime(
+        &self,
+        sandbox: &str,
+    ) -> Result<(Option<Connected>, Option<Ipv6Addr>), Error> {
+        let runtime = &self.deps.runtime;
+        if !runtime.capabilities().connects_sandboxes {
+            return Ok((None, None));
+        }
+        let network = runtime.sandbox_network(sandbox).await?.ok_or(Error::NotConnected)?;
+        let addresses = || network.addresses.iter().copied();
+        let address = addresses().find_map(Ipv4Addr::from_ip).ok_or(Error::NoIpv4Address)?;
+        let ipv6 = addresses().find_map(Ipv6Addr::from_ip);
+        Ok((Some(Connected { namespace: network.namespace, address }), ipv6))
     }
 
     fn set_pod_ip(&mut self, address: Ipv4Addr) {
@@ -221,7 +237,7 @@ impl Worker {
     }
 
     fn is_too_early(&self, error: &Error) -> bool {
-        matches!(error, Error::Network(kontiki_network::Error::NotConfigured))
+        matches!(error, Error::Network(NetworkError::NotConfigured))
             && self.now_ms() - self.created_ms < NETWORK_GRACE_MS
     }
 
@@ -266,12 +282,11 @@ impl Worker {
             self.deps.network.pod_network.adopt(self.pod.uid(), address);
             self.addresses.pod_ip = Some(address);
         }
-        let attached = self.attach(id.clone(), pid, address).await?;
-        self.set_pod_ip(attached);
+        self.attach(id.clone(), pid, address).await?;
         if self.deps.node.writes_files {
             sysctls::set_for_interfaces(&self.pod, pid)?;
         }
-        if address.is_none() {
+        if address != self.addresses.pod_ip {
             // The pod's files were written before its address was known.
             self.write_etc()?;
         }
