@@ -5,6 +5,7 @@
 
 mod engine;
 mod idle;
+mod kube_proxy;
 mod machines;
 mod outages;
 mod rebuild;

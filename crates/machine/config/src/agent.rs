@@ -80,8 +80,8 @@ pub struct AgentConfig {
     pub pod_network: Option<String>,
     /// The MTU of pods. By default it follows the machine's links, less what a tunnel takes.
     pub mtu: Option<u32>,
-    /// Directory of CNI configuration. If set, CNI plugins connect pods instead of the built-in
-    /// bridge and routes.
+    /// Directory of CNI configuration that the agent only reads. Its plugins replace the built-in
+    /// pod network, unless a list names the plugin `kontiki`.
     pub cni_config_dir: Option<PathBuf>,
     /// Directory of the CNI plugin binaries.
     pub cni_bin_dir: PathBuf,

@@ -78,7 +78,7 @@ pub enum NetworkConfig {
         backend: Backend,
         /// The MTU of pods; it follows the machine's links if absent.
         mtu: Option<u32>,
-        /// CNI plugins to use instead of the built-in bridge and routes.
+        /// The CNI directories; `None` connects pods without CNI.
         plugins: Option<Cni>,
         /// Whether the ports of Services are open at 127.0.0.1 too.
         localhost: bool,

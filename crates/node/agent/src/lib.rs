@@ -196,27 +196,20 @@ fn watch_host(
     agent: &Components,
     pods: &Arc<PodManager>,
 ) -> Vec<AbortOnDrop> {
-    let NetworkConfig::Linux { plugins, .. } = &config.network else {
+    if config.network == NetworkConfig::Hollow {
         return Vec::new();
-    };
+    }
     let addresses = node_address::follow(
         config.clone(),
         Arc::clone(&agent.network),
         Arc::clone(&agent.events),
         Arc::clone(pods),
     );
-    let mut tasks = vec![AbortOnDrop(spawn(TaskKind::Network, addresses))];
-    let reachability = if plugins.is_some() {
-        Reachability::not_probed("CNI plugins provide it")
-    } else {
-        Reachability::healthy()
-    };
-    agent.status.reachability.send_replace(Some(reachability));
-    if plugins.is_none() {
-        let probes = agent.network_probe().run();
-        tasks.push(AbortOnDrop(spawn(TaskKind::Network, probes)));
-    }
-    tasks
+    agent.status.reachability.send_replace(Some(Reachability::healthy()));
+    vec![
+        AbortOnDrop(spawn(TaskKind::Network, addresses)),
+        AbortOnDrop(spawn(TaskKind::Network, agent.network_probe().run())),
+    ]
 }
 
 /// The stored id of the cluster, or else the id that a server reports. `None` if the agent is

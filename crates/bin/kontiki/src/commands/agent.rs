@@ -25,7 +25,6 @@ use kontiki_failover::replica_picker;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::process::{KILL_PODS, halt_signal};
-use kontiki_network::linux::cni::Cni;
 use tokio::sync::watch;
 
 use crate::upgrade;
@@ -121,9 +120,6 @@ pub async fn run(args: Args) -> Result<()> {
     }
     if cleanup {
         check_root()?;
-        // Existing pods may have been connected by CNI plugins, even if the agent no longer uses
-        // them for new ones.
-        config.cni_config_dir.get_or_insert_default();
         // Nothing is pulled, so the plugins may be uninstalled already.
         config.image_credential_provider_config = None;
         config.image_credential_provider_bin_dir = None;
@@ -252,7 +248,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         network: NetworkConfig::Linux {
             backend: pod_network::backend(config)?,
             mtu: config.mtu,
-            plugins: plugins(config),
+            plugins: Some(pod_network::cni(config)),
             localhost: config.localhost_ports,
         },
         data_dir: config.data_dir.clone(),
@@ -277,14 +273,6 @@ fn node(config: &AgentConfig) -> Result<Node> {
         traffic: Some(super::traffic::launcher(config)),
         version: VERSION.to_owned(),
         host: None,
-    })
-}
-
-fn plugins(config: &AgentConfig) -> Option<Cni> {
-    Some(Cni {
-        config_dir: config.cni_config_dir.clone()?,
-        bin_dir: config.cni_bin_dir.clone(),
-        state_dir: config.data_dir.join("cni"),
     })
 }
 

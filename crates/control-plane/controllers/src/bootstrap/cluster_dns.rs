@@ -4,6 +4,9 @@
 //! It needs no endpoints, because each node answers its own pods' queries. If a user adds
 //! endpoints, they are used instead. While the built-in DNS is disabled, a missing Service is not
 //! created, so that an add-on can bring its own.
+//!
+//! While another implementation serves Services, a label tells it to leave this one alone.
+//! kube-proxy and Cilium would reject queries to a Service without endpoints.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +19,8 @@ use crate::framework::prelude::*;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
+const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+const PROXY_NAME: &str = "kontiki";
 
 pub struct ClusterDns;
 
@@ -34,12 +39,33 @@ impl Controller for ClusterDns {
 
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        let missing = view.snapshot.find(SERVICES, NAMESPACE, NAME).is_none();
-        let is_enabled = !cluster_settings(view.snapshot).disabled.dns;
-        if missing && is_enabled && namespace_is_active(view, NAMESPACE) {
-            plan.create(&service(&view.settings.service_cidr.dns_ip().to_string()));
+        let disabled = cluster_settings(view.snapshot).disabled;
+        match view.snapshot.find(SERVICES, NAMESPACE, NAME) {
+            Some(found) => plan.edit(&found, |service| {
+                // With a selector, an add-on's pods answer, and the other proxy must lead to them.
+                let is_built_in = !disabled.dns && service["spec"]["selector"].is_null();
+                set_proxy_name(&mut service["metadata"], is_built_in && disabled.services);
+            }),
+            None if !disabled.dns && namespace_is_active(view, NAMESPACE) => {
+                plan.create(&service(&view.settings.service_cidr.dns_ip().to_string()));
+            }
+            None => {}
         }
         Ok(plan)
+    }
+}
+
+/// Adds or removes the label. A user's own value stays.
+fn set_proxy_name(metadata: &mut serde_json::Value, is_wanted: bool) {
+    let current = metadata.get("labels").and_then(|labels| labels.get(PROXY_NAME_LABEL));
+    let (is_absent, is_ours) = (current.is_none(), current.is_some_and(|it| it == PROXY_NAME));
+    if is_wanted && is_absent {
+        metadata["labels"][PROXY_NAME_LABEL] = PROXY_NAME.into();
+    } else if !is_wanted
+        && is_ours
+        && let Some(labels) = metadata["labels"].as_object_mut()
+    {
+        labels.remove(PROXY_NAME_LABEL);
     }
 }
 
