@@ -249,7 +249,12 @@ impl ImageRequest<'_> {
         let (images, reference) = (self.images, self.reference);
         self.normal("Pulling", &format!("Pulling image \"{reference}\""));
         let (auths, missing) = credentials::from_pull_secrets(&images.cache, self.pod, &self.parts);
-        if !missing.is_empty() {
+        let requested = Instant::now();
+        // If the image is already on the node, the pull only checks it with the registry, so the
+        // pod does not queue behind another pod's download.
+        let pulled =
+            if is_here { self.pull_now(&auths).await } else { self.pull_in_turn(&auths).await };
+        if pulled.is_err() && !missing.is_empty() {
             let message = format!(
                 "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
                 missing.join(", ")
@@ -257,11 +262,7 @@ impl ImageRequest<'_> {
             let reason = "FailedToRetrieveImagePullSecret";
             images.events.warning(self.pod, None, reason, &message);
         }
-        let requested = Instant::now();
-        // If the image is already on the node, the pull only checks it with the registry, so the
-        // pod does not queue behind another pod's download.
-        let (image, took) =
-            if is_here { self.pull_now(&auths).await? } else { self.pull_in_turn(&auths).await? };
+        let (image, took) = pulled?;
         images.pulls.succeeded(self.pod.uid(), reference);
         let message = format!(
             "Successfully pulled image \"{reference}\" in {} ({} including waiting). Image size: {} bytes.",

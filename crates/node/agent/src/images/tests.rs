@@ -99,6 +99,22 @@ async fn helper_runs_only_for_a_pull_that_no_pull_secret_allows() {
     assert_eq!(node.pulls(), users.map(|it| format!("pull {IMAGE} as {it}")));
 }
 
+#[tokio::test(start_paused = true)]
+async fn missing_pull_secret_is_only_reported_if_the_pull_fails() {
+    let node = Node::new(&json!({}));
+    let has_warned = || {
+        let batch = node.agent.outbox.take().unwrap();
+        node.agent.outbox.commit_all_for_test();
+        let mut events = batch.events_json.iter().map(|json| String::from_utf8_lossy(json));
+        events.any(|event| event.contains("FailedToRetrieveImagePullSecret"))
+    };
+    node.ensure("p", "public:1", "Always").await.unwrap();
+    assert!(!has_warned());
+    node.engine.set_owner(IMAGE, "team");
+    node.ensure("p", IMAGE, "Always").await.unwrap_err();
+    assert!(has_warned());
+}
+
 #[tokio::test]
 async fn pull_secret_cannot_name_a_helper() {
     let node = Node::new(&json!({}));

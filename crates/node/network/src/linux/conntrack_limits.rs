@@ -7,6 +7,8 @@ use super::programs;
 
 const ENTRIES_PER_CORE: u64 = 32_768;
 const MIN_ENTRIES: u64 = 131_072;
+/// Bounds the memory of the table on machines with many cores.
+const MAX_ENTRIES: u64 = 1_048_576;
 const ENTRIES_PER_BUCKET: u64 = 4;
 const ESTABLISHED_TIMEOUT_S: u64 = 24 * 3600;
 const KERNEL_ESTABLISHED_TIMEOUT_S: u64 = 5 * 24 * 3600;
@@ -23,7 +25,7 @@ struct Setting {
 
 impl Setting {
     fn all(n_cores: u64) -> [Self; 5] {
-        let entries = MIN_ENTRIES.max(ENTRIES_PER_CORE * n_cores);
+        let entries = (ENTRIES_PER_CORE * n_cores).clamp(MIN_ENTRIES, MAX_ENTRIES);
         [
             ("max", entries, true),
             ("buckets", entries / ENTRIES_PER_BUCKET, true),
@@ -89,7 +91,9 @@ mod tests {
     #[test]
     fn table_grows_with_the_cores() {
         assert_eq!(n_cores("cpu  3 4\ncpu0 1 2\ncpu1 2 2\nintr 7\n"), 2);
-        for (n_cores, expected) in [(2, [131_072, 32_768]), (16, [524_288, 131_072])] {
+        for (n_cores, expected) in
+            [(2, [131_072, 32_768]), (16, [524_288, 131_072]), (256, [1_048_576, 262_144])]
+        {
             let [max, buckets, ..] = Setting::all(n_cores);
             assert_eq!([max.value, buckets.value], expected);
         }
