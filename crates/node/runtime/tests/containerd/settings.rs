@@ -218,7 +218,10 @@ async fn user_namespace_maps_processes_and_volumes() {
     let pod = SandboxSpec { user_namespace, ..pod("web") };
     let info = node.cri.info().await.unwrap();
     if !info.user_namespaces.contains("") {
-        assert!(info.version.starts_with("containerd://1."), "{info:?}");
+        let runc = std::path::Path::new(&std::env::var("KONTIKI_CONTAINERD").unwrap()).join("runc");
+        let version = std::process::Command::new(runc).arg("--version").output().unwrap().stdout;
+        let is_old_runc = version.starts_with(b"runc version 1.1.");
+        assert!(is_old_runc || info.version.starts_with("containerd://1."), "{info:?}");
         assert!(matches!(node.cri.run_sandbox(&pod).await, Err(Error::Refused(_))));
         return;
     }
