@@ -1,10 +1,32 @@
-# Runs kube-apiserver with three members of etcd on loopback, for comparisons. PEER_BIN names the folder with both programs.
-# Sourced after env.sh, not run.
+# Kubernetes' own programs, for comparisons: the kubelet and kube-proxy, and kube-apiserver with three members of etcd on loopback.
+# PEER_BIN names the folder with the last two. Sourced after env.sh, not run.
 # shellcheck shell=bash
 
 # Below the NodePorts, and below the ports that the kernel gives to outgoing connections.
 KUBERNETES_PORT=26443 ETCD_CLIENT_PORTS=(26451 26452 26453) ETCD_PEER_PORTS=(26461 26462 26463)
 kubernetes_pids=()
+
+# Sets KONTIKI_KUBERNETES to a folder with conda-forge's kubelet and kube-proxy, unless it already names one.
+need_kubernetes_node() {
+    [ -z "${KONTIKI_KUBERNETES:-}" ] || return 0
+    local package=kubernetes-node-1.34.3-h6950dcc_0 sha256=d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 folder work
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/$package
+    if [ ! -d "$folder" ]; then
+        [ "$(uname -m)" = x86_64 ] || die "no kubelet is pinned for $(uname -m): set KONTIKI_KUBERNETES to a folder with kubelet and kube-proxy"
+        need_packages ca-certificates curl unzip zstd
+        say "installing $package"
+        mkdir -p "${folder%/*}"
+        work=$(mktemp -d "$folder.XXXXXX")
+        curl --fail --silent --show-error --location --retry 3 --output "$work/package" \
+            "https://conda.anaconda.org/conda-forge/linux-64/$package.conda"
+        sha256sum --check --status <<<"$sha256  $work/package" || die "$package.conda does not have the pinned checksum"
+        unzip -p "$work/package" "pkg-$package.tar.zst" | tar -C "$work" --zstd --no-same-owner -x bin/kubelet bin/kube-proxy
+        # The rename is atomic, so the folder is complete if it exists. A concurrent run may have created it.
+        mv -T "$work/bin" "$folder" 2>/dev/null || [ -d "$folder" ]
+        rm -r "$work"
+    fi
+    export KONTIKI_KUBERNETES=$folder
+}
 
 # Keeps the data and logs in a folder, and writes the file `kubeconfig` there.
 start_kubernetes() {
