@@ -1,0 +1,67 @@
+"""Joins a stock kubelet to a cluster, gives it the same pods as the agent, and fails if they differ in a way that known.yaml does not list.
+
+Each pod is compared once it has reached its state, and again after its deletion.
+"""
+
+import argparse
+import re
+import shutil
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import access
+import cluster
+import specs
+from api import Failure
+from cluster import NODES
+from observe import observe
+from verdicts import Score
+
+HERE = Path(__file__).parent
+# The requests of this many pods fit on a node with two cores.
+CONCURRENT_PODS = 8
+
+
+def compare(options: argparse.Namespace, cases: list[specs.Case]) -> bool:
+    api = cluster.start_kontiki(options.runtime)
+    if options.skip_access:
+        settings = {"metadata": {"name": "kontiki-settings"}, "data": {"node-monitor-grace-period": "1h"}}
+        api.send("POST", "namespaces/kube-system/configmaps", settings)
+    for node in NODES:
+        specs.create_namespace(api, node)
+    cluster.join_kubelet(api)
+    if not options.skip_access and not access.check(api):
+        return False
+    score = Score(HERE / "known.yaml", options.runtime)
+    with ThreadPoolExecutor(CONCURRENT_PODS) as kubelet, ThreadPoolExecutor(CONCURRENT_PODS) as agent:
+        runs = [[pool.submit(observe, api, case, node) for pool, node in zip((kubelet, agent), NODES, strict=True)] for case in cases]
+        for case, (on_kubelet, on_agent) in zip(cases, runs, strict=True):
+            score.add(case.name, on_kubelet.result(), on_agent.result())
+    return score.report(is_complete=not options.filter, verbose=options.verbose)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/differential-kubelet", description=__doc__)
+    parser.add_argument("filter", nargs="?", default="", help="only pods whose names match this regular expression")
+    parser.add_argument("--runtime", choices=("docker", "builtin"), default="docker", help="the agent's container runtime")
+    parser.add_argument("--skip-access", action="store_true", help="do not check the kubelet's readiness, logs, exec and metrics")
+    parser.add_argument("--logs", type=Path, metavar="FOLDER", help="copy the logs of the cluster, the kubelet and the runtimes there")
+    parser.add_argument("--verbose", action="store_true", help="also print the known differences")
+    options = parser.parse_args()
+    cases = [case for file in ("pods.yaml", "charts.yaml") for case in specs.read(HERE / file) if re.search(options.filter, case.name)]
+    if not cases:
+        parser.error("no pod has such a name")
+    try:
+        return 0 if compare(options, cases) else 1
+    except Failure as error:
+        print(f"FAILED {error}\n--logs FOLDER keeps the logs", file=sys.stderr)
+        return 1
+    finally:
+        for folder in (cluster.LOGS, cluster.CLUSTER / "logs"):
+            if options.logs and folder.exists():
+                shutil.copytree(folder, options.logs, dirs_exist_ok=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,85 @@
+"""Checks that the control plane keeps a kubelet's node ready, and reaches its pods."""
+
+import os
+import re
+import time
+import urllib.request
+from collections.abc import Callable
+
+import specs
+from api import Api, Failure, is_ready, wait_for
+from cluster import KUBELET_NODE, LOGS, NODES, Node, kubectl, start
+
+GRACE_PERIOD_SECONDS = 40
+POD = "access"
+
+
+def expect(expected: str, output: str) -> None:
+    if expected not in output:
+        raise Failure(f"expected {expected!r}, got {output[:200]!r}")
+
+
+def logs(node: Node) -> None:
+    expect("first line\n", kubectl("-n", node.namespace, "logs", POD))
+
+
+def exec_with_stdin(node: Node) -> None:
+    # `wc` prints only after stdin has been closed.
+    expect("300000", kubectl("-n", node.namespace, "exec", "-i", POD, "--", "wc", "-c", stdin="x" * 300_000))
+
+
+def port_forward(node: Node) -> None:
+    name = f"port-forward-{node.name}"
+    process = start(name, os.environ["KUBECTL"], "-n", node.namespace, "port-forward", POD, ":8080")
+    try:
+        address = wait_for(lambda: re.search(r"127\.0\.0\.1:\d+", (LOGS / f"{name}.log").read_text()), "kubectl to listen", 20)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{address[0]}", timeout=20) as response:
+            expect("body", response.read().decode())
+    except OSError as error:
+        raise Failure(str(error)) from error
+    finally:
+        process.kill()
+        process.wait()
+
+
+def node_proxy(node: Node) -> None:
+    expect(f'"{node.name}"', kubectl("get", "--raw", f"/api/v1/nodes/{node.name}/proxy/stats/summary"))
+
+
+def top(node: Node) -> None:
+    # A rate needs two samples.
+    wait_for(lambda: re.search(r"\d+m .*\d+Mi", kubectl("top", "node", node.name)), "the node's metrics", 60)
+    wait_for(lambda: re.search(r"\d+m .*\d+Mi", kubectl("-n", node.namespace, "top", "pod", POD)), "the pod's metrics", 60)
+
+
+def stays_ready(api: Api) -> None:
+    """An idle kubelet renews only its Lease, so this has to take longer than the grace period."""
+    deadline = time.monotonic() + GRACE_PERIOD_SECONDS + 15
+    while time.monotonic() < deadline:
+        if not is_ready(api.get(f"nodes/{KUBELET_NODE.name}")):
+            raise Failure("the node is not ready")
+        time.sleep(0.5)
+
+
+def passes(name: str, check: Callable[[], None]) -> bool:
+    try:
+        check()
+    except Failure as error:
+        print(f"FAILED {name}: {error}")
+        return False
+    print(f"ok     {name}")
+    return True
+
+
+def check(api: Api) -> bool:
+    """Also runs the checks on the agent's node, which tells a broken check from a broken feature."""
+    case = specs.Case.parse(POD, {"run": "echo first line; exec program 8080", "probes": {"readiness": "8080/"}})
+    for node in NODES:
+        api.send("POST", f"namespaces/{node.namespace}/pods", case.pod(node))
+    for node in NODES:
+        wait_for(lambda node=node: is_ready(api.get(f"namespaces/{node.namespace}/pods/{POD}")), f"a pod on {node.name}")
+    results = [passes(f"{KUBELET_NODE.name} stays ready", lambda: stays_ready(api))]
+    for node in NODES:
+        for function in (logs, exec_with_stdin, port_forward, node_proxy, top):
+            results.append(passes(f"{node.name} {function.__name__}", lambda function=function, node=node: function(node)))
+    return all(results)

@@ -1,0 +1,166 @@
+"""Starts a cluster with one agent, and joins a stock kubelet to it as docs/nodes.md describes.
+
+Everything runs in the namespaces that namespaces.sh has prepared, and ends with them. That includes a Docker Engine, because the
+machine's engine would not see the agent's mounts. The kubelet has further network and mount namespaces.
+"""
+
+import json
+import os
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+import images
+from api import Api, Json, is_ready, run, wait_for
+
+WORK = Path("/var/lib/differential")
+LOGS = Path("/var/log/differential")
+CLUSTER = WORK / "cluster"
+RESOLV_CONF = WORK / "resolv.conf"
+IMAGES = WORK / "images.tar"
+# The kubelet's files, in a folder that both mount namespaces see.
+KUBELET = WORK / "kubelet"
+SOCKET = KUBELET / "containerd.sock"
+GATEWAY = "198.19.1.1"
+# Features that are on by default in the version that Kontiki announces, but not in the kubelet's.
+GATES = ("ContainerRestartRules", "EnvFiles", "HostnameOverride")
+
+
+@dataclass(frozen=True)
+class Node:
+    name: str
+    address: str
+    # The namespace of the pods that the test gives to this node.
+    namespace: str
+
+
+AGENT_NODE = Node("node-1", "198.19.0.2", "on-agent")
+KUBELET_NODE = Node("stock-1", "198.19.1.2", "on-kubelet")
+NODES = (KUBELET_NODE, AGENT_NODE)
+
+
+def start(name: str, *command: object) -> subprocess.Popen[bytes]:
+    with (LOGS / f"{name}.log").open("wb") as log:
+        return subprocess.Popen([str(word) for word in command], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+
+def kubectl(*arguments: object, stdin: str = "") -> str:
+    return run(os.environ["KUBECTL"], *arguments, stdin=stdin)
+
+
+def start_kontiki(runtime: str) -> Api:
+    for folder in (WORK, LOGS, KUBELET):
+        folder.mkdir()
+    for variable in ("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG"):
+        os.environ.pop(variable, None)
+    os.environ.update(HOME=str(WORK), KUBECONFIG=str(WORK / "unused-kubeconfig"))
+    RESOLV_CONF.write_text("nameserver 198.19.0.1\nsearch example.test\noptions timeout:1\n")
+    images.write(IMAGES)
+    if runtime == "docker":
+        (WORK / "docker.json").write_text("{}")
+        start("dockerd", "dockerd", "--config-file", WORK / "docker.json", "--iptables=false")
+        wait_for(lambda: run("docker", "info"), "Docker Engine to start")
+    flags = [] if runtime == "docker" else ["--runtime", runtime]
+    run(os.environ["KONTIKI"], "up", "--detach", "--servers=1", "--data-dir", CLUSTER, "--resolv-conf", RESOLV_CONF, *flags)
+    os.environ["KUBECONFIG"] = str(CLUSTER / "kubeconfig")
+    # A new agent opens a second session, which interrupts a load.
+    wait_for(lambda: run(os.environ["KONTIKI"], "image", "load", IMAGES) is not None, "the images to be loaded", 30)
+    return Api(CLUSTER / "kubeconfig")
+
+
+def write_bootstrap_kubeconfig(api: Api) -> None:
+    account = "--serviceaccount=kube-system:kubelet-bootstrap"
+    requests = "system:certificates.k8s.io:certificatesigningrequests"
+    kubectl("-n", "kube-system", "create", "serviceaccount", "kubelet-bootstrap")
+    kubectl("create", "clusterrolebinding", "kubelet-bootstrap", "--clusterrole=system:node-bootstrapper", account)
+    kubectl("create", "clusterrolebinding", "kubelet-approve", f"--clusterrole={requests}:nodeclient", account)
+    kubectl("create", "clusterrolebinding", "kubelet-renew", f"--clusterrole={requests}:selfnodeclient", "--group=system:nodes")
+    authority = wait_for(lambda: api.get("namespaces/kube-system/configmaps/kube-root-ca.crt"), "the cluster's CA")
+    (KUBELET / "ca.crt").write_text(authority["data"]["ca.crt"])
+    token = kubectl("-n", "kube-system", "create", "token", "kubelet-bootstrap", "--duration=1h").strip()
+    # Apart from loopback, a local cluster listens only at the address for pods.
+    subset = wait_for(lambda: api.get("namespaces/default/endpoints/kubernetes").get("subsets"), "the API's address")[0]
+    server = f"https://{subset['addresses'][0]['ip']}:{subset['ports'][0]['port']}"
+    config = ("--kubeconfig", KUBELET / "bootstrap.conf", "config")
+    kubectl(*config, "set-cluster", "c", "--server", server, "--certificate-authority", KUBELET / "ca.crt", "--embed-certs")
+    kubectl(*config, "set-credentials", "u", "--token", token)
+    kubectl(*config, "set-context", "c", "--cluster=c", "--user=u")
+    kubectl(*config, "use-context", "c")
+
+
+def kubelet_config() -> Json:
+    return {
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "containerRuntimeEndpoint": f"unix://{SOCKET}",
+        "authentication": {"anonymous": {"enabled": False}, "webhook": {"enabled": True}, "x509": {"clientCAFile": f"{KUBELET}/ca.crt"}},
+        "authorization": {"mode": "Webhook"},
+        "rotateCertificates": True,
+        "clusterDomain": "cluster.local",
+        "clusterDNS": ["10.96.0.10"],
+        # The rest is only for this test.
+        "cgroupRoot": "/kubelet",
+        "failSwapOn": False,
+        "featureGates": dict.fromkeys(GATES, True),
+        "makeIPTablesUtilChains": False,
+        "oomScoreAdj": 0,
+        "resolvConf": str(RESOLV_CONF),
+    }
+
+
+def containerd_config(programs: Path) -> str:
+    return f"""version = 3
+root = "{KUBELET}/containerd"
+grpc.address = "{SOCKET}"
+[plugins.'io.containerd.nri.v1.nri']
+disable = true
+[plugins.'io.containerd.cri.v1.images'.pinned_images]
+sandbox = "{images.REPOSITORY}:pause"
+[plugins.'io.containerd.cri.v1.runtime']
+restrict_oom_score_adj = true
+cni = {{ bin_dirs = ["/usr/lib/cni"], conf_dir = "{KUBELET}/cni" }}
+[plugins.'io.containerd.cri.v1.runtime'.containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+options = {{ BinaryName = "{programs}/runc" }}
+"""
+
+
+def create_kubelet_namespaces() -> list[object]:
+    """Returns the command that enters them."""
+    mounts = "mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /var/log && mount --make-rshared /"
+    mounts = f"mkdir -p /var/lib/kubelet && mount -t tmpfs -o mode=755,size=16g tmpfs /var/lib/kubelet && {mounts}"
+    holder = start("namespaces", "unshare", "--net", "--mount", "sh", "-c", f"{mounts} && touch {KUBELET}/mounted && exec sleep infinity")
+    wait_for((KUBELET / "mounted").exists, "the kubelet's namespaces")
+    enter: list[object] = ["nsenter", "--target", holder.pid, "--net", "--mount"]
+    run("ip", "link", "add", "kubelet", "up", "type", "veth", "peer", "name", "eth0", "netns", holder.pid)
+    run("ip", "address", "add", f"{GATEWAY}/24", "dev", "kubelet")
+    links = f"link set lo up\nlink set eth0 up\naddress add {KUBELET_NODE.address}/24 dev eth0\nroute add default via {GATEWAY}\n"
+    run(*enter, "ip", "-batch", "-", stdin=links)
+    return enter
+
+
+def join_kubelet(api: Api) -> None:
+    programs, node = Path(os.environ["KONTIKI_CONTAINERD"]), KUBELET_NODE
+    enter = create_kubelet_namespaces()
+    (KUBELET / "cni").mkdir()
+    (KUBELET / "containerd.toml").write_text(containerd_config(programs))
+    path = f"PATH={programs}:{os.environ['PATH']}"
+    start("containerd", *enter, "env", path, "containerd", "--config", KUBELET / "containerd.toml")
+    write_bootstrap_kubeconfig(api)
+    wait_for(SOCKET.exists, "the kubelet's containerd to start")
+    run(*enter, programs / "ctr", "--address", SOCKET, "--namespace=k8s.io", "images", "import", "--local", IMAGES)
+    (KUBELET / "kubelet.yaml").write_text(json.dumps(kubelet_config()))
+    flags = {
+        "config": KUBELET / "kubelet.yaml",
+        "bootstrap-kubeconfig": KUBELET / "bootstrap.conf",
+        "kubeconfig": KUBELET / "kubelet.conf",
+        "cert-dir": KUBELET / "pki",
+        "hostname-override": node.name,
+        "node-ip": node.address,
+    }
+    start("kubelet", *enter, Path(os.environ["KONTIKI_KUBERNETES"], "kubelet"), *(f"--{name}={value}" for name, value in flags.items()))
+    cidr = wait_for(lambda: api.get(f"nodes/{node.name}")["spec"].get("podCIDR"), "the kubelet to register")
+    ipam = {"type": "host-local", "subnet": cidr, "routes": [{"dst": "0.0.0.0/0"}]}
+    network = {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "isGateway": True, "ipam": ipam}]}
+    (KUBELET / "cni/10-pods.conflist").write_text(json.dumps(network))
+    wait_for(lambda: is_ready(api.get(f"nodes/{node.name}")), "the kubelet's node to become ready")
