@@ -47,7 +47,7 @@ def main() -> int:
     parser.add_argument("--runtime", choices=("docker", "builtin"), default="docker", help="the agent's container runtime")
     parser.add_argument("--skip-access", action="store_true", help="do not check the kubelet's readiness, logs, exec and metrics")
     parser.add_argument("--logs", type=Path, metavar="FOLDER", help="copy the logs of the cluster, the kubelet and the runtimes there")
-    parser.add_argument("--verbose", action="store_true", help="also print the known differences")
+    parser.add_argument("--verbose", action="store_true", help="also print the known differences, and those that resemble others")
     options = parser.parse_args()
     cases = [case for file in ("pods.yaml", "charts.yaml") for case in specs.read(HERE / file) if re.search(options.filter, case.name)]
     if not cases:

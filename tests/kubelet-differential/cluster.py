@@ -127,8 +127,9 @@ options = {{ BinaryName = "{programs}/runc" }}
 
 def create_kubelet_namespaces() -> list[object]:
     """Returns the command that enters them."""
-    mounts = "mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /var/log && mount --make-rshared /"
-    mounts = f"mkdir -p /var/lib/kubelet && mount -t tmpfs -o mode=755,size=16g tmpfs /var/lib/kubelet && {mounts}"
+    Path("/var/lib/kubelet").mkdir(exist_ok=True)
+    private = (f"mount -t tmpfs -o mode=755,size=16g tmpfs {folder}" for folder in ("/run", "/var/log", "/var/lib/kubelet"))
+    mounts = " && ".join([*private, "mount --make-rshared /"])
     holder = start("namespaces", "unshare", "--net", "--mount", "sh", "-c", f"{mounts} && touch {KUBELET}/mounted && exec sleep infinity")
     wait_for((KUBELET / "mounted").exists, "the kubelet's namespaces")
     enter: list[object] = ["nsenter", "--target", holder.pid, "--net", "--mount"]

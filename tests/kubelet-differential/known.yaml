@@ -1,1 +1,27 @@
-[]
+# The deliberate differences from the kubelet. `match` is searched in this line, in which values are JSON:
+# POD | KEY: kubelet VALUE, Kontiki VALUE
+# The keys of a running container start with [NAME]. An entry with `runtime` applies only to that runtime of the agent.
+# `scripts/differential-kubelet --verbose` shows what each entry matches.
+
+# Kubernetes has changed since the kubelet's version.
+- why: the event for an image that is on the node now also says that the pod may use it
+  match: '\| event Normal Pulled .*: kubelet \["(.*already present on machine)"\], Kontiki \["\1 and can be accessed by the pod"\]$'
+
+- why: with runAsGroup, Docker does not add the user's groups from the image
+  runtime: docker
+  match: '^(groups-merged|chart-promtail|chart-blackbox-exporter) \| \S+ process Groups:'
+- why: Docker cannot leave out the image's groups, so the node rejects supplementalGroupsPolicy Strict
+  runtime: docker
+  match: '^groups-strict \|'
+- why: Docker does not report the user and groups of a container
+  runtime: docker
+  match: 'Statuses\[[\w-]+\]\.user\.linux\.\w+: .*, Kontiki \(absent\)$'
+- why: Docker has its own reason, exit code and message for a command that cannot be started
+  runtime: docker
+  match: '^missing-command \| (.*\.state\.terminated\.(reason|exitCode|message)|event Warning Failed .*): kubelet [^(].*, Kontiki [^(]'
+- why: Docker has its own message for a registry that cannot be reached
+  runtime: docker
+  match: '^missing-image \| (.*\.waiting\.message: .*, Kontiki "Back-off|event Warning Failed .*, Kontiki .*"Error: ImagePullBackOff").*connection refused"'
+- why: Docker's own mounts receive the host's mount events, and its containers may open /dev/console
+  runtime: docker
+  match: 'mount /(data)?: kubelet "([^"]*)", Kontiki "\2 master"$|devices\.list: kubelet "(.*)(c 5:2 rwm)", Kontiki "\3c 5:1 rwm, \4"$'

@@ -7,12 +7,17 @@ import time
 import processes
 from api import Api, Failure, Json, is_ready, wait_for
 from cluster import Node
+from kubernetes.utils import parse_quantity
 from processes import Facts
 from specs import Case
 
-# Events arrive after the status that they explain, and nothing says when they are complete.
+# Nothing says when a node has written the last status and the last event of a state.
 QUIET_SECONDS = 3
 STATE_SECONDS = 90
+# The kubelet records these if it mounts a volume before its watch has started, or after the pod's deletion.
+RACY_EVENTS = r"failed to sync \w+ cache|object \S+ not registered"
+# The deletion raises the generation, which a node need not report for a pod that has already ended.
+RACY_FACTS = r"^last status.*observedGeneration"
 PATTERNS = (
     (r"eyJ[\w-]+\.[\w-]+\.[\w-]+", "TOKEN"),
     (r"\.\.(\d{4}(_\d\d){5}\.|set_)\d+", "..VERSION"),
@@ -66,10 +71,10 @@ class Observer:
     def has_reached(self, pod: Json, state: str) -> bool:
         kind, _, argument = state.partition(" ")
         match kind:
-            case "Ready":
+            case "ready":
                 return is_ready(pod)
-            case "Succeeded" | "Failed":
-                return pod["status"]["phase"] == kind and not any("running" in it["state"] for it in statuses(pod))
+            case "ended":
+                return pod["status"]["phase"] in ("Succeeded", "Failed") and not any("running" in it["state"] for it in statuses(pod))
             case "waiting":
                 return any(it["state"].get("waiting", {}).get("reason") == argument for it in statuses(pod))
             case "restarted":
@@ -85,7 +90,9 @@ class Observer:
     def wait_until(self, states: str) -> Json:
         def reached() -> Json | None:
             pod = self.api.get(self.path)
-            if all(self.has_reached(pod, state) for state in states.split(", ")):
+            # A pod that has ended will reach no other state, so it is compared as it is.
+            has_ended = states != "deleted" and self.has_reached(pod, "ended")
+            if has_ended or all(self.has_reached(pod, state) for state in states.split(", ")):
                 return pod
             raise Failure(json.dumps([pod["status"].get("message"), *(it["state"] for it in statuses(pod))]))
 
@@ -94,6 +101,8 @@ class Observer:
     def event_facts(self, of_probes: bool) -> Facts:
         messages: dict[str, set[str]] = {}
         for event in (event for event in self.events() if (event["reason"] == "Unhealthy") == of_probes):
+            if re.search(RACY_EVENTS, event.get("message", "")):
+                continue
             source = event.get("source", {}).get("component")
             key = f"event {event['type']} {event['reason']} from {source} {event['involvedObject'].get('fieldPath', '')}"
             messages.setdefault(key.strip(), set()).add(normalize(event.get("message", ""), self.node))
@@ -101,9 +110,12 @@ class Observer:
 
     def container_facts(self, pod: Json) -> Facts:
         containers = {it["name"]: it for it in pod["spec"].get("initContainers", []) + pod["spec"]["containers"]}
+        # By default, a volume in memory is as large as the node's allocatable memory, which depends on what the node reserves.
+        memory = self.api.get(f"nodes/{self.node.name}")["status"]["allocatable"]["memory"]
+        default_size = f"size={int(parse_quantity(memory)) // 1024}k"
         for status in (status for status in statuses(pod) if "running" in status["state"]):
             for key, value in processes.observe(status["containerID"], containers[status["name"]], pod["spec"]):
-                yield f"[{status['name']}] {key}", value
+                yield f"[{status['name']}] {key}", str(value).replace(default_size, "size=ALLOCATABLE") if key.startswith("mount ") else value
 
     def recorded_facts(self) -> Facts:
         for file in self.case.record_folder(self.node).glob("*"):
@@ -116,12 +128,13 @@ class Observer:
     def facts(self) -> Facts:
         self.api.send("POST", f"namespaces/{self.node.namespace}/pods?fieldValidation=Strict", self.case.pod(self.node))
         try:
+            self.wait_until(self.case.until)
+            time.sleep(QUIET_SECONDS)
             pod = self.wait_until(self.case.until)
             yield from flatten("status", pod["status"])
-            time.sleep(QUIET_SECONDS)
             yield from self.container_facts(pod)
             # Whether a probe fails while a healthy program starts or stops is a matter of timing.
-            if self.case.until != "Ready":
+            if self.case.until != "ready":
                 yield from self.event_facts(of_probes=True)
         finally:
             self.api.send("DELETE", self.path)
@@ -136,6 +149,8 @@ def observe(api: Api, case: Case, node: Node) -> dict[str, str]:
     facts = {}
     try:
         for key, value in Observer(api, case, node).facts():
+            if re.search(RACY_FACTS, key) or (case.racy and re.search(case.racy, key)):
+                continue
             text = normalize(value, node) if isinstance(value, str) else value
             facts[normalize(key, node)] = normalize(json.dumps(text), node)
     except (Failure, OSError) as error:

@@ -1,8 +1,9 @@
 # Pods that each show one part of a node's behaviour. specs.py expands this compact form; names that start with a dot are only anchors.
 #
 # A pod has fields of a PodSpec, and:
-#   until        the states in which it is compared (default Ready); see `has_reached` in observe.py
+#   until        the states in which it is compared (default ready); see `has_reached` in observe.py
 #   record       mounts a folder of the host at /record; its files and the HTTP requests that the pod receives are compared
+#   racy         a regular expression for the keys of values that depend on timing, and are not compared
 #   podSecurity  its securityContext
 #   volumes      NAME: configMap, scripts (an executable ConfigMap), secret, emptyDir, memory, /HOST/PATH, or a volume source
 #   init, containers  NAME: container. Without `containers`, the pod's other keys describe its only container.
@@ -16,16 +17,16 @@
 #   security, requests, limits
 
 # The slowest pods come first.
-crash-loop: {run: sleep 1; exit 3, until: "restarted, waiting CrashLoopBackOff"}
-deadline: {activeDeadlineSeconds: 25, until: Failed}
+crash-loop: {run: sleep 1; exit 3, until: "restarted, waiting CrashLoopBackOff", racy: restartCount|^last status}
+deadline: {activeDeadlineSeconds: 25, until: ended}
 liveness-failure:
   restartPolicy: Never
-  until: Failed
+  until: ended
   ports: {http: 8080}
   probes: {liveness: {httpGet: {port: http, path: /fail}, initialDelaySeconds: 5, failureThreshold: 2}}
 startup-failure:
   restartPolicy: Never
-  until: Failed
+  until: ended
   probes: {startup: {exec: {command: [sh, -c, echo out; exit 1]}, initialDelaySeconds: 5, failureThreshold: 2}}
 readiness-failure:
   until: running, event Unhealthy
@@ -136,14 +137,14 @@ stop-signal:
   terminationGracePeriodSeconds: 4
   run: for s in HUP INT QUIT TERM USR1; do trap "echo $s >>/record/signals" $s; done; while true; do sleep 100000 & wait; done
 pre-stop-failure: {lifecycle: {preStop: {exec: {command: [sh, -c, echo out; exit 2]}}}}
-pre-stop-too-long: {terminationGracePeriodSeconds: 3, lifecycle: {preStop: {exec: {command: [sleep, "100"]}}}}
-post-start-failure: {restartPolicy: Never, until: event FailedPostStartHook, lifecycle: {postStart: {exec: {command: [sh, -c, sleep 1; echo out; exit 2]}}}}
+pre-stop-too-long: {racy: FailedPreStopHook, terminationGracePeriodSeconds: 3, lifecycle: {preStop: {exec: {command: [sleep, "100"]}}}}
+post-start-failure: {restartPolicy: Never, until: ended, lifecycle: {postStart: {exec: {command: [sh, -c, sleep 1; echo out; exit 2]}}}}
 
-succeeded: {restartPolicy: Never, until: Succeeded, run: echo result >/dev/termination-log}
-message-from-logs: {restartPolicy: Never, until: Failed, terminationMessagePolicy: FallbackToLogsOnError, run: seq 100; exit 4}
-init-failure: {restartPolicy: Never, until: Failed, init: {fails: {run: exit 5}, next: {}}}
-out-of-memory: {restartPolicy: Never, until: Failed, limits: {memory: 24Mi}, run: sleep 2; exec dd if=/dev/zero of=/dev/null bs=100M count=1}
-missing-command: {restartPolicy: Never, until: Failed, command: [/missing]}
+succeeded: {restartPolicy: Never, until: ended, run: echo result >/dev/termination-log}
+message-from-logs: {restartPolicy: Never, until: ended, terminationMessagePolicy: FallbackToLogsOnError, run: seq 100; exit 4}
+init-failure: {restartPolicy: Never, until: ended, init: {fails: {run: exit 5}, next: {}}}
+out-of-memory: {restartPolicy: Never, until: ended, limits: {memory: 24Mi}, run: sleep 2; exec dd if=/dev/zero of=/dev/null bs=100M count=1}
+missing-command: {restartPolicy: Never, until: ended, command: [/missing]}
 # Nothing listens on this port of the node's own loopback.
 missing-image: {image: "127.0.0.1:1/missing:v1", until: waiting ImagePullBackOff}
 never-pulled: {image: missing, imagePullPolicy: Never, until: waiting ErrImageNeverPull}
@@ -155,7 +156,7 @@ missing-host-path: {volumes: {host: {hostPath: {path: /missing, type: Directory}
 root-not-allowed: {security: {runAsNonRoot: true}, until: waiting CreateContainerConfigError}
 user-not-numeric: {image: configured, security: {runAsNonRoot: true}, until: waiting CreateContainerConfigError}
 
-rejected-for-cpu: {requests: {cpu: "5000"}, until: Failed}
-rejected-for-selector: {nodeSelector: {missing: label}, until: Failed}
-rejected-for-sysctl: {podSecurity: {sysctls: [{name: kernel.msgmax, value: "1000"}]}, until: Failed}
-rejected-for-os: {os: {name: windows}, until: Failed}
+rejected-for-cpu: {requests: {cpu: "5000"}, until: ended}
+rejected-for-selector: {nodeSelector: {missing: label}, until: ended}
+rejected-for-sysctl: {podSecurity: {sysctls: [{name: kernel.msgmax, value: "1000"}]}, until: ended}
+rejected-for-os: {os: {name: windows}, until: ended}

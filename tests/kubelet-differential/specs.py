@@ -99,18 +99,20 @@ class Case:
     # The state in which the pod is compared.
     until: str
     records: bool
+    # Matches the keys of facts that depend on timing.
+    racy: str
 
     @classmethod
     def parse(cls, name: str, compact: Json) -> "Case":
         rest = copy.deepcopy(compact)
-        until, records = rest.pop("until", "Ready"), rest.pop("record", False)
+        until, records, racy = rest.pop("until", "ready"), rest.pop("record", False), rest.pop("racy", "")
         spec = {key: rest.pop(key) for key in POD_KEYS & rest.keys()}
         spec["securityContext"] = rest.pop("podSecurity", None)
         spec["volumes"] = [expand_volume(*volume) for volume in rest.pop("volumes", {}).items()]
         spec["initContainers"] = [expand_container(*container, is_init=True) for container in rest.pop("init", {}).items()]
         containers = rest.pop("containers", None) or {"main": rest}
         spec["containers"] = [expand_container(*container, is_init=False) for container in containers.items()]
-        return cls(name, spec, until, records)
+        return cls(name, spec, until, records, racy)
 
     def record_folder(self, node: Node) -> Path:
         return WORK / "records" / node.namespace / self.name

@@ -33,20 +33,25 @@ class Score:
             line = re.sub(r"^\[[\w-]+\] |(?<=Statuses)\[[\w-]+\]|(?<=ontainers)\{[\w-]+\}", "", line)
             self.differences[index][line].add(pod)
 
-    def show(self, index: int | None) -> None:
-        for line, pods in sorted(self.differences[index].items()):
+    def show(self, index: int | None, verbose: bool) -> None:
+        """Of the lines that differ only in paths and numbers, prints the first, unless `verbose`."""
+        groups: dict[str, list[str]] = defaultdict(list)
+        for line in sorted(self.differences[index]):
+            groups[line if verbose else re.sub(r'/[^ ":]*|\d[\d, ]*| -> [^"]*', "", line)].append(line)
+        for line, *similar in groups.values():
+            pods = self.differences[index][line]
             more = f" and {len(pods) - MAX_PODS_SHOWN} more" if len(pods) > MAX_PODS_SHOWN else ""
-            print(f"  {', '.join(sorted(pods)[:MAX_PODS_SHOWN])}{more} | {line}")
+            print(f"  {', '.join(sorted(pods)[:MAX_PODS_SHOWN])}{more} | {line}" + (f" ({len(similar)} similar)" if similar else ""))
 
     def report(self, is_complete: bool, verbose: bool) -> bool:
         """Only a run of all pods can tell that a known difference no longer occurs."""
         occurring = [index for index in range(len(self.known)) if self.differences[index]]
         for index in occurring if verbose else ():
             print(f"known: {self.known[index]['why']}")
-            self.show(index)
+            self.show(index, verbose)
         if self.differences[None]:
             print("new differences:")
-            self.show(None)
+            self.show(None, verbose)
         for failure in self.failures:
             print(f"FAILED {failure}")
         stale = [entry for index, entry in enumerate(self.known) if index not in occurring and is_complete and not self.failures]
