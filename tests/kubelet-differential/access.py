@@ -5,6 +5,7 @@ import re
 import time
 import urllib.request
 from collections.abc import Callable
+from functools import partial
 
 import specs
 from api import Api, Failure, is_ready, wait_for
@@ -17,6 +18,10 @@ POD = "access"
 def expect(expected: str, output: str) -> None:
     if expected not in output:
         raise Failure(f"expected {expected!r}, got {output[:200]!r}")
+
+
+def is_pod_ready(api: Api, node: Node) -> bool:
+    return is_ready(api.get(f"namespaces/{node.namespace}/pods/{POD}"))
 
 
 def logs(node: Node) -> None:
@@ -77,9 +82,9 @@ def check(api: Api) -> bool:
     for node in NODES:
         api.send("POST", f"namespaces/{node.namespace}/pods", case.pod(node))
     for node in NODES:
-        wait_for(lambda node=node: is_ready(api.get(f"namespaces/{node.namespace}/pods/{POD}")), f"a pod on {node.name}")
+        wait_for(partial(is_pod_ready, api, node), f"a pod on {node.name}")
     results = [passes(f"{KUBELET_NODE.name} stays ready", lambda: stays_ready(api))]
     for node in NODES:
         for function in (logs, exec_with_stdin, port_forward, node_proxy, top):
-            results.append(passes(f"{node.name} {function.__name__}", lambda function=function, node=node: function(node)))
+            results.append(passes(f"{node.name} {function.__name__}", partial(function, node)))
     return all(results)

@@ -93,7 +93,7 @@ chart-promtail:
   mounts: [config:/etc/promtail, run:/run/promtail, "pods:/var/log/pods:ro"]
 chart-fluent-bit:
   ports: {http: 2020}
-  probes: {liveness: http/, readiness: http/api/v1/health}
+  probes: {liveness: http/, readiness: http/api/v2/health}
   volumes: {config: configMap, log: /var/log, id: {hostPath: {path: /var/lib/differential/resolv.conf, type: File}}}
   mounts: [config:/fluent-bit/etc/conf, log:/var/log, "id:/etc/machine-id:ro"]
 chart-ingress-nginx:
@@ -108,7 +108,7 @@ chart-ingress-nginx:
   mounts: ["webhook:/usr/local/certificates/:ro"]
 chart-traefik:
   terminationGracePeriodSeconds: 60
-  podSecurity: {runAsUser: 65532, runAsGroup: 65532, runAsNonRoot: true}
+  podSecurity: {runAsUser: 65532, runAsGroup: 65532, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
   security: *restricted
   env: {POD_NAME: metadata.name}
   ports: {traefik: 8080, web: 8000, websecure: 8443}
@@ -123,6 +123,7 @@ chart-cert-manager:
   ports: {http-metrics: 9402, http-healthz: 9403}
   probes: {liveness: http-healthz/livez}
 chart-metrics-server:
+  priorityClassName: system-cluster-critical
   security: {<<: *hardened, runAsUser: 1000}
   requests: {cpu: 100m, memory: 200Mi}
   ports: {https: 10250}
@@ -181,18 +182,24 @@ chart-vault:
   volumes: {data: emptyDir, config: configMap, home: emptyDir}
   mounts: [data:/vault/data, config:/vault/config, home:/home/vault]
 chart-jenkins:
-  podSecurity: {runAsUser: 1000, fsGroup: 1000, runAsNonRoot: true}
-  volumes: {home: emptyDir, config: configMap, tmp: emptyDir, secrets: {projected: {sources: [{secret: {name: secret}}]}}}
-  init: {init: {security: *restricted, run: mkdir /var/jenkins_home/plugins, mounts: [home:/var/jenkins_home]}}
+  enableServiceLinks: false
+  podSecurity: {runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch, runAsNonRoot: true}
+  volumes: {home: emptyDir, casc: emptyDir, config: configMap, tmp: emptyDir, secrets: {projected: {sources: [{secret: {name: secret}}]}}}
+  init:
+    config-reload-init: &reloader
+      security: &read-only {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true}
+      mounts: [casc:/var/jenkins_home/casc_configs, home:/var/jenkins_home, tmp:/tmp]
+    init: {security: &jenkins {<<: *read-only, runAsGroup: 1000}, run: mkdir /var/jenkins_home/plugins, mounts: [home:/var/jenkins_home]}
   containers:
     jenkins:
-      security: *restricted
+      security: *jenkins
       requests: {cpu: 50m, memory: 256Mi}
       limits: {cpu: "2", memory: 4Gi}
       ports: {http: 8080, agents: 50000}
       probes: {startup: http/login, liveness: http/login, readiness: http/login}
-      mounts: [home:/var/jenkins_home, "config:/var/jenkins_config:ro", "secrets:/run/secrets/additional:ro", tmp:/tmp]
-    config-reload: {security: *restricted, mounts: [home:/var/jenkins_home]}
+      mounts: [home:/var/jenkins_home, casc:/var/jenkins_home/casc_configs, "config:/var/jenkins_config:ro",
+               "secrets:/run/secrets/additional:ro", tmp:/tmp]
+    config-reload: *reloader
 chart-gitlab-runner:
   terminationGracePeriodSeconds: 3600
   podSecurity: {runAsUser: 100, fsGroup: 65533}
@@ -204,7 +211,6 @@ chart-gitlab-runner:
 chart-velero:
   terminationGracePeriodSeconds: 3600
   volumes: {plugins: emptyDir, scratch: emptyDir, credentials: secret}
-  init: {plugin: {run: cp /etc/group /target, mounts: [plugins:/target]}}
   env: {VELERO_NAMESPACE: metadata.namespace, LD_LIBRARY_PATH: /plugins}
   ports: {http-monitoring: 8085}
   probes: {liveness: http-monitoring/metrics, readiness: http-monitoring/metrics}

@@ -9,7 +9,7 @@
 
 - why: with runAsGroup, Docker does not add the user's groups from the image
   runtime: docker
-  match: '^(groups-merged|chart-promtail|chart-blackbox-exporter) \| \S+ process Groups:'
+  match: '^(groups-merged|chart-promtail|chart-blackbox-exporter|chart-jenkins) \| \S+ process Groups:'
 - why: Docker cannot leave out the image's groups, so the node rejects supplementalGroupsPolicy Strict
   runtime: docker
   match: '^groups-strict \|'

@@ -16,8 +16,6 @@ QUIET_SECONDS = 3
 STATE_SECONDS = 90
 # The kubelet records these if it mounts a volume before its watch has started, or after the pod's deletion.
 RACY_EVENTS = r"failed to sync \w+ cache|object \S+ not registered"
-# The deletion raises the generation, which a node need not report for a pod that has already ended.
-RACY_FACTS = r"^last status.*observedGeneration"
 PATTERNS = (
     (r"eyJ[\w-]+\.[\w-]+\.[\w-]+", "TOKEN"),
     (r"\.\.(\d{4}(_\d\d){5}\.|set_)\d+", "..VERSION"),
@@ -138,7 +136,10 @@ class Observer:
                 yield from self.event_facts(of_probes=True)
         finally:
             self.api.send("DELETE", self.path)
-        yield from flatten("last status", self.wait_until("deleted")["status"])
+        deleted = self.wait_until("deleted")
+        # A pod that has ended is deleted at once, so a later status would race with this read.
+        if not self.has_reached(pod, "ended"):
+            yield from flatten("last status", deleted["status"])
         time.sleep(QUIET_SECONDS)
         yield from self.event_facts(of_probes=False)
         yield from self.recorded_facts()
@@ -149,7 +150,7 @@ def observe(api: Api, case: Case, node: Node) -> dict[str, str]:
     facts = {}
     try:
         for key, value in Observer(api, case, node).facts():
-            if re.search(RACY_FACTS, key) or (case.racy and re.search(case.racy, key)):
+            if case.racy and re.search(case.racy, key):
                 continue
             text = normalize(value, node) if isinstance(value, str) else value
             facts[normalize(key, node)] = normalize(json.dumps(text), node)

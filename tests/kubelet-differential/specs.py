@@ -2,6 +2,7 @@
 
 import copy
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import yaml
@@ -12,8 +13,8 @@ from images import REPOSITORY
 FINALIZER = "example.test/differential"
 POD_KEYS = {
     "activeDeadlineSeconds", "automountServiceAccountToken", "dnsConfig", "dnsPolicy", "enableServiceLinks", "hostAliases", "hostIPC",
-    "hostname", "hostnameOverride", "hostNetwork", "hostPID", "nodeSelector", "os", "readinessGates", "restartPolicy",
-    "setHostnameAsFQDN", "shareProcessNamespace", "subdomain", "terminationGracePeriodSeconds",
+    "hostname", "hostnameOverride", "hostNetwork", "hostPID", "nodeSelector", "os", "priorityClassName", "readinessGates",
+    "restartPolicy", "setHostnameAsFQDN", "shareProcessNamespace", "subdomain", "terminationGracePeriodSeconds",
 }  # fmt: skip
 VOLUMES: dict[str, Json] = {
     "configMap": {"configMap": {"name": "config"}},
@@ -33,7 +34,7 @@ def create_namespace(api: Api, node: Node) -> None:
     ports = [{"name": "http-alt", "port": 80}, {"name": "dns", "port": 53, "protocol": "UDP"}]
     api.send("POST", f"{path}/services", {"metadata": {"name": "my-web"}, "spec": {"ports": ports}})
     for name in ("serviceaccounts/default", "configmaps/kube-root-ca.crt"):
-        wait_for(lambda name=name: api.get(f"{path}/{name}"), name)
+        wait_for(partial(api.get, f"{path}/{name}"), name)
 
 
 def expand_variable(name: str, value: str | Json) -> Json:
@@ -70,7 +71,7 @@ def expand_probe(kind: str, probe: str | int | Json) -> Json:
 
 
 def expand_container(name: str, compact: Json, is_init: bool) -> Json:
-    container = {"name": name, "imagePullPolicy": "IfNotPresent"} | compact
+    container: Json = {"name": name, "imagePullPolicy": "IfNotPresent"} | compact
     image, ports = container.get("image", "plain"), container.pop("ports", {})
     container["image"] = image if "/" in image else f"{REPOSITORY}:{image}"
     if "run" in container:
@@ -109,16 +110,16 @@ class Case:
         spec = {key: rest.pop(key) for key in POD_KEYS & rest.keys()}
         spec["securityContext"] = rest.pop("podSecurity", None)
         spec["volumes"] = [expand_volume(*volume) for volume in rest.pop("volumes", {}).items()]
-        spec["initContainers"] = [expand_container(*container, is_init=True) for container in rest.pop("init", {}).items()]
+        spec["initContainers"] = [expand_container(key, it, is_init=True) for key, it in rest.pop("init", {}).items()]
         containers = rest.pop("containers", None) or {"main": rest}
-        spec["containers"] = [expand_container(*container, is_init=False) for container in containers.items()]
+        spec["containers"] = [expand_container(key, it, is_init=False) for key, it in containers.items()]
         return cls(name, spec, until, records, racy)
 
     def record_folder(self, node: Node) -> Path:
         return WORK / "records" / node.namespace / self.name
 
     def pod(self, node: Node) -> Json:
-        spec = copy.deepcopy(self.spec) | {"nodeName": node.name}
+        spec: Json = copy.deepcopy(self.spec) | {"nodeName": node.name}
         if self.records:
             self.record_folder(node).mkdir(parents=True, exist_ok=True)
             self.record_folder(node).chmod(0o777)
