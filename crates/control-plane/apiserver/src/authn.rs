@@ -119,8 +119,13 @@ impl ApiServer {
         listed
             .or_else(|| self.user_of_service_account_token(token, audiences))
             .or_else(|| {
-                let user = self.options().oidc.verify(token, self.now_unix_ms())?;
-                self.with_api_audiences(user.ok()?, audiences)
+                let user = self.options().oidc.verify(token, self.now_unix_ms())?.ok()?;
+                // An OIDC provider may have the URL of `service-account-issuer`. It must not admit
+                // a token that was just refused, for example because its pod is deleted.
+                if self.is_issued_by_cluster(token) {
+                    return None;
+                }
+                self.with_api_audiences(user, audiences)
             })
             .map(|(user, audiences)| (authenticated(user), audiences))
     }

@@ -76,6 +76,14 @@ impl Provider {
         Self { source, state, refresh_requested, fetching: spawn(TaskKind::Housekeeping, fetching) }
     }
 
+    /// A provider that fetches nothing.
+    #[cfg(test)]
+    pub(super) fn with_keys(source: Source, keys: Vec<Key>) -> Self {
+        let (_, state) = watch::channel(State { keys: Arc::new(keys), error: None });
+        let fetching = spawn(TaskKind::Housekeeping, async {});
+        Self { source, state, refresh_requested: Arc::default(), fetching }
+    }
+
     pub(super) fn keys(&self) -> Arc<Vec<Key>> {
         Arc::clone(&self.state.borrow().keys)
     }

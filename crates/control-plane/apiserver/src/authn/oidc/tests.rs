@@ -3,12 +3,16 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kontiki_scheme::kind::Subresource;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use serde_json::json;
 
 use super::jws::Key;
 use super::*;
+use crate::request::WriteOptions;
+use crate::request::body::Body;
+use crate::testing::{self, NOW_UNIX_MS, admin, create, object};
 
 /// A valid configuration whose only authenticator is changed by a merge patch.
 fn configuration(patch: &Value) -> Value {
@@ -170,4 +174,33 @@ fn only_signatures_of_the_providers_keys_are_accepted() {
         assert_eq!(verify(&sign(json!({"alg": name}))), Some(error));
     }
     assert_eq!(verify(&sign(json!({"alg": "ES256", "crit": ["x"]}))), None);
+}
+
+#[tokio::test]
+async fn tokens_of_this_cluster_are_never_taken_as_id_tokens() {
+    const URL: &str = "https://issuer.example";
+    let server = testing::server().await;
+    let settings =
+        json!({"metadata": {"name": "kontiki-settings"}, "data": {"service-account-issuer": URL}});
+    create(&server, "namespaces", "", json!({"metadata": {"name": "kube-system"}})).await;
+    create(&server, "configmaps", "kube-system", settings).await;
+    create(&server, "serviceaccounts", "default", json!({"metadata": {"name": "web"}})).await;
+    let target = object("serviceaccounts", "default", "web").with(Subresource::Token);
+    let request = Body::from(json!({"spec": {"audiences": ["k"]}}));
+    let written = server.create(&admin(), &target, request, &WriteOptions::default()).await;
+    let issued = written.unwrap().object.value();
+    let token = issued["status"]["token"].as_str().unwrap();
+
+    let patch = json!({"issuer": {"url": URL}, "claimMappings": {"username": {"claim": "sub"}}});
+    let entry = config::parse(configuration(&patch)).unwrap().remove(0);
+    let keys = Key::all(&server.options().issuer.jwks());
+    let oidc = &server.options().oidc;
+    oidc.0.write().push(Arc::new(Issuer {
+        provider: Arc::new(Provider::with_keys(entry.source, keys)),
+        audiences: entry.audiences,
+        mapping: entry.mapping,
+        logged_unix_s: AtomicU64::new(0),
+    }));
+    assert!(matches!(oidc.verify(token, NOW_UNIX_MS), Some(Ok(_))));
+    assert!(server.user_of_token(token, &server.api_audiences()).is_none());
 }
