@@ -16,6 +16,8 @@ enum Error {
     InvalidPath,
     #[error("invalid parameter {0}={1:?}")]
     InvalidParameter(String, String),
+    #[error("at most one of `sinceTime` or `sinceSeconds` may be specified")]
+    TwoStarts,
     #[error("pod {0:?} does not exist")]
     NoPod(String),
     #[error("container {0:?} not found in pod {1:?}")]
@@ -120,6 +122,9 @@ fn parse(query: &str, now_ms: u64) -> Result<Query, Error> {
             "previous" => parsed.previous = is_set,
             "tailLines" => parsed.options.tail_lines = Some(at_least(0)?),
             "limitBytes" => parsed.limit_bytes = usize::try_from(at_least(1)?).ok(),
+            "sinceSeconds" | "sinceTime" if parsed.options.since_unix_ms.is_some() => {
+                return Err(Error::TwoStarts);
+            }
             "sinceSeconds" => {
                 let since = now_ms.cast_signed().saturating_sub(at_least(1)?.saturating_mul(1000));
                 parsed.options.since_unix_ms = Some(since.max(0));
@@ -153,6 +158,8 @@ mod tests {
         for invalid in ["tailLines=-1", "limitBytes=0", "sinceTime=now", "stream=Stderr"] {
             assert!(matches!(parse(invalid, 0), Err(Error::InvalidParameter(..))), "{invalid}");
         }
+        let both = parse("sinceSeconds=2&sinceTime=2026-01-01T00:00:00Z", 5000);
+        assert!(matches!(both, Err(Error::TwoStarts)));
     }
 
     #[tokio::test]
