@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_apimachinery::version::is_stock_kubelet;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
@@ -70,10 +71,8 @@ fn check_node(report: &mut Report, node: &Node) {
     if !is_node_ready(node) {
         let ready = node_condition(node, "Ready");
         let cause = ready.map_or("it has never reported", |it| it.message.or_empty());
-        let remedy = format!(
-            "check Docker and the agent on its machine (`journalctl -u kontiki@agent`, or `kontiki logs` for a local cluster); \
-             if it is gone for good, run `kubectl delete node {name}`"
-        );
+        let check = what_to_check(node);
+        let remedy = format!("{check}; if it is gone for good, run `kubectl delete node {name}`");
         return report.error(CHECK, format!("{name} is not ready: {cause}"), remedy);
     }
     if let Some(network) = broken_pod_network(node) {
@@ -94,6 +93,17 @@ fn check_node(report: &mut Report, node: &Node) {
     if is_cordoned(node) {
         let message = format!("{name} is cordoned and gets no new pods");
         report.warn(CHECK, message, format!("kubectl uncordon {name}"));
+    }
+}
+
+/// Where to look for the reason why a node is not ready.
+fn what_to_check(node: &Node) -> &'static str {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    if info.is_some_and(|info| is_stock_kubelet(&info.kubelet_version)) {
+        "check the container runtime and the kubelet on its machine (`journalctl -u kubelet`)"
+    } else {
+        "check the container runtime and the agent on its machine (`journalctl -u kontiki@agent`, \
+         or `kontiki logs` for a local cluster)"
     }
 }
 
@@ -134,6 +144,19 @@ mod tests {
             check_node(&mut report, &Node::decode(&node).unwrap());
             let found: Vec<Status> = report.findings.iter().map(|it| it.status).collect();
             assert_eq!(found, expected);
+        }
+    }
+
+    #[test]
+    fn remedy_names_the_program_that_runs_the_node() {
+        for (version, unit) in
+            [("v1.37.0", "-u kubelet"), ("v1.37.0-kontiki.0.3.0", "-u kontiki@agent")]
+        {
+            let node = json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
+            let mut report = Report::default();
+            check_node(&mut report, &Node::decode(&node).unwrap());
+            let remedy = report.findings[0].remedy.as_deref().unwrap();
+            assert!(remedy.contains(unit), "{remedy}");
         }
     }
 
