@@ -104,6 +104,15 @@ impl Daemon {
         self.ensure_running().await.map(drop)
     }
 
+    /// Returns when any containerd of the node listens. This is for commands beside the agent:
+    /// their environment differs, so with [`Self::start`] each would replace the other's process.
+    pub async fn start_unless_running(&self) -> Result<(), Error> {
+        match running(&self.containerd.paths) {
+            Some(process) => self.wait_until_listening(process, 0).await.map(drop),
+            None => self.start().await,
+        }
+    }
+
     /// Starts containerd again whenever it ends. If the future is dropped, it keeps running.
     pub async fn supervise(&self) -> Infallible {
         let mut backoff = RESTART;

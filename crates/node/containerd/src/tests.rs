@@ -257,6 +257,20 @@ async fn containerd_is_adopted_until_it_changes_and_old_programs_outlast_their_s
 }
 
 #[tokio::test]
+async fn command_beside_the_agent_does_not_replace_its_containerd() {
+    let machine = Machine::new();
+    let node = machine.node("node");
+    let _listener = listen(&node);
+    machine.daemon(&node, "1").start_unless_running().await.unwrap();
+    let first = pid(&node);
+    eventually(|| is_running(&node, first)).await;
+    machine.daemon(&node, "2").start_unless_running().await.unwrap();
+    assert_eq!(pid(&node), first);
+    assert!(is_running(&node, first));
+    node.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn containerd_that_dies_is_started_again() {
     let machine = Machine::new();
     let node = machine.node("node");

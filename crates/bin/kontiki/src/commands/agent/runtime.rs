@@ -104,15 +104,15 @@ pub async fn supervise(
     let Some(daemon) = daemon else {
         return agent.await;
     };
-    start(&daemon, runtime.as_ref()).await?;
+    daemon.start().await?;
+    wait_until_serving(runtime.as_ref()).await?;
     tokio::select! {
         result = agent => result,
         never = daemon.supervise() => match never {},
     }
 }
 
-async fn start(daemon: &Daemon, runtime: &dyn Runtime) -> Result<()> {
-    daemon.start().await?;
+async fn wait_until_serving(runtime: &dyn Runtime) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let answer = tokio::time::timeout_at(deadline, runtime.list(Vec::new())).await;
@@ -134,7 +134,8 @@ pub fn open<'a>(
     Box::pin(async move {
         let (daemon, runtime) = (prepare(config, kind).await?, client(config, kind)?);
         if let Some(daemon) = daemon {
-            start(&daemon, runtime.as_ref()).await?;
+            daemon.start_unless_running().await?;
+            wait_until_serving(runtime.as_ref()).await?;
         }
         Ok(runtime)
     })
