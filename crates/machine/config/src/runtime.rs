@@ -143,6 +143,23 @@ mod tests {
     }
 
     #[test]
+    fn record_keeps_its_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = || std::fs::read_to_string(dir.path().join("runtime")).unwrap();
+        for (kind, golden) in [
+            (RuntimeKind::Builtin, "builtin\n"),
+            (RuntimeKind::Docker, "docker\n"),
+            (RuntimeKind::Socket("/run/a.sock".into()), "/run/a.sock\n"),
+        ] {
+            kind.record(dir.path()).unwrap();
+            assert_eq!(stored(), golden);
+            assert_eq!(RuntimeKind::recorded(dir.path()).unwrap(), Some(kind));
+        }
+        RuntimeKind::clear_record(dir.path()).unwrap();
+        assert_eq!(stored(), "");
+    }
+
+    #[test]
     fn config_of_a_docker_node_has_no_key_that_earlier_versions_refuse() {
         let config = AgentConfig { runtime: RuntimeKind::Docker.to_key(), ..Default::default() };
         let table = toml::Table::try_from(&config).unwrap();

@@ -187,6 +187,17 @@ mod tests {
     }
 
     #[test]
+    fn choice_keeps_its_format() {
+        const GOLDEN: &str = r#"{"privateConfigDir":"a reason","privateBinDir":null}"#;
+        let data = tempfile::tempdir().unwrap();
+        let (private, shared) = (data.path().join("network"), data.path().join("shared"));
+        let choice = Choice { private_config_dir: Some("a reason".into()), private_bin_dir: None };
+        write_choice(&private, &choice).unwrap();
+        assert_eq!(fs::read_to_string(private.join("directories.json")).unwrap(), GOLDEN);
+        assert_eq!(resolve(data.path(), &shared, &shared, &[]), (private.join("net.d"), shared));
+    }
+
+    #[test]
     fn configured_directory_replaces_the_network_unless_it_names_the_plugin() {
         let dir = tempfile::tempdir().unwrap();
         assert!(replaces_network(dir.path()));

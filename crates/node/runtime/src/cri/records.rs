@@ -121,3 +121,36 @@ impl<T: Clone> Cache<T> {
         self.0.lock().remove(id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads a stored record, and checks that it would be stored the same way today.
+    fn read_golden<T: DeserializeOwned + Serialize + Default>(json: &str) -> T {
+        let stored = Map::from([("kontiki.record".to_owned(), json.to_owned())]);
+        let (record, mut written): (T, Map) = (read(&stored), Map::new());
+        write(&record, &mut written);
+        assert_eq!(written, stored);
+        record
+    }
+
+    #[test]
+    fn records_keep_their_format() {
+        let sandbox: SandboxRecord =
+            read_golden(r#"{"name":"a","hostname":"b","cgroupParent":"/c","privileged":true}"#);
+        assert_eq!(sandbox.cgroup_parent, "/c");
+        let container: ContainerRecord = read_golden(concat!(
+            r#"{"name":"a","image":"b:1","imageId":"sha256:c","stopSignal":"SIGQUIT","#,
+            r#""ulimits":{"nofile":[1,2]},"sysctls":{"d":"3"},"ociAnnotations":{"e":"f"}}"#,
+        ));
+        assert_eq!(container.ulimits["nofile"], (1, 2));
+    }
+
+    #[test]
+    fn record_of_another_version_is_read() {
+        let stored = Map::from([(RECORD.to_owned(), r#"{"name":"a","later":1}"#.to_owned())]);
+        assert_eq!(read::<ContainerRecord>(&stored).name, "a");
+        assert_eq!(read::<SandboxRecord>(&stored).name, "a");
+    }
+}
