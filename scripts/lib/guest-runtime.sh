@@ -41,7 +41,7 @@ YAML
 switch_to() {
     kontiki switch-runtime "$1" --yes --timeout "$WAIT_SECONDS"
     await "the node reports $1" "$2" runtime_of_node
-    expect "the node is not cordoned" null field nodes/node-1 .spec.unschedulable
+    expect "the node is not cordoned" false field nodes/node-1 '.spec.unschedulable // false'
     await "the pod is back, with its volume and its image" "$3" keeper_log
 }
 
@@ -108,7 +108,8 @@ builtin_before_reboot() {
     start_kubectl_proxy
     await_replica
     expect "the node runs containerd" 'containerd://*' runtime_of_node
-    expect "add-ons find its socket" '' test /run/containerd/containerd.sock -ef /run/kontiki/containerd/*/containerd.sock
+    expect "add-ons find its socket" '/run/kontiki/containerd/*/containerd.sock' \
+        find /run/kontiki/containerd -maxdepth 2 -samefile /run/containerd/containerd.sock
     pid=$(containerd_pid)
     expect "it has a scope of its own" '0::/system.slice/kontiki-containerd-*.scope' cat "/proc/$pid/cgroup"
 

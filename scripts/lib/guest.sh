@@ -126,7 +126,8 @@ machine_state() {
         pruned+=(-path "$path" -prune -o)
     done
     {
-        find /etc /opt /root /usr /var -xdev "${pruned[@]}" -print
+        # containerd creates these directories, and another one may use them, so only their files count.
+        find /etc /opt /root /usr /var -xdev "${pruned[@]}" -print | grep -Evx '/etc/cni(/net.d)?|/var/lib/cni(/results)?'
         find /dev/shm /run /sys/fs/cgroup /var/lib/systemd \( -name '*kontiki*' -o -name '*kubepods*' \) -print -prune
         ip -o link | cut -d ' ' -f 2 | sed 's/^/link /'
         { ip route show table all && ip rule; } | sed -n 's/ *linkdown//; s/ expires [0-9]*sec//; /fe80::/!s/^/route /p'
