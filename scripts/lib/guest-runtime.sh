@@ -102,9 +102,8 @@ builtin_before_reboot() {
     local container pid
     remove_docker
     apt-get --quiet --quiet --yes install ./kontiki.deb >/dev/null
-    env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS"
-    kubectl create ingress sample --rule 'sample.test/*=sample:80' >/dev/null
-    await "the sample answers behind an Ingress" '*"version":"v1"*' request_site sample.test
+    env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS" | tee install.log
+    await "the sample answers behind an Ingress" '*"version":"v1"*' request_sample 2
     start_kubectl_proxy
     await_replica
     expect "the node runs containerd" 'containerd://*' runtime_of_node
@@ -130,7 +129,7 @@ builtin_before_reboot() {
 
 builtin_after_reboot() {
     expect "a pod was terminated gracefully" ended cat /srv/graceful
-    await "the Ingress answers again" '*"version":"v1"*' request_site sample.test
+    await "the Ingress answers again" '*"version":"v1"*' request_sample 2
     remove_additions
     env -u KUBECONFIG kontiki uninstall --yes
     expect "uninstall leaves nothing of the runtime" '' builtin_leftovers

@@ -166,9 +166,14 @@ UNIT
     systemctl --quiet enable --now kubectl-proxy
 }
 
+# request_sample N: requests the Nth URL that `kontiki install --sample` has printed to install.log.
+request_sample() {
+    curl --silent --show-error --max-time 20 "$(sed -n 's/^ *curl //p' install.log | sed -n "$1p")"
+}
+
 # The steps of "Install" and "Firewalls" in docs/operations.md.
 install_kontiki() {
-    local began output
+    local began
     firewall-cmd --quiet --add-port=6443/tcp
     firewall-cmd --quiet --add-port=6443/tcp --permanent
     docker image inspect "$IMAGE" >/dev/null 2>&1 || load_busybox
@@ -179,13 +184,13 @@ install_kontiki() {
     apt-get --quiet --quiet --yes install ./kontiki.deb >/dev/null
     env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS" | tee install.log
     echo "the two commands took $((SECONDS - began)) s"
-    output=$(sed -n 's/^ *curl //p' install.log)
-    await "the sample answers" '*"version":"v1"*' curl --silent --max-time 20 "$output"
+    await "the sample answers at its node port" '*"version":"v1"*' request_sample 1
+    await "the sample answers behind its Ingress" '*"version":"v1"*' request_sample 2
     expect "the package's unit is used" /usr/lib/systemd/system/kontiki@.service \
         systemctl show --value --property FragmentPath kontiki@server
     expect "root's kubeconfig works" '*node-1*Ready*' env -u KUBECONFIG kubectl get nodes
     # Its probes would keep the emulated processor busy.
-    kubectl delete deployment,service sample --wait=false >/dev/null
+    kubectl delete deployment,service,ingress sample --wait=false >/dev/null
     start_kubectl_proxy
     await_replica
 }

@@ -26,6 +26,7 @@ async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     }
     let url = printed.lines().find_map(|it| it.trim().strip_prefix("curl http://"));
     eventually("the sample responds", || get(url.unwrap())).await;
+    assert!(printed.lines().any(|it| it.ends_with("/sample")), "no URL of the Ingress: {printed}");
     let tokens = host.run("kontiki token list --json");
     assert_eq!(tokens.trim(), "[]", "the node's token must not outlast its use");
 

@@ -120,7 +120,8 @@ fn serve_connection(stream: &TcpStream, page: &str) -> std::io::Result<()> {
         }
         let path = head.split(' ').nth(1).unwrap_or("/");
         let (status, body) = match path {
-            "/" => ("200 OK", page),
+            // The Ingress of `kontiki install --sample` has the second path.
+            "/" | "/sample" => ("200 OK", page),
             "/stream" => return repeat_page(stream, page),
             "/healthz" => ("200 OK", "ok\n"),
             _ => ("404 Not Found", "not found\n"),

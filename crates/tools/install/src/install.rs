@@ -143,10 +143,10 @@ impl Installer<'_> {
         if let Some(node) = &node {
             self.start_node(node, Some(&admin)).await?;
         }
-        let mut sample_url = None;
+        let mut sample_urls = Vec::new();
         if let Some(node) = node.as_ref().filter(|_| flags.sample) {
             self.progress.begin("sample");
-            sample_url = Some(sample::deploy(&admin, &node.config, self.timeout).await?);
+            sample_urls = sample::deploy(&admin, &node.config, self.timeout).await?;
             self.progress.end("its pod is ready");
         }
 
@@ -158,7 +158,7 @@ impl Installer<'_> {
             runtime::advise(&node.config).await;
         }
         println!("\n  kontiki status");
-        if let Some(url) = sample_url {
+        for url in sample_urls {
             println!("  curl {url}");
         }
         if node.is_none() && !is_node {

@@ -14,7 +14,7 @@ pub struct ServerFlags {
     /// Install only the replica, so that this machine runs no pods
     #[arg(long, conflicts_with_all = ["NodeFlags", "NodeArgs", "sample"])]
     pub no_node: bool,
-    /// Also deploy a sample web server, and wait until its pod is ready
+    /// Also deploy a sample web server behind an Ingress, and wait until its pod is ready
     #[arg(long, conflicts_with = "join")]
     pub sample: bool,
     #[command(flatten)]

@@ -23,16 +23,25 @@ const NAME: &str = "sample";
 const VERSION: &str = "v1";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+/// The Ingress has no host, so that its URL needs no DNS. With `/`, it would get all requests that
+/// match no other Ingress.
+const INGRESS_PATH: &str = "/sample";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Creates a Deployment and a Service unless they exist, waits until a pod is ready, and returns
-/// the sample's URL.
-pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration) -> Result<String> {
+/// Creates a Deployment, a Service and an Ingress unless they exist, waits until a pod is ready,
+/// and returns the URLs of the node port and, if the node serves Ingresses, of the Ingress.
+pub async fn deploy(
+    admin: &ClientConfig,
+    config: &AgentConfig,
+    timeout: Duration,
+) -> Result<Vec<String>> {
     let client = ApiClient::new(admin)?;
-    let loaded = upload(&client, &node.name(), archive_stream(build_sample(VERSION))).await;
+    let loaded = upload(&client, &config.name(), archive_stream(build_sample(VERSION))).await;
     loaded.context("failed to load the sample's image")?;
-    let node: Node = access::get(&client, &format!("/api/v1/nodes/{}", node.name())).await?;
-    for (path, object) in [(DEPLOYMENTS, deployment(&node)), (SERVICES, service())] {
+    let node: Node = access::get(&client, &format!("/api/v1/nodes/{}", config.name())).await?;
+    let objects = [(DEPLOYMENTS, deployment(&node)), (SERVICES, service()), (INGRESSES, ingress())];
+    for (path, object) in objects {
         let response = access::send(&client, "POST", path, &object).await?;
         response.check_created().context("failed to create the sample")?;
     }
@@ -52,7 +61,17 @@ pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration)
     let address = addresses.find(|it| it.type_ == "InternalIP");
     let address = &address.context("the node has no address")?.address;
     let port = service_ports(&service).first().and_then(|it| it.node_port).unwrap_or(0);
-    Ok(format!("http://{address}:{port}"))
+    let mut urls = vec![format!("http://{address}:{port}")];
+    urls.extend(ingress_url(config, address));
+    Ok(urls)
+}
+
+fn ingress_url(config: &AgentConfig, address: &str) -> Option<String> {
+    match (config.ingress_http_port, config.ingress_https_port) {
+        (0, _) | (_, 0) => None,
+        (80, _) => Some(format!("http://{address}{INGRESS_PATH}")),
+        (port, _) => Some(format!("http://{address}:{port}{INGRESS_PATH}")),
+    }
 }
 
 fn deployment(node: &Node) -> Value {
@@ -85,4 +104,31 @@ fn service() -> Value {
         "metadata": {"name": NAME, "labels": {"app": NAME}},
         "spec": {"type": "NodePort", "selector": {"app": NAME}, "ports": [{"name": "http", "port": 80, "targetPort": "http"}]},
     })
+}
+
+fn ingress() -> Value {
+    let backend = json!({"service": {"name": NAME, "port": {"number": 80}}});
+    let path = json!({"path": INGRESS_PATH, "pathType": "Prefix", "backend": backend});
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+        "metadata": {"name": NAME, "labels": {"app": NAME}},
+        "spec": {"ingressClassName": "kontiki", "rules": [{"http": {"paths": [path]}}]},
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn url_of_the_ingress_follows_the_ports_of_the_node() {
+        let url = |ingress_http_port, ingress_https_port| {
+            let config =
+                AgentConfig { ingress_http_port, ingress_https_port, ..AgentConfig::default() };
+            ingress_url(&config, "10.0.0.1")
+        };
+        assert_eq!(url(80, 443).unwrap(), "http://10.0.0.1/sample");
+        assert_eq!(url(8080, 443).unwrap(), "http://10.0.0.1:8080/sample");
+        assert_eq!((url(0, 443), url(80, 0)), (None, None));
+    }
 }
