@@ -41,7 +41,7 @@ YAML
 switch_to() {
     kontiki switch-runtime "$1" --yes --timeout "$WAIT_SECONDS"
     await "the node reports $1" "$2" runtime_of_node
-    expect "the node is not cordoned" null field nodes/node-1 .spec.unschedulable
+    expect "the node is not cordoned" false field nodes/node-1 '.spec.unschedulable // false'
     await "the pod is back, with its volume and its image" "$3" keeper_log
 }
 
@@ -102,13 +102,13 @@ builtin_before_reboot() {
     local container pid
     remove_docker
     apt-get --quiet --quiet --yes install ./kontiki.deb >/dev/null
-    env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS"
-    kubectl create ingress sample --rule 'sample.test/*=sample:80' >/dev/null
-    await "the sample answers behind an Ingress" '*"version":"v1"*' request_site sample.test
+    env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS" | tee install.log
+    await "the sample answers behind an Ingress" '*"version":"v1"*' request_sample 2
     start_kubectl_proxy
     await_replica
     expect "the node runs containerd" 'containerd://*' runtime_of_node
-    expect "add-ons find its socket" '' test /run/containerd/containerd.sock -ef /run/kontiki/containerd/*/containerd.sock
+    expect "add-ons find its socket" '/run/kontiki/containerd/*/containerd.sock' \
+        find /run/kontiki/containerd -maxdepth 2 -samefile /run/containerd/containerd.sock
     pid=$(containerd_pid)
     expect "it has a scope of its own" '0::/system.slice/kontiki-containerd-*.scope' cat "/proc/$pid/cgroup"
 
@@ -129,7 +129,7 @@ builtin_before_reboot() {
 
 builtin_after_reboot() {
     expect "a pod was terminated gracefully" ended cat /srv/graceful
-    await "the Ingress answers again" '*"version":"v1"*' request_site sample.test
+    await "the Ingress answers again" '*"version":"v1"*' request_sample 2
     remove_additions
     env -u KUBECONFIG kontiki uninstall --yes
     expect "uninstall leaves nothing of the runtime" '' builtin_leftovers
