@@ -97,7 +97,7 @@ impl Cri {
         let handlers = features.config.containerd.runtimes.keys().cloned();
         Ok(Info {
             version: format!("containerd://{version}"),
-            cgroup_driver: self.cgroup_driver(&features).await?,
+            cgroup_driver: self.cgroup_driver().await?,
             os_image: release.ok().as_deref().and_then(pretty_name).unwrap_or("Linux").to_owned(),
             kernel_version: read("/proc/sys/kernel/osrelease").unwrap_or_default().trim().into(),
             root_dir: features.config.containerd_root_dir.clone(),
@@ -107,7 +107,7 @@ impl Cri {
         })
     }
 
-    async fn cgroup_driver(&self, features: &Features) -> Result<String> {
+    pub(super) async fn cgroup_driver(&self) -> Result<String> {
         if let Some(driver) = &self.config.cgroup_driver {
             return Ok(driver.clone());
         }
@@ -116,7 +116,7 @@ impl Cri {
                 linux.is_some_and(|it| it.cgroup_driver() == CgroupDriver::Systemd)
             }
             Err(status) if status.code() == Code::Unimplemented => {
-                features.default_handler_uses_systemd()
+                self.features().await?.default_handler_uses_systemd()
             }
             Err(status) => return Err(status.into()),
         };

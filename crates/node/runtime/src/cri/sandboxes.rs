@@ -19,6 +19,9 @@ use super::records::{self, Identity, SandboxRecord};
 use super::{CALL_TIMEOUT, Cri, if_found, name_conflict, security};
 use crate::{Error, IdRange, Namespace, Result, SandboxNetwork, SandboxSpec};
 
+/// The slice in which Docker runs containers that have no parent.
+const DEFAULT_SLICE: &str = "system.slice";
+
 /// What the containers of a sandbox need to know about it.
 #[derive(Default)]
 pub(super) struct Sandbox {
@@ -53,7 +56,7 @@ impl Cri {
             record: SandboxRecord {
                 name: spec.name.clone(),
                 hostname: spec.hostname.clone().unwrap_or_default(),
-                cgroup_parent: spec.cgroup_parent.clone(),
+                cgroup_parent: self.cgroup_parent(spec).await?,
                 privileged: spec.privileged,
             },
             handler: spec.handler.clone(),
@@ -78,6 +81,14 @@ impl Cri {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// containerd's default parent is a path, which runc refuses with the `systemd` driver.
+    async fn cgroup_parent(&self, spec: &SandboxSpec) -> Result<String> {
+        if spec.cgroup_parent.is_empty() && self.cgroup_driver().await? == "systemd" {
+            return Ok(DEFAULT_SLICE.into());
+        }
+        Ok(spec.cgroup_parent.clone())
     }
 
     /// The part of a sandbox's configuration that CRI wants again with each container.
@@ -227,4 +238,30 @@ fn sysctls(spec: &SandboxSpec) -> BTreeMap<String, String> {
     }
     sysctls.extend(spec.sysctls.clone());
     sysctls
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cri::CriConfig;
+
+    #[tokio::test]
+    async fn sandbox_without_a_parent_gets_a_slice_with_the_systemd_driver() {
+        for (driver, parent, expected) in [
+            ("systemd", "", "system.slice"),
+            ("systemd", "kubepods-podu.slice", "kubepods-podu.slice"),
+            ("cgroupfs", "", ""),
+        ] {
+            let cri = Cri::new(CriConfig {
+                socket: PathBuf::new(),
+                state_dir: PathBuf::new(),
+                log_dir: PathBuf::new(),
+                cgroup_driver: Some(driver.into()),
+                open_files: None,
+                pull_progress_timeout: CALL_TIMEOUT,
+            });
+            let spec = SandboxSpec { cgroup_parent: parent.into(), ..SandboxSpec::default() };
+            assert_eq!(cri.cgroup_parent(&spec).await.unwrap(), expected);
+        }
+    }
 }
