@@ -5,7 +5,7 @@ use std::str::FromStr as _;
 use nix::sys::signal::Signal;
 
 use super::config_messages::LinuxContainerResources;
-use super::inspect::{Status, container_status, list_containers};
+use super::inspect::{Status, container_status, is_start_canceled, list_containers};
 use super::messages::{
     ContainerFilter, ContainerState, Id, REMOVE_CONTAINER, REMOVE_POD_SANDBOX, START_CONTAINER,
     UPDATE_CONTAINER_RESOURCES, UpdateContainerResourcesRequest,
@@ -27,6 +27,9 @@ impl Cri {
                 match status.state() {
                     ContainerState::Created => records::read(&status.annotations),
                     ContainerState::Running => return Ok(()),
+                    _ if is_start_canceled(&status) => {
+                        return Err(Error::Conflict(format!("the start of {id} was interrupted")));
+                    }
                     _ => return Err(Error::Conflict(format!("the container {id} has ended"))),
                 }
             }

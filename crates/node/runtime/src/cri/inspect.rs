@@ -123,12 +123,6 @@ impl Cri {
     pub(super) async fn inspect_inner(&self, id: &str) -> Result<Container> {
         let mut found = match self.status(id).await? {
             Status::Sandbox(status) => sandbox(status),
-            // Docker would start such a container later. containerd cannot, so it is removed for
-            // the caller to create it again, instead of counting as a failure.
-            Status::Container(status) if is_start_canceled(&status) => {
-                self.remove_inner(&status.id).await?;
-                return Err(Error::NotFound(format!("the start of {id} was interrupted")));
-            }
             Status::Container(mut status) => {
                 // After its restart, containerd may have failed to load a running container.
                 if status.state() == messages::ContainerState::Unknown {
@@ -167,12 +161,13 @@ impl Cri {
     }
 }
 
-/// Whether containerd gave up a start because its client went away, as a killed agent does. It
-/// records only the text of Go's error.
-fn is_start_canceled(status: &ContainerStatus) -> bool {
+/// Whether containerd gave up a start before the program could run, because the call was canceled:
+/// the agent or containerd was stopped. It records only the text of Go's error.
+pub(super) fn is_start_canceled(status: &ContainerStatus) -> bool {
     // Earlier parts of the message can quote the container's command.
     let cause = status.message.trim_end_matches(": unknown");
-    status.reason == START_ERROR && cause.ends_with(": context canceled")
+    let may_have_run = cause.starts_with("failed to start containerd task");
+    status.reason == START_ERROR && cause.ends_with(": context canceled") && !may_have_run
 }
 
 fn unix_ms(unix_ns: i64) -> u64 {
@@ -192,6 +187,9 @@ fn container(status: ContainerStatus) -> Container {
     let state = match status.state() {
         messages::ContainerState::Created => ContainerState::Created,
         messages::ContainerState::Running => ContainerState::Running { started_ms },
+        // This is no failure of the container. containerd cannot start it again, but the caller
+        // replaces a created container that it cannot start, and keeps the attempt's number.
+        messages::ContainerState::Exited if is_start_canceled(&status) => ContainerState::Created,
         messages::ContainerState::Exited => exited(status.exit_code),
         messages::ContainerState::Unknown => exited(UNKNOWN_EXIT_CODE),
     };
@@ -249,13 +247,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_interrupted_start_counts_as_canceled() {
-        let is_canceled = |message: &str| {
+    fn container_counts_as_created_if_its_start_was_canceled_before_it_ran() {
+        let is_created = |message: &str| {
             let (reason, message) = (START_ERROR.into(), message.into());
-            is_start_canceled(&ContainerStatus { reason, message, ..ContainerStatus::default() })
+            let mut status = ContainerStatus { reason, message, ..ContainerStatus::default() };
+            status.set_state(messages::ContainerState::Exited);
+            container(status).state == ContainerState::Created
         };
-        assert!(is_canceled("failed to create shim task: context canceled"));
-        assert!(is_canceled("failed to create shim task: context canceled: unknown"));
-        assert!(!is_canceled("exec: \": context canceled\": executable file not found: unknown"));
+        assert!(is_created("failed to create shim task: context canceled"));
+        assert!(is_created("failed to create shim task: context canceled: unknown"));
+        assert!(!is_created("failed to start containerd task \"id\": context canceled"));
+        assert!(!is_created("exec: \": context canceled\": executable file not found: unknown"));
     }
 }
