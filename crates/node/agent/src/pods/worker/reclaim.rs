@@ -1,8 +1,8 @@
 //! Frees the resources of a terminated pod, whose object may stay for days.
 //!
-//! As with a kubelet, every such pod loses its volumes and the ids of its user namespace, and keeps
-//! its containers for their logs. An evicted pod also loses its containers, because their files may
-//! be what it was evicted for.
+//! As with a kubelet, every such pod loses its address, its volumes and the ids of its user
+//! namespace, and keeps its containers for their logs. An evicted pod also loses its containers,
+//! because their files may be what it was evicted for.
 
 use kontiki_runtime::Error as RuntimeError;
 
@@ -19,6 +19,8 @@ impl Worker {
         if !self.state.is_terminal || self.is_reclaimed {
             return Ok(());
         }
+        // No step has released the address if the sandbox has ended by itself, or never started.
+        self.deps.network.pod_network.release(self.pod.uid());
         user_namespaces::release(&self.deps.node, self.pod.uid());
         let reclaimed =
             if is_evicted(&self.last) { self.remove_all().await } else { self.remove_volumes() };

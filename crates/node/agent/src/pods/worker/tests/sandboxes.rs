@@ -88,9 +88,12 @@ async fn network_is_released_however_a_pod_ends() {
     ];
     for end in endings {
         let mut rig = on_containerd(pod_of("Never", &[], &["main"])).await;
+        let address = rig.agent.network.pod_network.allocate("u1").unwrap();
         end(&mut rig);
         rig.advance(5 * SECOND).await;
         assert!(rig.fake.connected_sandboxes().is_empty(), "{:?}", rig.fake.calls());
+        // Addresses are handed out in turn, so only a pod that has kept its own gets the same.
+        assert_ne!(rig.agent.network.pod_network.allocate("u1").unwrap(), address);
     }
     let mut rig = on_containerd(pod_of("Never", &[], &["main"])).await;
     rig.stop_agent(true);
