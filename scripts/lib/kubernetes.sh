@@ -9,23 +9,16 @@ kubernetes_pids=()
 # Sets KONTIKI_KUBERNETES to a folder with conda-forge's kubelet and kube-proxy, unless it already names one.
 need_kubernetes_node() {
     [ -z "${KONTIKI_KUBERNETES:-}" ] || return 0
-    local package=kubernetes-node-1.34.3-h6950dcc_0 sha256=d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 folder work
-    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/$package
-    if [ ! -d "$folder" ]; then
-        [ "$(uname -m)" = x86_64 ] || die "no kubelet is pinned for $(uname -m): set KONTIKI_KUBERNETES to a folder with kubelet and kube-proxy"
-        need_packages ca-certificates curl unzip zstd
-        say "installing $package"
-        mkdir -p "${folder%/*}"
-        work=$(mktemp -d "$folder.XXXXXX")
-        curl --fail --silent --show-error --location --retry 3 --output "$work/package" \
-            "https://conda.anaconda.org/conda-forge/linux-64/$package.conda"
-        sha256sum --check --status <<<"$sha256  $work/package" || die "$package.conda does not have the pinned checksum"
-        unzip -p "$work/package" "pkg-$package.tar.zst" | tar -C "$work" --zstd --no-same-owner -x bin/kubelet bin/kube-proxy
-        # The rename is atomic, so the folder is complete if it exists. A concurrent run may have created it.
-        mv -T "$work/bin" "$folder" 2>/dev/null || [ -d "$folder" ]
-        rm -r "$work"
+    local version=1.34.3 folder
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/kubernetes-node-$version
+    if [ ! -e "$folder/complete" ]; then
+        command -v micromamba >/dev/null || die "install micromamba, or set KONTIKI_KUBERNETES to a folder with kubelet and kube-proxy"
+        say "installing Kubernetes' node programs $version"
+        rm -rf "$folder"
+        micromamba create -q -y -p "$folder" -c conda-forge --no-deps "kubernetes-node=$version"
+        touch "$folder/complete"
     fi
-    export KONTIKI_KUBERNETES=$folder
+    export KONTIKI_KUBERNETES=$folder/bin
 }
 
 # Keeps the data and logs in a folder, and writes the file `kubeconfig` there.
