@@ -3,7 +3,8 @@
 pub(crate) mod expansion;
 pub(super) mod file;
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Service};
@@ -15,6 +16,7 @@ use super::Error;
 use super::downward_api::{PodAddresses, field, resource};
 use crate::cache::references::{ObjectData, ObjectKind, ReferencedObjects};
 use crate::cache::{ObjectCache, parse};
+use crate::events::EventRecorder;
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
@@ -23,6 +25,7 @@ type Variables = BTreeMap<String, String>;
 pub fn build(
     node: &NodeInfo,
     cache: &ObjectCache,
+    events: &EventRecorder,
     pod: &Pod,
     container: &Container,
     addresses: &PodAddresses,
@@ -37,6 +40,7 @@ pub fn build(
         files: EnvFiles::default(),
         budget,
         variables: Variables::new(),
+        non_utf8_keys: BTreeSet::new(),
     };
     // Each source overrides the previous ones.
     builder.add_services(cache)?;
@@ -56,6 +60,16 @@ pub fn build(
             return Err(Error::VariableTooLong(name.clone(), max_string_bytes()));
         }
     }
+    // Runtimes take variables as text. This is not an error, because `envFrom` also imports keys,
+    // such as a keystore, that the program only reads from a volume.
+    if !builder.non_utf8_keys.is_empty() {
+        let message = format!(
+            "Replaced bytes that are not valid UTF-8 in environment variables from {}; mount \
+             binary data as a volume, or encode it as text",
+            Vec::from_iter(builder.non_utf8_keys).join(", ")
+        );
+        events.warning(pod, Some(&container.name), "InvalidEnvironmentVariableValues", &message);
+    }
     Ok(builder.variables)
 }
 
@@ -68,6 +82,8 @@ struct Builder<'a> {
     files: EnvFiles,
     budget: &'a mut Budget,
     variables: Variables,
+    /// Describes each key whose value `text` had to change.
+    non_utf8_keys: BTreeSet<String>,
 }
 
 impl Builder<'_> {
@@ -75,6 +91,14 @@ impl Builder<'_> {
         self.budget.charge(name.len() + "=".len() + value.len())?;
         self.variables.insert(name, value);
         Ok(())
+    }
+
+    fn text(&mut self, kind: ObjectKind, name: &str, key: &str, value: &[u8]) -> String {
+        let text = String::from_utf8_lossy(value);
+        if matches!(text, Cow::Owned(_)) {
+            self.non_utf8_keys.insert(format!("key {key} of {kind:?} {name}"));
+        }
+        text.into_owned()
     }
 
     /// Adds Docker-link style variables for the Services in the pod's namespace, and always for the
@@ -107,7 +131,8 @@ impl Builder<'_> {
         for (kind, name, optional) in config_map.chain(secret) {
             if let Some(object) = self.object(kind, name, optional)? {
                 for (key, value) in &object.data {
-                    self.set(format!("{prefix}{key}"), text(value))?;
+                    let value = self.text(kind, name, key, value);
+                    self.set(format!("{prefix}{key}"), value)?;
                 }
             }
         }
@@ -167,14 +192,10 @@ impl Builder<'_> {
         optional: Option<bool>,
     ) -> Result<Option<String>, Error> {
         let found = self.object(kind, name, optional)?;
-        let value = found.and_then(|found| found.data.get(key).map(|value| text(value)));
+        let value = found.and_then(|found| Some(self.text(kind, name, key, found.data.get(key)?)));
         let (key, object) = (key.to_owned(), format!("{kind:?} {}/{name}", self.pod.namespace()));
         require(value, optional, Error::MissingKey { key, object })
     }
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn require<T>(found: Option<T>, optional: Option<bool>, error: Error) -> Result<Option<T>, Error> {
@@ -216,13 +237,24 @@ fn add_service(variables: &mut BTreeMap<String, String>, name: &str, service: &S
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::clock::ManualClock;
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::session::outbox::Outbox;
     use crate::testing::{change, default_node_info};
 
     /// The environment of one of `n_containers` equal containers.
     fn environment(container: &Value, n_containers: usize) -> Result<Variables, Error> {
+        environment_with_events(container, n_containers, Arc::default())
+    }
+
+    fn environment_with_events(
+        container: &Value,
+        n_containers: usize,
+        outbox: Arc<Outbox>,
+    ) -> Result<Variables, Error> {
+        let binary = json!({"data": {"BINARY": "Yf8=", "TEXT": "w6Q="}});
         let service = json!({"spec": {"clusterIP": "10.96.0.5", "ports": [{"port": 80}]}});
         let small = json!({"data": {"WEB_PORT": "map", "A": "map"}, "binaryData": {"B": "AA=="}});
         let large = json!({"data": {"LARGE": "x".repeat(max_string_bytes())}});
@@ -233,6 +265,7 @@ mod tests {
                 change(resources::SERVICES, "red", "web", "", &service),
                 change(resources::CONFIG_MAPS, "red", "small", "", &small),
                 change(resources::CONFIG_MAPS, "red", "large", "", &large),
+                change(resources::SECRETS, "red", "binary", "", &binary),
             ],
         );
         let spec = json!({"containers": vec![container; n_containers]});
@@ -241,7 +274,16 @@ mod tests {
         let (node, container) = (default_node_info(), &pod.spec().containers[0]);
         let addresses =
             PodAddresses { pod_ip: None, pod_ipv6: None, host_ip: node.ip(), host_ipv6: None };
-        build(&node, &cache, &pod, container, &addresses, &mut Budget::new(&pod, container))
+        let events = EventRecorder::new("n".into(), ManualClock::new(0), outbox);
+        build(
+            &node,
+            &cache,
+            &events,
+            &pod,
+            container,
+            &addresses,
+            &mut Budget::new(&pod, container),
+        )
     }
 
     #[test]
@@ -278,5 +320,23 @@ mod tests {
         assert!(environment(&container, 100).is_ok());
         let error = environment(&container, 200).unwrap_err();
         assert!(matches!(error, Error::EnvironmentTooLarge(83_886)), "{error}");
+    }
+
+    #[test]
+    fn value_that_is_not_utf8_causes_a_warning() {
+        let source = json!({"secretKeyRef": {"name": "binary", "key": "BINARY"}});
+        for container in [
+            json!({"envFrom": [{"secretRef": {"name": "binary"}}]}),
+            json!({"env": [{"name": "BINARY", "valueFrom": source}]}),
+        ] {
+            let outbox = Arc::new(Outbox::default());
+            let variables = environment_with_events(&container, 1, Arc::clone(&outbox)).unwrap();
+            assert_eq!(variables["BINARY"], "a\u{fffd}");
+            let events = outbox.take().unwrap().events_json;
+            assert_eq!(events.len(), 1);
+            let event: Value = serde_json::from_slice(&events[0]).unwrap();
+            let message = event["message"].as_str().unwrap();
+            assert!(message.contains("from key BINARY of Secret binary;"), "{message}");
+        }
     }
 }

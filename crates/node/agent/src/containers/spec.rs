@@ -132,7 +132,15 @@ pub fn container(
     can_recurse: bool,
 ) -> Result<ContainerSpec, Error> {
     let mut budget = Budget::new(pod, container);
-    let env = build(&volumes.node, &volumes.cache, pod, container, addresses, &mut budget)?;
+    let env = build(
+        &volumes.node,
+        &volumes.cache,
+        &volumes.events,
+        pod,
+        container,
+        addresses,
+        &mut budget,
+    )?;
     let plugin_devices = ContainerDevices::read(&volumes.node, pod, &container.name);
     let env = plugin_devices.with_env(env);
     let lookup = |name: &str| env.get(name).cloned();
