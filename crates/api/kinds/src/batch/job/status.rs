@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::time::unix_ms;
 use serde_json::Value;
 
 use crate::validation::{decode_new, decode_old};
@@ -24,6 +25,9 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     validate_counts(&mut errors, &status, &old_status, is_elastic);
     validate_uncounted(&mut errors, &status);
     validate_conditions(&mut errors, &status, &old_status);
+    if old["spec"]["suspend"] != true {
+        validate_start_time_unchanged(&mut errors, &status, &old_status);
+    }
     if is_finished(&status) {
         // A suspended Job without completions is complete before it has started.
         let is_empty = old["spec"]["suspend"] == true && old["spec"]["completions"] == 0;
@@ -137,6 +141,17 @@ fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus)
             errors.invalid(completion_path, to_value(time), "field is immutable");
         }
         _ => {}
+    }
+}
+
+/// Only resuming a Job resets its start time, from which `activeDeadlineSeconds` counts.
+fn validate_start_time_unchanged(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
+    let is_resuming = is_true(old, "Suspended") && !is_true(status, "Suspended");
+    // Clients drop fractions of a second when they write a time back.
+    let seconds = |status: &JobStatus| status.start_time.as_ref().map(|it| unix_ms(it) / 1000);
+    if old.start_time.is_some() && seconds(status) != seconds(old) && !is_resuming {
+        let detail = "field is immutable for unsuspended job once set";
+        errors.invalid(STATUS.child("startTime"), to_value(&status.start_time), detail);
     }
 }
 
@@ -259,6 +274,26 @@ mod tests {
             let spec = json!({"suspend": true, "completions": completions});
             let old = json!({"spec": spec, "status": {}});
             assert_eq!(validate(&json!({"spec": spec, "status": status}), &old).len(), num_errors);
+        }
+    }
+
+    #[test]
+    fn start_time_only_changes_when_a_job_is_suspended_or_resumed() {
+        let (first, second) = (Some("2026-01-01T00:00:00Z"), Some("2026-01-02T00:00:00Z"));
+        for (suspend, old, new, num_errors) in [
+            (false, (None, "False"), (first, "False"), 0),
+            (false, (first, "False"), (first, "False"), 0),
+            (false, (first, "False"), (second, "False"), 1),
+            (false, (first, "False"), (None, "False"), 1),
+            (false, (first, "True"), (second, "False"), 0),
+            (true, (first, "False"), (None, "True"), 0),
+        ] {
+            let [old, new] = [old, new].map(|(start, suspended)| {
+                let conditions = json!([{"type": "Suspended", "status": suspended}]);
+                let status = json!({"startTime": start, "conditions": conditions});
+                json!({"spec": {"suspend": suspend}, "status": status})
+            });
+            assert_eq!(validate(&new, &old).len(), num_errors, "{old} to {new}");
         }
     }
 }
