@@ -6,9 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_apimachinery::json::lenient::items;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::{Meta, add_finalizer};
 use serde_json::{Value, json};
+use x509_parser::pem::Pem;
 
 use super::CLEANUP_FINALIZER;
 
@@ -54,6 +57,17 @@ pub fn is_established(definition: &Value) -> bool {
     is_true(items(&definition["status"]["conditions"]), "Established")
 }
 
+/// Whether the conversion webhook's `caBundle` has a certificate, or is empty, which stands for the
+/// machine's authorities.
+pub fn has_usable_ca_bundle(definition: &Value) -> bool {
+    let bundle = text(&definition["spec"]["conversion"]["webhook"]["clientConfig"]["caBundle"]);
+    let Ok(pem) = STANDARD.decode(bundle) else { return false };
+    pem.is_empty()
+        || Pem::iter_from_buffer(&pem)
+            .map_while(Result::ok)
+            .any(|block| block.label == "CERTIFICATE" && block.parse_x509().is_ok())
+}
+
 /// Computes the status of a CRD, given the other CRDs of its group.
 pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdStatus {
     let (accepted_names, conflict) = accept(definition, &UsedNames::collect(others));
@@ -66,6 +80,10 @@ pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdSt
     set(&mut conditions, accepted, now);
     if !is_true(&conditions, "Established") {
         let (status, reason, message) = match conflict {
+            // Serving waits until a controller has replaced the manifest's placeholder.
+            None if !has_usable_ca_bundle(definition) => {
+                ("False", "InvalidCABundle", "The conversion webhook CABundle is invalid")
+            }
             None => ("True", "InitialNamesAccepted", "the initial names have been accepted"),
             Some(_) => ("False", "NotAccepted", "not all names are accepted"),
         };
@@ -299,5 +317,20 @@ mod tests {
             let conditions = compute_status(&definition, &[], "t").conditions;
             assert_eq!(conditions.last().unwrap()["reason"], reason);
         }
+    }
+
+    #[test]
+    fn definition_is_established_once_its_ca_bundle_is_usable() {
+        let with_bundle = |mut definition: Value, bundle: &str| {
+            definition["spec"]["conversion"] =
+                json!({"webhook": {"clientConfig": {"caBundle": bundle}}});
+            reconciled(definition, &[])
+        };
+        let waiting = with_bundle(definition("widgets", "Widget", &[]), "Cg==");
+        assert!(!is_established(&waiting));
+        assert_eq!(waiting["status"]["conditions"][1]["reason"], "InvalidCABundle");
+        let served = with_bundle(waiting, "");
+        assert!(is_established(&served));
+        assert!(is_established(&with_bundle(served, "Cg==")), "a served definition stays served");
     }
 }

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::json::list;
 use kontiki_apimachinery::names::dns1035_label;
+use kontiki_scheme::custom::naming::has_usable_ca_bundle;
 use serde_json::Value;
-use x509_parser::pem::Pem;
 
 use super::is_established;
 use crate::admissionregistration::common::client;
@@ -60,16 +58,6 @@ pub(super) fn validate_ca_bundle(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// An empty bundle stands for the machine's authorities.
-fn has_usable_ca_bundle(definition: &Value) -> bool {
-    let bundle = text(&definition["spec"]["conversion"]["webhook"]["clientConfig"]["caBundle"]);
-    let Ok(pem) = STANDARD.decode(bundle) else { return false };
-    pem.is_empty()
-        || Pem::iter_from_buffer(&pem)
-            .map_while(Result::ok)
-            .any(|block| block.label == "CERTIFICATE" && block.parse_x509().is_ok())
-}
-
 fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
     if versions.is_empty() {
         return errors.required(VERSIONS, "");
@@ -91,6 +79,8 @@ fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
     use kontiki_apimachinery::pem_blocks;
     use rcgen::{CertificateParams, KeyPair};
     use serde_json::json;
