@@ -402,3 +402,15 @@ fn average_status(thousandths: i64) -> MetricValueStatus {
         ..MetricValueStatus::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn average_without_running_replicas_is_the_whole_value() {
+        let tolerance = Tolerance { up: TOLERANCE, down: TOLERANCE };
+        assert_eq!(replicas::by_average_value(250, 100, 0, tolerance), (3, 250));
+        assert_eq!(replicas::by_average_value(250, 100, 2, tolerance), (3, 125));
+    }
+}

@@ -231,7 +231,8 @@ pub fn by_average_value(value: i64, goal: i64, running: i32, tolerance: Toleranc
     let ratio = value as f64 / (goal as f64 * f64::from(running));
     let replicas =
         if tolerance.covers(ratio) { running } else { ceil_count(value as f64 / goal as f64) };
-    (replicas, (value as f64 / f64::from(running)).ceil() as i64)
+    // Without running replicas, the first one would get the whole value.
+    (replicas, (value as f64 / f64::from(running.max(1))).ceil() as i64)
 }
 
 /// Each pod's request of a resource in thousandths, for the named container or, if the name is
