@@ -52,10 +52,11 @@ impl Controller for HorizontalPodAutoscalers {
         if hpa.metadata.deletion_timestamp.is_some() {
             return Ok(plan);
         }
-        // New replicas get one period to show in the metrics.
+        // New replicas get one period to show in the metrics, unless the spec changes.
         let scaled = hpa.status.as_ref().and_then(|status| status.last_scale_time.as_ref());
         let next = scaled.map_or(0, unix_ms) + PERIOD_MS;
-        if next > view.now_ms {
+        let has_spec_changed = || History::load(&hpa).is_ok_and(|it| it.has_spec_changed(spec));
+        if next > view.now_ms && !has_spec_changed() {
             plan.requeue_after_ms(next - view.now_ms);
             return Ok(plan);
         }
@@ -177,6 +178,7 @@ fn rescale(
             plan.edit(&target.object, |value| *value = object);
             plan.atomic = true;
             outcome.has_scaled = true;
+            outcome.history.record_spec(&hpa.spec);
             let message =
                 format!("the HPA controller was able to update the target scale to {replicas}");
             outcome.able_to_scale(true, "SucceededRescale", message);

@@ -134,11 +134,10 @@ fn hpa_uses_external_metrics_and_enforces_bounds() {
         "target": {"type": "AverageValue", "averageValue": "100m"}}}]);
     let (mut world, _) = loaded(autoscaler(queue, json!({})));
     assert_eq!(replicas(&world), 3, "250m at 100m per replica");
-    world.edit(HPAS, "default", "web", |hpa| {
+    world.edit_and_settle(HPAS, "default", "web", |hpa| {
         hpa["spec"]["minReplicas"] = json!(6);
     });
-    world.advance(PERIOD_MS);
-    assert_eq!(replicas(&world), 6);
+    assert_eq!(replicas(&world), 6, "a new spec applies right after scaling");
     world.scale("deployments.apps", "web", 0);
     world.advance(PERIOD_MS);
     assert_eq!(replicas(&world), 0);

@@ -6,12 +6,15 @@
 
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerBehavior,
+    HorizontalPodAutoscalerSpec,
 };
 use kontiki_apimachinery::meta::annotation;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Error;
+use crate::framework::prelude::to_value;
+use crate::workloads::hash::template_hash;
 
 const ANNOTATION: &str = "autoscaling.kontiki.io/recent";
 /// The longest stabilization window or policy period that validation permits.
@@ -27,6 +30,9 @@ pub struct History {
     recommended: Vec<(u64, i32)>,
     /// When the target was scaled, and by how many replicas.
     scaled: Vec<(u64, i32)>,
+    /// The hash of the spec when the target was last scaled. Autoscalers have no generation.
+    #[serde(rename = "specHash", skip_serializing_if = "Option::is_none")]
+    spec_hash: Option<String>,
 }
 
 impl History {
@@ -43,8 +49,17 @@ impl History {
         if *self == Self::default() && object["metadata"]["annotations"][ANNOTATION].is_null() {
             return;
         }
-        let text = serde_json::to_string(self).expect("numbers serialize");
+        let text = serde_json::to_string(self).expect("numbers and strings serialize");
         object["metadata"]["annotations"][ANNOTATION] = text.into();
+    }
+
+    pub fn record_spec(&mut self, spec: &HorizontalPodAutoscalerSpec) {
+        self.spec_hash = Some(hash(spec));
+    }
+
+    /// Whether the spec differs from the recorded one. False if none is recorded.
+    pub fn has_spec_changed(&self, spec: &HorizontalPodAutoscalerSpec) -> bool {
+        self.spec_hash.as_ref().is_some_and(|recorded| *recorded != hash(spec))
     }
 
     /// The first reconcile starts with the current number of replicas as its recommendation.
@@ -98,6 +113,10 @@ impl History {
     }
 }
 
+fn hash(spec: &HorizontalPodAutoscalerSpec) -> String {
+    template_hash(&to_value(spec), None)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,7 +137,11 @@ mod tests {
 
     #[test]
     fn annotation_round_trips() {
-        let history = History { recommended: vec![(1, 2)], scaled: vec![(3, -4)] };
+        let history = History {
+            recommended: vec![(1, 2)],
+            scaled: vec![(3, -4)],
+            spec_hash: Some("h".into()),
+        };
         let mut object = serde_json::json!({"metadata": {"name": "x"}, "spec": {
             "maxReplicas": 1, "scaleTargetRef": {"kind": "Deployment", "name": "x"},
         }});
