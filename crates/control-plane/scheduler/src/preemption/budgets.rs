@@ -46,8 +46,6 @@ impl Budgets {
                 let status = budget.object.status.as_ref();
                 let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
                 let applies = namespace == pod.namespace()
-                    && !pod.group.labels.is_empty()
-                    && !budget.selector.is_empty()
                     && budget.selector.matches(&*pod.group)
                     && !disrupted.is_some_and(|pods| pods.contains_key(pod.name()));
                 if applies {

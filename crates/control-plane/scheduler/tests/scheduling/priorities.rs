@@ -67,6 +67,22 @@ fn preemption_prefers_victims_without_a_disruption_budget() {
 }
 
 #[test]
+fn budget_with_an_empty_selector_protects_all_pods_of_its_namespace() {
+    let mut scheduler = cluster(Vec::new());
+    let mut kept = Arc::unwrap_or_clone(pod("kept", "2", bound_to("n1", 1)));
+    kept.metadata.namespace = Some("protected".into());
+    kept.metadata.labels = None;
+    scheduler.pod_upserted(Arc::new(kept), 0);
+    scheduler.pod_upserted(pod("free", "2", bound_to("n2", 5)), 0);
+    let budget =
+        json!({"metadata": {"name": "b", "namespace": "protected"}, "spec": {"selector": {}}});
+    let budget = Arc::new(serde_json::from_value(budget).unwrap());
+    scheduler.budget_changed("protected", "b", Some(budget));
+    let (_, _, victims) = schedule(&mut scheduler, pod("urgent", "1", json!({"priority": 10})));
+    assert_eq!(victims, ["free"]);
+}
+
+#[test]
 fn preemption_policy_never_and_equal_priority_prevent_preemption() {
     let mut scheduler = cluster(Vec::new());
     scheduler.pod_upserted(pod("a", "2", bound_to("n1", 1)), 0);
