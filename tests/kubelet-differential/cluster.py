@@ -63,8 +63,7 @@ def start_kontiki(runtime: str) -> Api:
     flags = [] if runtime == "docker" else ["--runtime", runtime]
     run(os.environ["KONTIKI"], "up", "--detach", "--servers=1", "--data-dir", CLUSTER, "--resolv-conf", RESOLV_CONF, *flags)
     os.environ["KUBECONFIG"] = str(CLUSTER / "kubeconfig")
-    # A new agent opens a second session, which interrupts a load.
-    wait_for(lambda: run(os.environ["KONTIKI"], "image", "load", IMAGES) is not None, "the images to be loaded", 30)
+    run(os.environ["KONTIKI"], "image", "load", IMAGES)
     return Api(CLUSTER / "kubeconfig")
 
 

@@ -509,6 +509,26 @@ async fn logs_work_when_the_session_is_on_another_replica() {
     assert!(nowhere.err().unwrap().message.contains("no session"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn tunnel_waits_for_a_node_that_is_between_sessions() {
+    let cluster = TestCluster::new();
+    let replicas = [1, 2].map(|id| cluster.replica(id));
+    drop(Agent::start(&replicas[1], "n1").await);
+    while replicas[1].n_sessions() > 0 {
+        tokio::task::yield_now().await;
+    }
+    let logs = || replicas[0].logs("n1", None, LogRequest::default());
+    assert!(logs().await.err().unwrap().message.contains("no session"));
+
+    let mut waiting = logs();
+    assert!(futures::FutureExt::now_or_never(&mut waiting).is_none());
+    let (mut agent, _) = Agent::start(&replicas[1], "n1").await;
+    tokio::select! {
+        ended = waiting => panic!("{:?}", ended.err()),
+        message = agent.next() => assert!(matches!(message, Ok(ToAgent::OpenTunnel(_)))),
+    }
+}
+
 #[tokio::test]
 async fn abandoned_session_is_not_opened() {
     let cluster = TestCluster::new();

@@ -23,6 +23,7 @@ use futures::stream::{self, BoxStream};
 use kontiki_base::concurrency::{ConcurrencyLimiter, Permit};
 use kontiki_base::limits::{self, TUNNEL_CHUNKS};
 use kontiki_base::metrics::METRICS;
+use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::trace;
 use kontiki_base::tunnel::{Frame, Tunnel};
@@ -36,10 +37,15 @@ use kontiki_proto::node::{
 };
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
+use self::forward::Outcome;
 use crate::replica::ReplicaState;
 
+/// How long a request waits for a node that is between two sessions. A new agent ends its first
+/// session as soon as it has learnt the cluster's id, although its node is already ready.
+pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an agent may take to open the tunnel that it was asked for.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the agent may then take to become ready. A container runtime under load starts commands
@@ -104,12 +110,14 @@ impl Drop for PendingGuard<'_> {
     }
 }
 
-/// Opens a tunnel to a node, whichever replica has its session.
+/// Opens a tunnel to a node, whichever replica has its session. If none has, it waits up to
+/// `session_timeout` for one.
 pub(crate) async fn open(
     replica: &ReplicaState,
     node: &str,
     permit: Permit,
     request: Open,
+    session_timeout: Duration,
 ) -> Result<Tunnel, Status> {
     let tunnels = &replica.tunnels;
     let tunnel_id = replica.options.random.uuid();
@@ -127,10 +135,7 @@ pub(crate) async fn open(
         request: Some(request),
         traceparent: trace::traceparent().unwrap_or_default(),
     };
-    match send_request(replica, node, message.clone()) {
-        Some(sent) => sent?,
-        None => forward::forward_request(replica, node, &message).await?,
-    }
+    deliver(replica, node, &message, Instant::now() + session_timeout).await?;
     let Ok(Ok(mut opened)) = timeout(OPEN_TIMEOUT, opened).await else {
         return Err(unreachable_node(node, "did not open the tunnel in time"));
     };
@@ -138,6 +143,30 @@ pub(crate) async fn open(
         wait_until_ready(node, &mut opened).await?;
     }
     Ok(into_tunnel(opened, permit))
+}
+
+/// Delivers the request at most once, because it may run a command.
+async fn deliver(
+    replica: &ReplicaState,
+    node: &str,
+    message: &OpenTunnel,
+    deadline: Instant,
+) -> Result<(), Status> {
+    let may_connect =
+        || Instant::now() < deadline && replica.snapshot().find(NODES, "", node).is_some();
+    loop {
+        if let Some(sent) = send_request(replica, node, message.clone()) {
+            return sent;
+        }
+        match forward::forward_request(replica, node, message).await {
+            Outcome::Delivered => return Ok(()),
+            Outcome::Refused if may_connect() => sleep(RECONNECT_INTERVAL).await,
+            Outcome::Refused | Outcome::Unknown => {
+                let reason = "has no session with any server that can be reached";
+                return Err(unreachable_node(node, reason));
+            }
+        }
+    }
 }
 
 /// Sends the request through the node's session. Returns `None` if the session is not on this

@@ -58,7 +58,8 @@ pub(crate) async fn admit(replica: &ReplicaState, node: &str, machine: &str) -> 
             "this replica has reached its tunnel limit; try another one",
         ));
     };
-    let probe = tunnel::open(replica, node, permit, Open::NodeHttp(NodeHttpRequest {}));
+    let probe =
+        tunnel::open(replica, node, permit, Open::NodeHttp(NodeHttpRequest {}), Duration::ZERO);
     match timeout(PROBE_TIMEOUT, probe).await {
         Ok(Ok(_)) => Err(refusal),
         _ => Ok(()),

@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use kontiki_base::status::{Reason, Status};
 use kontiki_proto::node::OpenTunnel;
 use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use prost::Message as _;
@@ -16,23 +15,36 @@ use crate::tunnel;
 
 const METHOD: &str = "open-tunnel";
 
+pub(crate) enum Outcome {
+    Delivered,
+    /// Every replica has refused, so the agent certainly did not get the request.
+    Refused,
+    /// A replica did not answer.
+    Unknown,
+}
+
 /// Tries the other replicas in turn. The payload is the node's name, a NUL byte and the encoded
 /// message.
 pub(crate) async fn forward_request(
     replica: &ReplicaState,
     node: &str,
     message: &OpenTunnel,
-) -> Result<(), Status> {
+) -> Outcome {
     let payload = Bytes::from([node.as_bytes(), &[0], &message.encode_to_vec()].concat());
     let peers = &replica.peers;
+    let mut outcome = Outcome::Refused;
     for member in peers.members().into_iter().filter(|m| m.id != peers.id()) {
         match peers.call(member.id, METHOD, payload.clone()).await {
-            Ok(_) => return Ok(()),
-            Err(error) => tracing::debug!(node, peer = member.id, %error, "session not found"),
+            Ok(_) => return Outcome::Delivered,
+            Err(error) => {
+                tracing::debug!(node, peer = member.id, %error, "session not found");
+                if !matches!(error, CallError::Refused(_)) {
+                    outcome = Outcome::Unknown;
+                }
+            }
         }
     }
-    let message = format!("node \"{node}\" has no session with any server that can be reached");
-    Err(Status::new(Reason::ServiceUnavailable, message))
+    outcome
 }
 
 /// Starts to handle the requests of other replicas.

@@ -12,7 +12,8 @@ use kontiki_base::tunnel::Tunnel;
 use kontiki_proto::node;
 use kontiki_proto::node::open_tunnel::Request as Open;
 
-use crate::{Dispatcher, tunnel};
+use crate::Dispatcher;
+use crate::tunnel::{self, RECONNECT_TIMEOUT};
 
 impl NodeTunnel for Dispatcher {
     fn open(
@@ -24,7 +25,9 @@ impl NodeTunnel for Dispatcher {
         let permit = self.replica.tunnels.limiter.try_acquire(user);
         let (replica, node) = (Arc::clone(&self.replica), node.to_owned());
         let request = request_to_wire(request);
-        Box::pin(async move { tunnel::open(&replica, &node, permit?, request).await })
+        Box::pin(
+            async move { tunnel::open(&replica, &node, permit?, request, RECONNECT_TIMEOUT).await },
+        )
     }
 
     fn logs(
@@ -37,7 +40,7 @@ impl NodeTunnel for Dispatcher {
         let (replica, node) = (Arc::clone(&self.replica), node.to_owned());
         Box::pin(async move {
             let request = Open::Log(log_to_wire(&request, replica.now_unix_ms())?);
-            let tunnel = tunnel::open(&replica, &node, permit?, request).await?;
+            let tunnel = tunnel::open(&replica, &node, permit?, request, RECONNECT_TIMEOUT).await?;
             // Dropping the sender would close the tunnel, so the stream keeps it.
             let to_node = tunnel.to_node;
             let bytes = tunnel.from_node.map(move |frame| {
