@@ -5,6 +5,7 @@
 //! same time share one.
 
 pub(crate) mod agent;
+pub(crate) mod background;
 pub(crate) mod disks;
 pub(crate) mod metrics;
 pub(crate) mod summary;
@@ -13,6 +14,7 @@ pub(crate) mod traffic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use background::BackgroundMeasurements;
 use disks::{Disks, VolumeUsage};
 use futures::{StreamExt as _, stream};
 use kontiki_runtime::{Container, ContainerState, Disk, Result, Runtime, Stats, labels};
@@ -123,6 +125,7 @@ pub struct StatsSampler {
     last: tokio::sync::Mutex<Option<Usage>>,
     /// Disks are measured less often.
     pub disks: Disks,
+    pub background: BackgroundMeasurements,
 }
 
 impl StatsSampler {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use http::StatusCode;
 use kontiki_base::metrics::METRICS;
-use kontiki_base::task::{TaskKind, spawn};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -16,17 +15,6 @@ use crate::stats::{Usage, agent, metrics, summary};
 /// How long a scrape waits for disks and for the runtime's list of containers. Prometheus gives up
 /// after 10 seconds by default.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How long a measurement may go on after its scrape, so that the next one finds it cached.
-const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The result of a measurement; `None` if it fails or is too slow for this scrape.
-async fn unless_slow<T: Send + 'static>(
-    measure: impl Future<Output = kontiki_runtime::Result<T>> + Send + 'static,
-) -> Option<T> {
-    let task = spawn(TaskKind::Request, timeout(MEASUREMENT_TIMEOUT, measure));
-    let measured = timeout(PATIENCE, task).await.ok()?.ok()?.ok()?;
-    measured.inspect_err(|error| tracing::debug!(%error, "failed to measure disk usage")).ok()
-}
 
 impl HttpApi {
     /// `/metrics`. Without the runtime, the agent's own metrics are all the more important, so its
@@ -34,8 +22,9 @@ impl HttpApi {
     pub(super) async fn agent_metrics(&self) -> HttpResponse {
         let (sampler, runtime) = (Arc::clone(&self.sampler), Arc::clone(&self.runtime));
         let manager = Arc::clone(&self.volumes);
+        let measure = async move { sampler.disks.volumes(&*runtime, &manager).await };
         let (volumes, listed, traffic) = tokio::join!(
-            unless_slow(async move { sampler.disks.volumes(&*runtime, &manager).await }),
+            self.sampler.background.unless_slow(PATIENCE, measure),
             timeout(PATIENCE, self.runtime.list(self.node.label_selector())),
             self.traffic.metrics(),
         );
@@ -87,7 +76,7 @@ impl HttpApi {
             let outcome = sampler.disks.fill(&*runtime, &volumes, &mut filled).await;
             outcome.map(|()| filled)
         };
-        unless_slow(measure).await.unwrap_or(usage)
+        self.sampler.background.unless_slow(PATIENCE, measure).await.unwrap_or(usage)
     }
 
     /// `/configz`: the agent's settings that a `KubeletConfiguration` has too.
