@@ -112,7 +112,7 @@ pub struct PullTracker {
     failed: Mutex<BTreeMap<(String, String), Failure>>,
     running: Mutex<BTreeMap<String, PullLock>>,
     machine_credentials: MachineCredentials,
-    registries: tokio::sync::Mutex<Option<registries::Applied>>,
+    registries: tokio::sync::Mutex<registries::State>,
 }
 
 /// The lock that is held while a missing image is pulled. The lock passes the error of a stalled

@@ -22,10 +22,30 @@ use crate::node::NodeInfo;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Settings that had warnings are applied again at this interval, in case the cause is gone.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// Shorter failures, as during a restart of the runtime, cause no warning.
+const FAILURE_GRACE: Duration = Duration::from_secs(30);
 const WARNING_REASON: &str = "RegistrySettingsNotApplied";
 
+#[derive(Default)]
+pub(super) struct State {
+    applied: Option<Applied>,
+    /// When to warn if the runtime still fails; `None` after a success.
+    warn_at: Option<Instant>,
+}
+
+impl State {
+    /// Records a failure, and returns whether a warning is due.
+    fn record_failure(&mut self, now: Instant) -> bool {
+        let is_due = *self.warn_at.get_or_insert(now + FAILURE_GRACE) <= now;
+        if is_due {
+            self.warn_at = Some(now + RETRY_INTERVAL);
+        }
+        is_due
+    }
+}
+
 /// What the runtime has been given last.
-pub(super) struct Applied {
+struct Applied {
     /// The JSON of the settings and of the credentials.
     inputs: [Option<Bytes>; 2],
     retry_at: Option<Instant>,
@@ -41,12 +61,12 @@ pub async fn follow(images: Arc<ImageManager>) {
 /// Applies the settings if they have changed.
 pub(super) async fn apply(images: &ImageManager) {
     let (cache, node) = (&images.cache, &images.node);
-    let mut applied = images.pulls.registries.lock().await;
+    let mut state = images.pulls.registries.lock().await;
     let inputs = [
         cache.json(NODE_SETTINGS, "", NAME),
         cache.json(REGISTRY_CREDENTIALS, "", CREDENTIALS_SECRET),
     ];
-    let is_current = applied.as_ref().is_some_and(|applied| {
+    let is_current = state.applied.as_ref().is_some_and(|applied| {
         applied.inputs == inputs && applied.retry_at.is_none_or(|at| Instant::now() < at)
     });
     // Until the first assignment, the files of the agent's last run stay in effect.
@@ -59,6 +79,9 @@ pub(super) async fn apply(images: &ImageManager) {
         Ok(warnings) => warnings,
         Err(error) => {
             tracing::debug!(%error, "failed to configure registries; trying again");
+            if state.record_failure(Instant::now()) {
+                warn(images, &format!("failed to apply the settings for registries: {error}"));
+            }
             return;
         }
     };
@@ -69,11 +92,15 @@ pub(super) async fn apply(images: &ImageManager) {
         ));
     }
     for warning in &warnings {
-        tracing::warn!("{warning}");
-        images.events.node_warning(WARNING_REASON, warning);
+        warn(images, warning);
     }
     let retry_at = (!warnings.is_empty()).then(|| Instant::now() + RETRY_INTERVAL);
-    *applied = Some(Applied { inputs, retry_at });
+    *state = State { applied: Some(Applied { inputs, retry_at }), warn_at: None };
+}
+
+fn warn(images: &ImageManager, warning: &str) {
+    tracing::warn!("{warning}");
+    images.events.node_warning(WARNING_REASON, warning);
 }
 
 /// Removes this node's files from the runtime's directories.
@@ -115,6 +142,13 @@ mod tests {
 
     use super::*;
     use crate::testing;
+
+    #[tokio::test]
+    async fn lasting_failure_is_reported_at_intervals() {
+        let (mut state, start) = (State::default(), Instant::now());
+        let times = [0, 29, 30, 35, 330].map(|seconds| start + Duration::from_secs(seconds));
+        assert_eq!(times.map(|now| state.record_failure(now)), [false, false, true, false, true]);
+    }
 
     #[test]
     fn mirror_gets_only_its_own_credentials() {
