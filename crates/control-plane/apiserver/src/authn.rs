@@ -84,6 +84,12 @@ impl ApiServer {
         Ok(authenticated(user))
     }
 
+    /// Identifies the user of a certificate that was presented to a node. This replica has not
+    /// verified its signature, so the certificate stays out of the metrics.
+    pub fn review_certificate(&self, cert: &ClientCert) -> Result<User, Status> {
+        self.user_of_checked_cert(cert).map(authenticated)
+    }
+
     /// Like `authenticate`, but before rejecting a token that this cluster has issued, it catches
     /// up and tries again: its account or the pod that it is bound to may be missing because this
     /// replica lags. Likewise, it fetches an OIDC provider's keys again before rejecting a

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_apiserver::ApiServer;
-use kontiki_apiserver::authn::{Credentials, PeerCert};
+use kontiki_apiserver::authn::PeerCert;
 use kontiki_base::limits;
 use kontiki_failover::SessionActivity;
 use kontiki_internal_proto::node::node_service_server::{NodeService, NodeServiceServer};
@@ -81,8 +81,7 @@ impl NodeService for NodeServiceHandler {
     ) -> Result<Response<ReviewCertificateResponse>, Status> {
         caller(&request, self.dispatcher.replica.now_unix_ms())?;
         let PeerCert(cert) = PeerCert::new(request.into_inner().certificate_der);
-        let credentials = Credentials { cert: Some(&*cert), bearer: None };
-        Ok(Response::new(match self.api.authenticate(credentials) {
+        Ok(Response::new(match self.api.review_certificate(&cert) {
             Ok(user) => ReviewCertificateResponse { username: user.name, groups: user.groups },
             Err(_) => ReviewCertificateResponse::default(),
         }))
