@@ -3,6 +3,7 @@
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Node;
+use kontiki_apimachinery::version::is_stock_kubelet;
 use kontiki_client::json::text;
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
@@ -28,33 +29,52 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
         return Ok(true);
     }
     let nodes = Node::decode_items(&response.json()?)?;
-    let older = nodes
-        .iter()
-        .filter(|it| !typed::is_cordoned(it) && !is_current(it))
-        .map(typed::name_of)
-        .collect::<Vec<_>>()
-        .join(", ");
-    if older.is_empty() {
+    let Some((problem, advice)) = describe_unsupported(&nodes) else {
         return Ok(!nodes.is_empty());
-    }
+    };
     for service in &project.services {
         if let Some(harm) = harm(service) {
-            bail!(
-                "some nodes have an older agent ({older}), on which {} {harm}; run `kontiki upgrade`, or cordon them",
-                service.name
-            );
+            bail!("some nodes have {problem}, on which {} {harm}; {advice}", service.name);
         }
     }
     output::warn(&format!(
-        "some nodes have an older agent ({older}). There, services only resolve by the names of their Services, new volumes stay \
-         empty, and host-gateway, init, ulimits, devices, stop_signal and an image's HEALTHCHECK have no effect; run `kontiki upgrade`"
+        "some nodes have {problem}. There, services only resolve by the names of their Services, new volumes stay \
+         empty, and host-gateway, init, ulimits, devices, stop_signal and an image's HEALTHCHECK have no effect; {advice}"
     ));
     Ok(true)
 }
 
-fn is_current(node: &Node) -> bool {
+/// The schedulable nodes that would ignore the annotations, and what to do about them.
+fn describe_unsupported(nodes: &[Node]) -> Option<(String, &'static str)> {
+    let names = |has_kubelet: bool| {
+        nodes
+            .iter()
+            .filter(|it| !typed::is_cordoned(it) && !is_current(it))
+            .filter(|it| is_stock_kubelet(version_of(it)) == has_kubelet)
+            .map(typed::name_of)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    Some(match (names(false).as_str(), names(true).as_str()) {
+        ("", "") => return None,
+        (older, "") => {
+            (format!("an older agent ({older})"), "run `kontiki upgrade`, or cordon them")
+        }
+        ("", kubelets) => (format!("a kubelet ({kubelets})"), "cordon them"),
+        (older, kubelets) => (
+            format!("an older agent ({older}) or a kubelet ({kubelets})"),
+            "run `kontiki upgrade` for the agents, and cordon the kubelets' nodes",
+        ),
+    })
+}
+
+fn version_of(node: &Node) -> &str {
     let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
-    let version = info.map_or("", |it| it.kubelet_version.as_str());
+    info.map_or("", |it| it.kubelet_version.as_str())
+}
+
+fn is_current(node: &Node) -> bool {
+    let version = version_of(node);
     let minor = version.split('.').nth(1).and_then(|it| it.parse().ok());
     version.contains("-kontiki") && minor >= Some(FIRST_MINOR)
 }
@@ -82,6 +102,18 @@ mod tests {
 
     use super::*;
     use crate::tests::converted;
+
+    #[test]
+    fn upgrade_is_advised_only_for_agents() {
+        let advises_upgrade = |version: &str| {
+            let status = json!({"nodeInfo": {"kubeletVersion": version}});
+            let node = Node::decode(&json!({"metadata": {"name": "n"}, "status": status})).unwrap();
+            describe_unsupported(&[node]).map(|(_, advice)| advice.contains("upgrade"))
+        };
+        assert_eq!(advises_upgrade("v1.35.0-kontiki.0.2.0"), Some(true));
+        assert_eq!(advises_upgrade("v1.37.0"), Some(false));
+        assert_eq!(advises_upgrade("v1.37.0-kontiki.0.3.0"), None);
+    }
 
     #[test]
     fn older_nodes_and_their_harm_are_recognized() {
