@@ -27,6 +27,7 @@ use bytes::Bytes;
 pub use capabilities::Capabilities;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+pub use logs::rotated_path;
 pub use sandbox::{IdRange, PortMapping, SandboxNetwork, SandboxSpec};
 pub use streams::{AttachSpec, ExecSpec, Input, Output, Resize, Session, Size, Streams};
 pub use types::{

@@ -17,7 +17,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use self::files::LogFiles;
-pub(crate) use self::files::rotated_path;
+pub use self::files::rotated_path;
 use self::lines::Lines;
 pub(crate) use self::record::Format;
 use self::record::MAX_RECORD_BYTES;

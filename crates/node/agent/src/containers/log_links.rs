@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
-use kontiki_runtime::{Capabilities, Container, labels};
+use kontiki_runtime::{Capabilities, Container, labels, rotated_path};
 
 use crate::files::list;
 
@@ -91,6 +91,7 @@ impl LogLinks {
             // Whatever remains is removed by the next sweep.
             let _ = fs::remove_file(&links.by_container);
             let _ = fs::remove_file(&links.by_pod);
+            let _ = fs::remove_file(rotated_path(&links.by_pod));
             remove_empty(links.by_pod.ancestors().skip(1).take(2));
         }
     }
@@ -137,7 +138,17 @@ fn ensure_link(link: &Path, target: &Path) -> io::Result<()> {
 
 fn is_dangling(path: &Path) -> bool {
     let is_absent = fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-    is_absent && fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink())
+    is_absent
+        && fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink())
+        && !is_being_rotated(path)
+}
+
+/// During a rotation, the log behind a link only exists under its rotated name.
+fn is_being_rotated(link: &Path) -> bool {
+    let follow = |path: &Path| fs::read_link(path).ok();
+    // On Docker, one link leads to another.
+    let log = follow(link).map(|target| follow(&target).unwrap_or(target));
+    log.is_some_and(|log| rotated_path(&log).exists())
 }
 
 /// Removes directories that are empty, the innermost first.
@@ -229,6 +240,27 @@ mod tests {
         let link = root.join("containers/web_shop_main-u10.log");
         assert_eq!(fs::read_link(&link).unwrap(), log);
         assert_eq!(fs::read_to_string(link).unwrap(), "line");
+    }
+
+    #[test]
+    fn links_survive_a_rotation_and_the_rotated_file_goes_with_its_container() {
+        for (runtime, log) in [
+            (Capabilities::DOCKER, "docker/json.log"),
+            (Capabilities::CONTAINERD, "pods/shop_web_u1/main/0.log"),
+        ] {
+            let root = TempDir::new();
+            let log = root.join(log);
+            fs::create_dir_all(log.parent().unwrap()).unwrap();
+            fs::write(rotated_path(&log), "old").unwrap();
+            let (links, found) = (LogLinks::below(Some(root.clone())), container("u1", "0", &log));
+            links.add(&found, runtime);
+            links.sweep();
+            fs::write(&log, "new").unwrap();
+            let link = root.join("containers/web_shop_main-u10.log");
+            assert_eq!(fs::read_to_string(link).unwrap(), "new");
+            links.remove(&found.id, &found.labels);
+            assert!(names(&root.join("pods")).is_empty());
+        }
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl LogFiles {
 }
 
 /// Where the file at `path` is after its rotation.
-pub(crate) fn rotated_path(path: &Path) -> PathBuf {
+pub fn rotated_path(path: &Path) -> PathBuf {
     let mut rotated = path.as_os_str().to_owned();
     rotated.push(".1");
     rotated.into()
