@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1;
 use kontiki_client::api::ApiClient;
 use kontiki_config::{AgentConfig, RuntimeKind};
 use kontiki_io::files;
-use kontiki_io::output::Progress;
+use kontiki_io::output::{self, Progress};
 use kontiki_runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ pub struct Args {
     /// Evict the pods without asking
     #[arg(long, short)]
     yes: bool,
-    /// Continue even if pods cannot be evicted, or images cannot be copied
+    /// Continue even if the old runtime is down, pods cannot be evicted, or images cannot be copied
     #[arg(long)]
     force: bool,
     /// Seconds to wait until the pods are evicted, and again until the node is ready
@@ -107,6 +107,16 @@ async fn switch(args: Args, open: OpenRuntime) -> Result<()> {
     })?;
     println!("\nThe node {name} uses {new}.");
     Ok(())
+}
+
+async fn open_serving(
+    open: OpenRuntime,
+    config: &AgentConfig,
+    kind: &RuntimeKind,
+) -> Result<Arc<dyn Runtime>> {
+    let runtime = open(config, kind).await?;
+    runtime.info().await?;
+    Ok(runtime)
 }
 
 fn print_plan(name: &str, old: &RuntimeKind, new: &RuntimeKind) {
@@ -175,8 +185,17 @@ impl Switch<'_> {
         let (config, force) = (&self.node.config, self.args.force);
         // Opened first, so that no pod is evicted for a runtime that does not work.
         self.progress.begin("runtimes");
-        let (source, target) = (open(config, old).await?, open(config, &self.args.runtime).await?);
-        self.progress.end(&target.info().await?.version);
+        let target = open(config, &self.args.runtime).await?;
+        let version = target.info().await?.version;
+        let source = match open_serving(open, config, old).await {
+            Ok(source) => source,
+            Err(error) if force => {
+                self.progress.end(&format!("{version}; {old} is down: {error:#}"));
+                return self.abandon(client, old).await;
+            }
+            Err(error) => bail!("{error:#}; --force leaves {old} without its images"),
+        };
+        self.progress.end(&version);
 
         self.progress.begin("pods");
         // Without an agent, evicted pods would never end.
@@ -207,6 +226,25 @@ impl Switch<'_> {
         systemd.run(&["stop", &unit]).await?;
         self.node.run_cleanup(self.machine, &[], false).await?;
         self.progress.end("removed");
+        Ok(())
+    }
+
+    /// Leaves a runtime that is down. No pod is evicted, because the agent could not end it.
+    async fn abandon(&mut self, client: &ApiClient, old: &RuntimeKind) -> Result<()> {
+        self.progress.begin("containers");
+        let cordoned = set_unschedulable(client, &self.node.config.node_name, true).await;
+        cordoned.context("cannot cordon the node")?;
+        let (systemd, unit) = (self.machine.systemd(), Role::Agent.unit());
+        systemd.run(&["stop", &unit]).await?;
+        self.node.run_cleanup(self.machine, &["--without-runtime"], true).await?;
+        if *old == RuntimeKind::Builtin {
+            self.progress.end("killed");
+        } else {
+            self.progress.end(&format!("left in {old}"));
+            output::warn(&format!(
+                "containers in {old} may still be running and using local volumes; remove them, or reboot"
+            ));
+        }
         Ok(())
     }
 

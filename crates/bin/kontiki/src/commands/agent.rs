@@ -93,6 +93,9 @@ pub struct Args {
     /// With --cleanup: also remove the pause image, or the built-in containerd and all its images
     #[arg(long, requires = "cleanup")]
     purge: bool,
+    /// With --cleanup: do not contact the runtime; the containers of an external one remain
+    #[arg(long, requires = "cleanup", hide = true)]
+    without_runtime: bool,
     /// With --cleanup: kill running containers, without their grace periods
     #[arg(long, env = KILL_PODS, hide_env = true)]
     now: bool,
@@ -107,7 +110,7 @@ pub async fn run(args: Args) -> Result<()> {
     if args.hollow.is_none() {
         upgrade::launch(&args.config, &args.data_dir, AgentConfig::default().data_dir).await?;
     }
-    let (cleanup, purge) = (args.cleanup, args.purge);
+    let (cleanup, purge, without_runtime) = (args.cleanup, args.purge, args.without_runtime);
     if args.now && !cleanup {
         bail!("--now needs --cleanup");
     }
@@ -127,7 +130,7 @@ pub async fn run(args: Args) -> Result<()> {
         if let Some(recorded) = RuntimeKind::recorded(&config.data_dir)? {
             config.runtime = Some(recorded.to_string());
         }
-        return runtime::clean_up(&config, node(&config)?, grace, purge)
+        return runtime::clean_up(&config, node(&config)?, grace, purge, without_runtime)
             .await
             .context("failed to clean up this node");
     }

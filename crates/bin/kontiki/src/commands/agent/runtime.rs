@@ -147,17 +147,25 @@ pub async fn clean_up(
     mut node: Node,
     grace: Grace,
     purge: bool,
+    mut without_runtime: bool,
 ) -> Result<()> {
     let kind = config.runtime_kind()?;
     // A node on another runtime has one too while it is being moved.
     let builtin = Containerd::find(&config.data_dir)?;
     let is_builtin = kind == RuntimeKind::Builtin;
-    if let Some(containerd) = builtin.as_ref().filter(|_| is_builtin)
+    let own = builtin.as_ref().filter(|_| is_builtin);
+    if own.is_some()
+        && !without_runtime
         && let Err(error) = open(config, &kind).await
     {
         tracing::warn!("killing the containers without containerd: {error:#}");
-        containerd.clean_up().await?;
-        // With no containers left, a runtime that has none lets the agent remove the rest.
+        without_runtime = true;
+    }
+    if without_runtime {
+        if let Some(containerd) = own {
+            containerd.clean_up().await?;
+        }
+        // A runtime that has no containers lets the agent remove the rest.
         node.runtime = Arc::new(Fake::new(SystemClock::shared(), |_| None));
     }
     let cleaned = Agent::cleanup(&node, grace).await;
