@@ -34,6 +34,13 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
         systemctl disable --now --quiet "$unit" || true
     done
     systemctl stop --quiet 'kontiki-traffic-*.scope' || true
+    # The built-in containerd stops too. Its containers stay, like Docker's.
+    for dir in /run/kontiki/containerd/*; do
+        pid=$(cat "$dir/containerd.pid" 2>/dev/null) || continue
+        if grep -qsF "$dir/config.toml" "/proc/$pid/cmdline"; then
+            kill "$pid" || true
+        fi
+    done
 fi
 
 %postun
