@@ -19,6 +19,7 @@ use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
 use kontiki_io::output::Progress;
 
+pub use self::files::refuse_mounts;
 use self::node::Node;
 use self::replica::Departure;
 use crate::machine::{CONFIG_DIR, Machine, Role, RoleConfig, RootArgs};

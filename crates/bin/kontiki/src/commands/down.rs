@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_install::uninstall::refuse_mounts;
 use kontiki_io::output;
 use kontiki_local::layout::Layout;
 use kontiki_local::settings::Settings;
@@ -122,6 +123,10 @@ fn remove(layout: &Layout) -> Result<()> {
     // Removing a link does not touch its target, which is the user's and may hold other files.
     if dir.is_symlink() {
         all.extend([layout.kubeconfig(), layout.settings(), layout.admin_token(), layout.pki()]);
+        let real: Vec<PathBuf> = all.iter().filter_map(|path| path.canonicalize().ok()).collect();
+        refuse_mounts(&real)?;
+    } else if let Ok(entries) = dir.canonicalize().and_then(std::fs::read_dir) {
+        refuse_mounts(&entries.flatten().map(|entry| entry.path()).collect::<Vec<_>>())?;
     }
     all.push(dir);
     for path in all.iter().filter(|path| path.exists()) {

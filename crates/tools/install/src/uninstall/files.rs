@@ -139,8 +139,7 @@ fn remove_data(dir: &Path, names: &[&str], is_own: bool, left: &mut Vec<String>)
     if is_own {
         paths.splice(..0, entries);
     }
-    let table = fs::read_to_string("/proc/self/mounts").context("cannot list the mounts")?;
-    check_no_mounts(&paths, &table)?;
+    refuse_mounts(&paths)?;
     paths.iter().try_for_each(|path| remove_all(path))?;
     // Another role that keeps its keys here may reach them through the same link.
     if dir.is_symlink() && !real.join(PKI).exists() {
@@ -153,6 +152,12 @@ fn remove_data(dir: &Path, names: &[&str], is_own: bool, left: &mut Vec<String>)
         left.push(kept);
     }
     Ok(())
+}
+
+/// Fails if something is mounted at or below one of these canonical paths.
+pub fn refuse_mounts(paths: &[PathBuf]) -> Result<()> {
+    let table = fs::read("/proc/self/mounts").context("cannot list the mounts")?;
+    check_no_mounts(paths, &String::from_utf8_lossy(&table))
 }
 
 /// A volume that is still mounted holds data that belongs to others, such as an NFS share.
