@@ -47,6 +47,7 @@ impl Cri {
             sandbox.record.cgroup_parent.clone_from(&spec.cgroup_parent);
         }
         let image = self.image_defaults(&spec.image).await?;
+        self.refuse_checkpoint(&image.id).await?;
         let record = record(spec, &image, self.open_files().await)?;
         let seccomp = ProfileFile::write(&self.config.state_dir, spec)?;
         let mut security = self.security_context(spec, &image.id, seccomp.as_ref()).await?;

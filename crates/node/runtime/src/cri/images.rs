@@ -3,6 +3,7 @@
 //! Names are reported as Docker spells them (`busybox:1`, not `docker.io/library/busybox:1`), so
 //! that pods' statuses and the record of pulls are the same on both runtimes.
 
+mod checkpoint;
 mod content;
 mod copy;
 mod daemon_config;
@@ -26,6 +27,7 @@ use self::daemon_config::DaemonConfig;
 use self::messages as pb;
 use super::Cri;
 use super::connection::request;
+use super::records::Cache;
 use crate::images::name::Name;
 use crate::images::{PAUSE_IMAGE, archive_stream, build_pause};
 use crate::registries::Registries;
@@ -45,6 +47,8 @@ pub(crate) struct ImageState {
     registries: Mutex<Registries>,
     /// The configuration of containerd, by the id of its process.
     daemon_config: tokio::sync::Mutex<Option<(i32, DaemonConfig)>>,
+    /// The lists of names of the images that have been found not to be checkpoints.
+    not_checkpoints: Cache<()>,
     /// Held while the sandbox image is loaded, so that pods that start together load it once.
     pause_lock: tokio::sync::Mutex<()>,
 }

@@ -140,7 +140,7 @@ impl Cri {
         Err(Error::Refused(format!("{} has {MAX_MANIFESTS} manifests or more", target.digest)))
     }
 
-    async fn read_json<T: DeserializeOwned>(&self, digest: &str) -> Result<Option<T>> {
+    pub(super) async fn read_json<T: DeserializeOwned>(&self, digest: &str) -> Result<Option<T>> {
         let read = async {
             let mut chunks = read_blob(self.grpc().await?, digest.to_owned()).await?;
             let mut json = Vec::new();
