@@ -23,7 +23,7 @@ use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use tonic_prost::ProstCodec;
 
-use self::daemon_config::DaemonConfig;
+use self::daemon_config::{DaemonConfig, SocketId};
 use self::messages as pb;
 use super::Cri;
 use super::connection::request;
@@ -45,8 +45,8 @@ const CRI_SYNC_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct ImageState {
     /// Holds the credentials of mirrors, which are never written to disk.
     registries: Mutex<Registries>,
-    /// The configuration of containerd, by the id of its process.
-    daemon_config: tokio::sync::Mutex<Option<(i32, DaemonConfig)>>,
+    /// The configuration of containerd, by the socket that its process has created.
+    daemon_config: tokio::sync::Mutex<Option<(SocketId, DaemonConfig)>>,
     /// The lists of names of the images that have been found not to be checkpoints.
     not_checkpoints: Cache<()>,
     /// Held while the sandbox image is loaded, so that pods that start together load it once.

@@ -6,9 +6,10 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -62,20 +63,39 @@ impl DaemonConfig {
 impl Cri {
     /// Falls back to the settings of the built-in containerd.
     pub(super) async fn daemon_config(&self) -> DaemonConfig {
+        let socket = match SocketId::of(&self.config.socket) {
+            Ok(socket) => socket,
+            Err(error) => return DaemonConfig::unknown(&error),
+        };
+        let mut cached = self.images.daemon_config.lock().await;
+        if let Some((_, config)) = cached.as_ref().filter(|(of, _)| *of == socket) {
+            return config.clone();
+        }
         let pid = match listener_pid(&self.config.socket).await {
             Ok(pid) => pid,
             Err(error) => return DaemonConfig::unknown(&error),
         };
-        let mut cached = self.images.daemon_config.lock().await;
-        if let Some((_, config)) = cached.as_ref().filter(|(of, _)| *of == pid) {
-            return config.clone();
-        }
         let config = dump(pid).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read containerd's configuration");
             DaemonConfig::unknown(&error)
         });
-        *cached = Some((pid, config.clone()));
+        *cached = Some((socket, config.clone()));
         config
+    }
+}
+
+/// Tells containerd's processes apart without connecting: each one creates the socket anew.
+#[derive(PartialEq, Eq)]
+pub(super) struct SocketId {
+    inode: u64,
+    /// Inode numbers are reused.
+    modified: SystemTime,
+}
+
+impl SocketId {
+    fn of(socket: &Path) -> io::Result<Self> {
+        let found = socket.metadata()?;
+        Ok(Self { inode: found.ino(), modified: found.modified()? })
     }
 }
 
