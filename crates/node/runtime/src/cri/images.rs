@@ -3,6 +3,7 @@
 //! Names are reported as Docker spells them (`busybox:1`, not `docker.io/library/busybox:1`), so
 //! that pods' statuses and the record of pulls are the same on both runtimes.
 
+mod checkpoint;
 mod content;
 mod copy;
 mod daemon_config;
@@ -22,10 +23,11 @@ use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use tonic_prost::ProstCodec;
 
-use self::daemon_config::DaemonConfig;
+use self::daemon_config::{DaemonConfig, SocketId};
 use self::messages as pb;
 use super::Cri;
 use super::connection::request;
+use super::records::Cache;
 use crate::images::name::Name;
 use crate::images::{PAUSE_IMAGE, archive_stream, build_pause};
 use crate::registries::Registries;
@@ -43,8 +45,10 @@ const CRI_SYNC_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct ImageState {
     /// Holds the credentials of mirrors, which are never written to disk.
     registries: Mutex<Registries>,
-    /// The configuration of containerd, by the id of its process.
-    daemon_config: tokio::sync::Mutex<Option<(i32, DaemonConfig)>>,
+    /// The configuration of containerd, by the socket that its process has created.
+    daemon_config: tokio::sync::Mutex<Option<(SocketId, DaemonConfig)>>,
+    /// The lists of names of the images that have been found not to be checkpoints.
+    not_checkpoints: Cache<()>,
     /// Held while the sandbox image is loaded, so that pods that start together load it once.
     pause_lock: tokio::sync::Mutex<()>,
 }
