@@ -114,9 +114,10 @@ impl VolumeManager {
             return claims::ensure(self, pod, &claim);
         }
         let files = projection.files(volume)?;
+        // The root of the volume is world-writable, so the machine's users must not reach it.
+        dirs::make_dir(&self.node.pod_dir(pod.uid()).join(dirs::VOLUMES), 0o750)?;
         // A volume that is already on disk stays there, because containers have mounted it.
-        let is_secret = volume.secret.is_some() || volume.projected.is_some();
-        if is_secret && !atomic_writer::has_written(&root) {
+        if volume.config_map.is_none() && !atomic_writer::has_written(&root) {
             empty_dir::in_memory(&self.node, pod, &root)?;
         }
         let sizes = files.iter().map(|(path, file)| projected::size_on_disk(path, &file.bytes));

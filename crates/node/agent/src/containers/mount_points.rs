@@ -6,6 +6,7 @@
 //! root.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::{fs, io};
 
@@ -97,7 +98,8 @@ fn create_one(root: &Path, within: &Path, is_dir: bool) -> io::Result<()> {
             Err(error) => return Err(error),
         }
         if needs_dir {
-            make_dir(&path, 0o755)?;
+            // The setgid bit passes the pod's `fsGroup` on to the links in the directory.
+            make_dir(&path, 0o755 | (fs::metadata(root)?.permissions().mode() & 0o2000))?;
         } else {
             fs::File::create_new(&path)?;
         }

@@ -16,7 +16,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-use super::dirs::make_dir;
+use super::dirs::{make_dir, make_volume_root};
 
 /// The symbolic link to the current set of files.
 const CURRENT: &str = "..data";
@@ -51,7 +51,8 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
         // An earlier write may have been interrupted between the switch and the links.
         return link_names(root);
     }
-    make_dir(root, 0o755)?;
+    // With a group, the root has the setgid bit, so all directories and links inherit the group.
+    make_volume_root(root, group)?;
     let old = fs::read_link(&current).ok();
     let last = old
         .as_ref()
@@ -60,7 +61,7 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     let name = format!("{SET_PREFIX}{}", last.unwrap_or(0) + 1);
     let fresh = root.join(&name);
     let _ = fs::remove_dir_all(&fresh);
-    make_dir(&fresh, 0o755)?;
+    make_dir(&fresh, if group.is_some() { 0o2755 } else { 0o755 })?;
     for (path, file) in files {
         let is_within = |part| matches!(part, Component::Normal(_));
         if !Path::new(path).components().all(is_within) {
@@ -173,15 +174,22 @@ pub fn link_names(root: &Path) -> io::Result<()> {
 /// that mount nothing on it.
 fn copy_in_place(original: &Path, mount_point: &Path) -> io::Result<()> {
     let Some(metadata) = fs::metadata(original).ok().filter(fs::Metadata::is_file) else {
-        return fs::write(mount_point, b"");
+        return overwrite(mount_point, b"");
     };
     chown(mount_point, Some(metadata.uid()), Some(metadata.gid()))?;
     fs::set_permissions(mount_point, metadata.permissions())?;
     let bytes = fs::read(original)?;
     if fs::read(mount_point)? != bytes {
-        fs::write(mount_point, bytes)?;
+        overwrite(mount_point, &bytes)?;
     }
     Ok(())
+}
+
+/// Unlike `fs::write`, this does not use `O_CREAT`, which `fs.protected_regular` denies even to
+/// root for another user's file in a sticky directory.
+fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).truncate(true).open(path)?;
+    io::Write::write_all(&mut file, bytes)
 }
 
 fn is_current(current: &Path, files: &Files) -> bool {
@@ -249,5 +257,25 @@ mod tests {
         fs::remove_file(root.join("token")).unwrap();
         write(&root, &files, None).unwrap();
         assert_eq!(fs::read(root.join("token")).unwrap(), b"one");
+    }
+
+    #[test]
+    fn directories_and_links_have_the_kubelets_modes_and_group() {
+        let dir = TempDir::new();
+        let files = Files::from([("a/b".into(), File::new("x", 0o644))]);
+        let stat = |path: &str| fs::symlink_metadata(dir.join(path)).unwrap();
+        let mode = |path: &str| stat(path).mode() & 0o7777;
+        write(&dir.join("disk"), &files, None).unwrap();
+        assert_eq!([mode("disk"), mode("disk/..set_1")], [0o777, 0o755]);
+
+        // Only root may choose a group other than its own.
+        let group = if stat("disk").uid() == 0 { 4000 } else { stat("disk").gid() };
+        make_dir(&dir.join("memory"), 0o1777).unwrap();
+        write(&dir.join("memory"), &files, Some(group.into())).unwrap();
+        assert_eq!([mode("memory"), mode("memory/..set_1")], [0o3777, 0o2755]);
+        assert_eq!(mode("memory/..set_1/a") & 0o2000, 0o2000);
+        for path in ["memory", "memory/..data", "memory/a", "memory/..set_1/a"] {
+            assert_eq!(stat(path).gid(), group, "{path}");
+        }
     }
 }

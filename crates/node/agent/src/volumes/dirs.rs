@@ -3,7 +3,7 @@
 //! Everything below a directory is unmounted before it is removed, so that mounted data is never
 //! deleted.
 
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -131,6 +131,18 @@ pub fn volume_dir(node: &NodeInfo, pod: &Pod, name: &str) -> PathBuf {
 /// Creates a directory with exactly this mode, whatever the umask.
 pub fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
     fs::create_dir_all(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+}
+
+/// Creates the root directory of a volume with the kubelet's mode: 0777, with the sticky bit if a
+/// tmpfs has set it, and with the setgid bit if the pod has an `fsGroup`.
+pub fn make_volume_root(path: &Path, group: Option<i64>) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    let mut mode = 0o777 | (fs::metadata(path)?.permissions().mode() & 0o1000);
+    if let Some(group) = group {
+        chown(path, None, Some(group as u32))?;
+        mode |= 0o2000;
+    }
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 

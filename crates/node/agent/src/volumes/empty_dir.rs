@@ -1,15 +1,14 @@
 //! `emptyDir` volumes on disk or in memory, and the tmpfs of volumes that contain secrets.
 
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use kontiki_apimachinery::quantity::memory_bytes;
 use nix::mount::{MsFlags, mount};
 
 use super::Error;
-use super::dirs::{is_mounted, make_dir};
+use super::dirs::{is_mounted, make_dir, make_volume_root};
 use crate::cgroups::Limits;
 use crate::node::NodeInfo;
 
@@ -34,12 +33,7 @@ pub fn ensure(
     } else if root.exists() {
         return Ok(());
     }
-    make_dir(root, 0o777)?;
-    if let Some(group) = group {
-        chown(root, None, Some(group as u32))?;
-        fs::set_permissions(root, fs::Permissions::from_mode(0o2777))?;
-    }
-    Ok(())
+    Ok(make_volume_root(root, group)?)
 }
 
 /// Mounts a tmpfs for secrets. Falls back to the disk without the privilege to mount, as in this
@@ -67,7 +61,7 @@ fn size_bytes(node: &NodeInfo, pod: &Pod, size_limit: Option<i128>) -> i128 {
 }
 
 fn mount_memory(root: &Path, size_bytes: i128) -> io::Result<()> {
-    let options = format!("size={size_bytes},mode=0777");
+    let options = format!("size={size_bytes},mode=1777");
     let (kind, flags) = (Some("tmpfs"), MsFlags::empty());
     mount(kind, root, kind, flags, Some(options.as_str())).map_err(io::Error::from)
 }
