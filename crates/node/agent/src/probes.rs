@@ -33,8 +33,10 @@ const READINESS_DELAY: Duration = Duration::from_millis(100);
 /// Why a probe or a lifecycle hook failed. The texts appear in events, and follow the kubelet's.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("command timed out or no answer after {}s", .0.as_secs())]
+    #[error("no answer after {}s", .0.as_secs())]
     Timeout(Duration),
+    #[error("command timed out: {command:?} timed out after {timeout}")]
+    CommandTimeout { command: String, timeout: String },
     #[error("{output}")]
     CommandFailed { output: String },
     #[error("cannot expand the command: {0}")]
@@ -201,11 +203,11 @@ fn count_result(
 /// The error of a probe that has timed out. A command says nothing about its container if the
 /// runtime does not answer either, as while it restarts behind a socket that systemd keeps open.
 async fn explain_timeout(target: &ProbeTarget, probe: &Probe, timeout: Duration) -> Error {
-    if probe.exec.is_none() {
+    let Some(action) = &probe.exec else {
         return Error::Timeout(timeout);
-    }
+    };
     match tokio::time::timeout(timeout, target.runtime.inspect(&target.container_id)).await {
-        Ok(Ok(_)) => Error::Timeout(timeout),
+        Ok(Ok(_)) => check::command_timeout(&target.pod, &target.container, action, timeout),
         Ok(Err(error)) => error.into(),
         Err(_) => kontiki_runtime::Error::Unreachable("it did not respond in time".into()).into(),
     }

@@ -88,8 +88,20 @@ fn check_exit(result: ExecResult) -> Result<(), Error> {
     if result.code == 0 {
         return Ok(());
     }
-    let output = result.output.trim_end().to_owned();
-    Err(Error::CommandFailed { output })
+    Err(Error::CommandFailed { output: result.output })
+}
+
+pub(super) fn command_timeout(
+    pod: &Pod,
+    container: &Container,
+    action: &ExecAction,
+    timeout: Duration,
+) -> Error {
+    let timeout = kontiki_apimachinery::duration::format(timeout.as_nanos() as i64);
+    match probe_command(pod, container, action) {
+        Ok(argv) => Error::CommandTimeout { command: argv.join(" "), timeout },
+        Err(error) => error,
+    }
 }
 
 pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, Error> {
@@ -155,5 +167,15 @@ mod tests {
             &from_value(action).unwrap(),
         );
         assert_eq!(argv.unwrap(), ["/new", "<>", "$(date)", "$(FILE)"]);
+    }
+
+    #[test]
+    fn failed_commands_are_reported_in_the_kubelets_words() {
+        let action = from_value(json!({"command": ["sleep", "300"]})).unwrap();
+        let timeout = Duration::from_secs(90);
+        let error = command_timeout(&Pod::default(), &Container::default(), &action, timeout);
+        assert_eq!(error.to_string(), "command timed out: \"sleep 300\" timed out after 1m30s");
+        let error = check_exit(ExecResult { code: 1, output: "out\n".into() }).unwrap_err();
+        assert_eq!(error.to_string(), "out\n");
     }
 }

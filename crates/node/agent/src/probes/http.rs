@@ -32,6 +32,9 @@ struct Request {
     user_agent: String,
     /// The other headers, by their canonical names.
     headers: BTreeMap<String, Vec<String>>,
+    /// The kubelet calls hooks with Go's default client, which accepts gzip and does not ask the
+    /// server to close the connection.
+    is_hook: bool,
 }
 
 /// Runs an HTTP probe, which its caller ends after `timeout`. A success may come with a warning.
@@ -56,12 +59,11 @@ pub async fn probe(
 /// Calls a lifecycle hook. Any response is a success. As upstream, a hook that asks for HTTPS is
 /// repeated in plain text, without credentials, if the server does not speak TLS.
 pub async fn call(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<(), Error> {
-    let user_agent = format!("kube-lifecycle/1.{MINOR}");
-    let request = Request::new(container, ip, action, &user_agent)?;
+    let request = Request::of_hook(container, ip, action)?;
     match follow_redirects(request, None).await {
         Err(Error::Get(_, cause)) if tls::is_plain_text_server(&cause) => {
             let plain = HTTPGetAction { scheme: None, ..action.clone() };
-            let mut request = Request::new(container, ip, &plain, &user_agent)?;
+            let mut request = Request::of_hook(container, ip, &plain)?;
             request.headers.remove("Authorization");
             follow_redirects(request, None).await.map(drop)
         }
@@ -135,7 +137,12 @@ impl Request {
         if accept.first().is_some_and(String::is_empty) {
             accept.clear();
         }
-        Ok(Self { url, host, user_agent, headers })
+        Ok(Self { url, host, user_agent, headers, is_hook: false })
+    }
+
+    fn of_hook(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<Self, Error> {
+        let user_agent = format!("kube-lifecycle/1.{MINOR}");
+        Ok(Self { is_hook: true, ..Self::new(container, ip, action, &user_agent)? })
     }
 
     /// The request with its headers in Go's order.
@@ -151,8 +158,12 @@ impl Request {
         let connection = self.headers.get("Connection").and_then(|values| values.first());
         let says = |token: &str| connection.is_some_and(|it| it.to_lowercase().contains(token));
         let is_upgrade = says("upgrade") && self.headers.contains_key("Upgrade");
-        if !(is_upgrade || says("close")) {
+        if !(self.is_hook || is_upgrade || says("close")) {
             text.push_str("Connection: close\r\n");
+        }
+        let has = |name: &str| self.headers.contains_key(name);
+        if self.is_hook && !has("Accept-Encoding") && !has("Range") {
+            text.push_str("Accept-Encoding: gzip\r\n");
         }
         text + "\r\n"
     }
@@ -277,5 +288,17 @@ mod tests {
             encoded(&custom),
             "GET /a?b HTTP/1.1|Host: web|A: |X-Key: 1  2|Connection: close||"
         );
+    }
+
+    #[test]
+    fn hook_has_the_kubelets_headers() {
+        let action = json!({"port": 80, "httpHeaders": [{"name": "x-b", "value": "3"}]});
+        let action = serde_json::from_value(action).unwrap();
+        let request = Request::of_hook(&Container::default(), "192.0.2.1", &action).unwrap();
+        let expected = format!(
+            "GET / HTTP/1.1|Host: 192.0.2.1:80|User-Agent: kube-lifecycle/1.{MINOR}|Accept: */*|\
+             X-B: 3|Accept-Encoding: gzip||"
+        );
+        assert_eq!(request.encode().replace("\r\n", "|"), expected);
     }
 }
