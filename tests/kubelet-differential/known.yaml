@@ -25,3 +25,6 @@
 - why: Docker's own mounts receive the host's mount events, and its containers may open /dev/console
   runtime: docker
   match: 'mount /(data)?: kubelet "([^"]*)", Kontiki "\2 master"$|devices\.list: kubelet "(.*)(c 5:2 rwm)", Kontiki "\3c 5:1 rwm, \4"$'
+- why: Docker mounts /dev/shm with nosuid, nodev and noexec, and has no option to change that
+  runtime: docker
+  match: 'mount /dev/shm: kubelet "(\w+ rw),([^"]*)", Kontiki "\1,nosuid,nodev,noexec,\2"$'

@@ -11,7 +11,7 @@ use kontiki_runtime::ContainerResources;
 use super::Error;
 use crate::machine;
 use crate::node::NodeInfo;
-use crate::pod::{PodExt as _, has_critical_priority, is_sidecar, qos_class};
+use crate::pod::{PodExt as _, is_critical, is_sidecar, qos_class};
 
 /// The OOM score of Guaranteed pods, which the kernel kills last.
 const GUARANTEED: i64 = -997;
@@ -74,8 +74,9 @@ pub fn compute(pod: &Pod, container: &Container) -> Result<ContainerResources, E
 }
 
 pub fn oom_score(node: &NodeInfo, pod: &Pod, container: &Container) -> i64 {
+    let class = pod.spec().priority_class_name.as_deref();
     let score = match qos_class(pod) {
-        _ if has_critical_priority(pod) => GUARANTEED,
+        _ if is_critical(pod) && class == Some("system-node-critical") => GUARANTEED,
         "Guaranteed" => GUARANTEED,
         "BestEffort" => 1000,
         _ => {
@@ -181,5 +182,19 @@ mod tests {
         };
         assert_eq!(computed(0), (Some(512), Some(1 << 20)));
         assert_eq!(computed(1), (Some(256), Some(64 << 20)));
+    }
+
+    #[test]
+    fn only_node_critical_pods_are_protected_like_guaranteed_ones() {
+        let node = crate::testing::default_node_info();
+        let score = |class: &str| {
+            let spec = json!({
+                "priorityClassName": class, "priority": 2_000_000_000, "containers": [{"name": "c"}],
+            });
+            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            oom_score(&node, &pod, &pod.spec().containers[0])
+        };
+        assert_eq!(score("system-cluster-critical"), 1000);
+        assert_eq!(score("system-node-critical"), permitted(GUARANTEED));
     }
 }

@@ -11,6 +11,7 @@ use kontiki_base::limits::CONTAINER_LOG_BYTES;
 
 use crate::Capabilities;
 use crate::defaults::Defaults;
+use crate::masked_paths::masked_paths;
 use crate::types::{
     ContainerResources, ContainerSpec, Device, Mount, Namespace, RecursiveReadOnly, Seccomp,
 };
@@ -104,6 +105,8 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
         memory_swap: spec.resources.effective(Capabilities::DOCKER).memory_bytes,
         oom_score_adj: Some(spec.oom_score_adj),
         privileged: Some(spec.privileged),
+        // Older engines mask less by default.
+        masked_paths: (!spec.privileged).then(masked_paths),
         cap_add: Some(spec.cap_add.clone()),
         cap_drop: Some(spec.cap_drop.clone()),
         group_add: Some(spec.groups.clone()),
@@ -325,5 +328,14 @@ mod tests {
         let limited = update(ContainerResources { memory_bytes: Some(64 << 20), ..resources });
         assert_eq!(limited.memory, limited.memory_swap);
         assert_eq!(limited.memory, Some(64 << 20));
+    }
+
+    #[test]
+    fn only_privileged_containers_can_read_interrupt_counters() {
+        let masked = |privileged| {
+            host_config(&ContainerSpec { privileged, ..ContainerSpec::default() }).masked_paths
+        };
+        assert!(masked(false).unwrap().iter().any(|path| path == "/proc/interrupts"));
+        assert_eq!(masked(true), None);
     }
 }

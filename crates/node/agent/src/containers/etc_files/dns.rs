@@ -169,8 +169,7 @@ mod tests {
     use super::*;
 
     const STUB: &str = "nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n";
-    const CLUSTER: &str = "nameserver 10.96.0.10\n\
-                           search shop.svc.cluster.local svc.cluster.local cluster.local";
+    const CLUSTER: &str = "search shop.svc.cluster.local svc.cluster.local cluster.local";
 
     /// The file and the warnings of a pod on a machine with these files.
     fn with_files(
@@ -204,8 +203,8 @@ mod tests {
 
     #[test]
     fn dns_policies_choose_servers_and_searches() {
-        let own = "nameserver 192.0.2.53\nsearch corp\noptions ndots:1\n";
-        let clustered = format!("{CLUSTER} corp\noptions ndots:5\n");
+        let own = "search corp\nnameserver 192.0.2.53\noptions ndots:1\n";
+        let clustered = format!("{CLUSTER} corp\nnameserver 10.96.0.10\noptions ndots:5\n");
         assert_eq!(text(json!({}), own), clustered);
         let on_host = |policy| json!({"hostNetwork": true, "dnsPolicy": policy});
         assert_eq!(text(on_host("ClusterFirstWithHostNet"), own), clustered);
@@ -215,7 +214,7 @@ mod tests {
         let config = json!({"nameservers": ["192.0.2.1"], "searches": ["."], "options": options});
         assert_eq!(
             text(json!({"dnsPolicy": "None", "dnsConfig": config}), own),
-            "nameserver 192.0.2.1\nsearch .\noptions ndots:2 edns0\n"
+            "search .\nnameserver 192.0.2.1\noptions ndots:2 edns0\n"
         );
     }
 
@@ -224,7 +223,10 @@ mod tests {
         let upstream = "nameserver fe80::1%2\nnameserver 192.0.2.53\nsearch .\n";
         let files = [(DEFAULT_PATH, STUB), (RESOLVED_UPSTREAM, upstream)];
         let resolved = |spec| with_files(spec, None, &files).unwrap().0;
-        assert_eq!(resolved(json!({})), format!("{CLUSTER}\noptions ndots:5\n"));
+        assert_eq!(
+            resolved(json!({})),
+            format!("{CLUSTER}\nnameserver 10.96.0.10\noptions ndots:5\n")
+        );
         assert_eq!(resolved(inheriting()), "nameserver 192.0.2.53\n");
         assert_eq!(
             resolved(json!({"hostNetwork": true})),
@@ -237,11 +239,11 @@ mod tests {
 
     #[test]
     fn configured_file_is_used_as_it_is_and_must_exist() {
-        let own = "nameserver 127.0.0.1\nsearch lab\n";
+        let own = "search lab\nnameserver 127.0.0.1\n";
         let files = [(DEFAULT_PATH, STUB), ("/own", own)];
         let with = |path| with_files(inheriting(), Some(path), &files);
         assert_eq!(with("/own").unwrap().0, own);
-        assert_eq!(with("").unwrap().0, "nameserver 127.0.0.1\nsearch .\n");
+        assert_eq!(with("").unwrap().0, "search .\nnameserver 127.0.0.1\n");
         assert!(with("/gone").unwrap_err().to_string().contains("/gone"));
         assert!(with_files(json!({}), None, &[]).is_ok());
     }
