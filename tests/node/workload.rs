@@ -107,8 +107,10 @@ pub async fn pod(kubectl: &Kubectl, name: &str) -> Option<Value> {
     kubectl.api_get(&format!("/api/v1/namespaces/default/pods/{name}")).await.ok()
 }
 
-/// The runtime's id of the pod's container at index `idx` of its status.
+/// The runtime's id of the pod's container at index `idx` of its spec.
 pub fn container_id(pod: &Value, idx: usize) -> String {
-    let id = pod["status"]["containerStatuses"][idx]["containerID"].as_str();
+    let mut statuses = pod["status"]["containerStatuses"].as_array().unwrap().iter();
+    let status = statuses.find(|it| it["name"] == pod["spec"]["containers"][idx]["name"]);
+    let id = status.unwrap()["containerID"].as_str();
     id.unwrap().split_once("://").unwrap().1.to_owned()
 }

@@ -116,7 +116,9 @@ impl EventRecorder {
         let text = |field: &str| object[field].as_str().unwrap_or_default().to_owned();
         let (uid, namespace) = (text("uid"), text("namespace"));
         let (now_ms, message) = (self.clock.unix_ms(), shorten(message, MESSAGE_BYTES));
-        let Some(seen) = self.count((uid, reason.to_owned(), message.clone()), now_ms) else {
+        // Each container of a pod has its own count.
+        let subject = format!("{uid}/{}", text("fieldPath"));
+        let Some(seen) = self.count((subject, reason.to_owned(), message.clone()), now_ms) else {
             return;
         };
         let event = json!({

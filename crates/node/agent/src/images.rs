@@ -51,9 +51,11 @@ impl ImageManager {
         let Some(parts) = Reference::parse(reference) else {
             let message = format!(
                 "Failed to apply default image tag \"{reference}\": couldn't parse image name \
-             \"{reference}\": invalid reference format"
+                 \"{reference}\": {}",
+                why_invalid(reference)
             );
             self.events.warning(pod, Some(&container.name), "InspectFailed", &message);
+            self.events.warning(pod, Some(&container.name), "Failed", "Error: InvalidImageName");
             return Err(ImageError { reason: "InvalidImageName", message, retry_ms: None });
         };
         let request = ImageRequest { images: self, pod, container, reference, parts };
@@ -90,6 +92,7 @@ impl ImageManager {
                 };
                 let message = format!("Container image \"{reference}\" {cause}");
                 request.warning("ErrImageNeverPull", &message);
+                request.warning("Failed", "Error: ErrImageNeverPull");
                 let retry_ms = Some(self.node.monotonic_ms() + INITIAL_BACKOFF_MS);
                 Err(ImageError { reason: "ErrImageNeverPull", message, retry_ms })
             }
@@ -381,12 +384,32 @@ impl ImageRequest<'_> {
     fn backing_off(&self, failure: &Failure) -> ImageError {
         let message = format!("Back-off pulling image \"{}\"", self.reference);
         self.normal("BackOff", &message);
+        self.warning("Failed", "Error: ImagePullBackOff");
         let recheck_ms = self.images.node.monotonic_ms() + RECHECK_MS;
         ImageError {
             reason: "ImagePullBackOff",
             message: format!("{message}: ErrImagePull: {}", failure.reason),
             retry_ms: Some(failure.retry_ms().min(recheck_ms)),
         }
+    }
+}
+
+/// Why a reference does not parse, in the words of `distribution/reference`.
+fn why_invalid(reference: &str) -> String {
+    let is_registry = |first: &str| {
+        first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase)
+    };
+    let (folder, rest) = match reference.split_once('/') {
+        None => ("library/", reference),
+        Some(("docker.io" | "index.docker.io", rest)) if !rest.contains('/') => ("library/", rest),
+        Some((first, rest)) if is_registry(first) => ("", rest),
+        Some(_) => ("", reference),
+    };
+    let path = rest.split_once(':').map_or(rest, |(path, _)| path);
+    if path.contains(char::is_uppercase) {
+        format!("invalid reference format: repository name ({folder}{path}) must be lowercase")
+    } else {
+        "invalid reference format".to_owned()
     }
 }
 

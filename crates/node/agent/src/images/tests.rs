@@ -190,3 +190,18 @@ async fn credentials_of_the_cluster_come_before_those_of_the_machine() {
     node.ensure("second", IMAGE, "Never").await.unwrap();
     assert!(!node.has_run_helper());
 }
+
+#[test]
+fn invalid_reference_names_a_repository_that_is_not_lowercase() {
+    for (reference, path) in [
+        ("example.test/UPPER", "UPPER"),
+        ("Nginx:1", "library/Nginx"),
+        ("docker.io/Nginx", "library/Nginx"),
+        ("team/App:1", "team/App"),
+    ] {
+        let expected =
+            format!("invalid reference format: repository name ({path}) must be lowercase");
+        assert_eq!(super::why_invalid(reference), expected);
+    }
+    assert_eq!(super::why_invalid("no image:TAG"), "invalid reference format");
+}

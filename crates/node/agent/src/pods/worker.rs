@@ -41,7 +41,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
-use kontiki_apimachinery::messages::failed_probe;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::time;
 use kontiki_base::limits::OBJECT_BYTES;
@@ -357,6 +356,8 @@ impl Worker {
         }
         if inbox.config {
             self.volumes.changed();
+            // The object that a volume lacks may have arrived.
+            self.state.volumes_retry_ms = 0;
         }
         if relist || inbox.relist {
             self.relist().await?;
@@ -399,8 +400,8 @@ impl Worker {
             }
             (ProbeKind::Liveness, true) => {}
             (ProbeKind::Startup | ProbeKind::Liveness, false) => {
-                let failure = failed_probe(&format!("{kind:?}").to_lowercase());
-                let message = format!("Container {name} {failure}, will be restarted");
+                let kind = format!("{kind:?}").to_lowercase();
+                let message = plan::probe_kill_message(&self.pod, &self.containers, &name, &kind);
                 let grace_s = grace_s.map(|seconds| seconds.max(0) as u64);
                 let request = KillRequest { message, grace_s };
                 self.state.kill_requests.insert(id.to_owned(), request);

@@ -137,6 +137,11 @@ impl Container<'_> {
         }
     }
 
+    fn is_never_restarted(&self) -> bool {
+        let of_pod = self.pod.spec.as_ref().and_then(|it| it.restart_policy.as_deref());
+        self.spec.restart_policy.as_deref().or(of_pod) == Some("Never")
+    }
+
     fn missing_image(&self, waiting_message: &str) -> Cause {
         // While the pull backs off, the status no longer says why it failed.
         let failure = newest(&self.events, is_pull_failure);
@@ -175,7 +180,8 @@ impl Container<'_> {
         let mut cause = if exit.reason.or_empty() == "OOMKilled" {
             self.out_of_memory()
         } else if let Some((kind, probe)) = self.killing_probe(exit) {
-            let summary = format!("{title} is restarted because its {kind} probe fails.");
+            let outcome = if self.is_never_restarted() { "was stopped" } else { "is restarted" };
+            let summary = format!("{title} {outcome} because its {kind} probe fails.");
             self.probe_failure(kind, probe, summary)
         } else if exit.exit_code == 0 {
             Cause::new(format!("{title} ends without an error, and is restarted."))
@@ -227,7 +233,14 @@ impl Container<'_> {
             ("liveness", self.spec.liveness_probe.as_ref()),
             ("startup", self.spec.startup_probe.as_ref()),
         ];
-        probes.into_iter().find(|(kind, _)| message.contains(&failed_probe(kind)))
+        // The event does not name the probe if the whole pod ends with this container.
+        let ends_pod = self.is_never_restarted()
+            && message.starts_with("Stopping container")
+            && self.pod.metadata.deletion_timestamp.is_none()
+            && self.pod.status.as_ref().is_some_and(|it| it.reason.is_none());
+        probes.into_iter().find(|(kind, _)| {
+            message.contains(&failed_probe(kind)) || (ends_pod && self.probe_event(kind).is_some())
+        })
     }
 
     /// `age` is how long the container has run.
@@ -263,7 +276,7 @@ impl Container<'_> {
             ),
             _ => format!("Fix what the probe checks, or correct `{kind}Probe`."),
         };
-        Cause::new(summary).detail(message).remedy(remedy)
+        Cause::new(summary).detail(message.trim_end()).remedy(remedy)
     }
 }
 

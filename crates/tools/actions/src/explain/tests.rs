@@ -336,3 +336,15 @@ async fn node_lists_pressure_cordon_and_own_taints() {
     ];
     assert_eq!(summaries(&[("nodes/one", named("one", node))]).await, expected);
 }
+
+#[tokio::test]
+async fn probe_that_ends_a_pod_is_found_although_the_killing_event_omits_it() {
+    let mut pod = pod(json!({"state": crash_loop("Error", 137)["lastState"]}));
+    pod["spec"]["restartPolicy"] = json!("Never");
+    let events = json!([
+        event("Warning", "Unhealthy", "Liveness probe failed: out\n", 99),
+        event("Normal", "Killing", "Stopping container app", 99),
+    ]);
+    let found = summaries(&[("pods/web", pod), ("/events", events)]).await;
+    assert_eq!(found, ["Container app was stopped because its liveness probe fails."]);
+}

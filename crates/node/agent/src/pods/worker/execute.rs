@@ -34,6 +34,9 @@ impl Worker {
     async fn execute_step(&mut self, step: Step) -> Result<(), RuntimeError> {
         match step {
             Step::CreateSandbox { attempt } => {
+                if !self.prepare_volumes_for_sandbox().await {
+                    return Ok(());
+                }
                 if attempt > 0 && !self.awaits_network() {
                     let text = "Pod sandbox changed, it will be killed and re-created.";
                     self.deps.events.normal(&self.pod, None, "SandboxChanged", text);

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
+use kontiki_apimachinery::messages::failed_probe;
 use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_runtime::{Capabilities, Container, ContainerResources, ContainerState, labels};
 
-use super::pod_containers::{ContainerExt as _, PodContainers};
+use super::pod_containers::{ContainerExt as _, LOST_CODE, PodContainers};
 use crate::containers::container_resources;
 use crate::pod::{PodExt as _, is_sidecar, log_name};
 
@@ -62,6 +63,8 @@ pub struct WorkerState {
     pub exited_ms: BTreeMap<String, u64>,
     /// Failed starts by container name, with the time of the next attempt.
     pub failed_starts: BTreeMap<String, (Waiting, u64)>,
+    /// When to prepare the volumes again after a failure.
+    pub volumes_retry_ms: u64,
     /// The ids of containers whose startup probe has succeeded.
     pub started: BTreeSet<String>,
     /// The id of the container whose postStart hook is running. It counts as started after the hook
@@ -178,7 +181,9 @@ impl Planner<'_> {
         let Some(sandbox) = self.containers.running_sandbox() else {
             // Containers that still run use namespaces of the old sandbox.
             self.stop_all();
-            if self.plan.steps.is_empty() {
+            if self.now_ms < self.state.volumes_retry_ms {
+                self.plan.wake_ms = Some(self.state.volumes_retry_ms);
+            } else if self.plan.steps.is_empty() {
                 let attempt = self.containers.next_attempt(labels::PAUSE);
                 self.plan.steps.push(Step::CreateSandbox { attempt });
             }
@@ -377,6 +382,24 @@ pub fn desired_resources(
 pub fn is_started(spec: &Spec, running: &Container, state: &WorkerState) -> bool {
     let is_probed = spec.startup_probe.is_none() || state.started.contains(&running.id);
     is_probed && state.in_post_start.as_ref() != Some(&running.id)
+}
+
+/// The message of the `Killing` event after a failed probe. If nothing else is left to run, the
+/// kubelet stops the whole pod, and its message does not name the probe.
+pub fn probe_kill_message(pod: &Pod, containers: &PodContainers, name: &str, kind: &str) -> String {
+    let restarts = |spec: &Spec, code| should_restart(spec, pod.restart_policy(), code);
+    let continues = |spec: &Spec| {
+        let code = containers.newest(&spec.name).and_then(|found| found.exit_code());
+        spec.name != name && code.is_none_or(|code| restarts(spec, code))
+    };
+    let failure = failed_probe(kind);
+    if pod.container(name).is_some_and(|spec| restarts(spec, LOST_CODE)) {
+        format!("Container {name} {failure}, will be restarted")
+    } else if pod.spec().containers.iter().any(continues) {
+        format!("Container {name} {failure}")
+    } else {
+        format!("Stopping container {name}")
+    }
 }
 
 impl WorkerState {

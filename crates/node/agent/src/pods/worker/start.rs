@@ -310,8 +310,9 @@ impl Worker {
         self.state.in_post_start = None;
         self.waiting.remove(&spec.name);
         if let Some(Err(error)) = result {
-            let text = format!("PostStartHook failed: {error}");
-            self.record_warning(Some(&spec.name), "FailedPostStartHook", &text);
+            // The event omits the hook's output, which may contain secrets.
+            tracing::warn!(error = ?error.to_string(), pod = %self.full_name(), container = spec.name, "a postStart hook failed");
+            self.record_warning(Some(&spec.name), "FailedPostStartHook", "PostStartHook failed");
             let cause = KillRequest { message: "FailedPostStartHook".to_owned(), grace_s: None };
             self.state.kill_requests.insert(id.to_owned(), cause);
         }

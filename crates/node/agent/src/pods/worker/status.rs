@@ -84,6 +84,10 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
         status.message = Some(message.clone());
     }
     status.conditions = Some(conditions(inputs, phase, done, &inits, &containers));
+    // Only init containers keep the order of the spec.
+    for statuses in [&mut containers, &mut ephemerals] {
+        statuses.sort_by(|left, right| left.name.cmp(&right.name));
+    }
     status.phase = Some(phase.to_string());
     status.observed_generation = pod.metadata.generation;
     status.init_container_statuses = (!inits.is_empty()).then_some(inits);
@@ -210,7 +214,11 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     }
     let last_state = match last {
         Some(found) => Some(state_of(inputs, found)),
-        None => before.and_then(|before| before.last_state.clone()),
+        // The current attempt was the last state while its container waited after a failed start.
+        None => before.and_then(|before| before.last_state.clone()).filter(|last| {
+            let id = last.terminated.as_ref().and_then(|it| it.container_id.as_deref());
+            current.is_none() || id.and_then(runtime_id) != current
+        }),
     };
     let attempts = newest.map_or(0, |found| found.attempt() as i32);
     // The container's actual resources. Until a resize is complete, these are the previously
@@ -249,7 +257,9 @@ fn wait(reason: &str, message: Option<&str>) -> ContainerState {
     ContainerState {
         waiting: Some(ContainerStateWaiting {
             reason: Some(reason.to_owned()),
-            message: message.map(|text| shorten(text, MESSAGE_BYTES)),
+            message: message
+                .filter(|text| !text.is_empty())
+                .map(|text| shorten(text, MESSAGE_BYTES)),
         }),
         ..ContainerState::default()
     }
@@ -353,7 +363,7 @@ fn conditions(
         let message = format!("containers with incomplete status: [{waiting_inits}]");
         ("ContainersNotInitialized", Some(message))
     });
-    list.set("Initialized", cause.is_none(), cause);
+    list.set("Initialized", cause.is_none(), cause.or(over.then_some(("PodCompleted", None))));
 
     let is_sidecar_status =
         |status: &&ContainerStatus| inputs.pod.container(&status.name).is_some_and(is_sidecar);
@@ -366,16 +376,16 @@ fn conditions(
         .collect();
     let cause = match phase {
         PodPhase::Succeeded => Some(("PodCompleted", None)),
-        PodPhase::Failed => Some(("PodFailed", None)),
+        PodPhase::Failed if !is_deleted_while_pending(inputs) => Some(("PodFailed", None)),
         _ if !unready.is_empty() => {
             let message = format!("containers with unready status: [{}]", unready.join(" "));
             Some(("ContainersNotReady", Some(message)))
         }
         _ => None,
     };
-    list.set("ContainersReady", cause.is_none(), cause.clone());
-    let cause = cause.or_else(|| missing_gates(inputs));
-    list.set("Ready", cause.is_none(), cause);
+    let pod_cause = cause.clone().or_else(|| missing_gates(inputs));
+    list.set("Ready", pod_cause.is_none(), pod_cause);
+    list.set("ContainersReady", cause.is_none(), cause);
     list.set("PodScheduled", true, None);
     if let Some(resize) = &inputs.state.resize {
         let (kind, reason) = resize.condition;
@@ -390,6 +400,20 @@ fn conditions(
         list.set("DisruptionTarget", true, Some(cause));
     }
     list.ours
+}
+
+/// Whether a pod has only failed because it was deleted before all of its containers had started.
+/// The kubelet then changes the phase, but not the conditions.
+fn is_deleted_while_pending(inputs: &StatusInputs<'_>) -> bool {
+    let mut specs = inputs.pod.spec().containers.iter();
+    if !inputs.is_terminating || specs.all(|spec| inputs.containers.has_run(&spec.name)) {
+        return false;
+    }
+    if inputs.last.phase().is_terminal() {
+        let mut conditions = inputs.last.conditions.iter().flatten();
+        return conditions.any(|it| it.reason.as_deref() == Some("ContainersNotReady"));
+    }
+    !is_finished(inputs.pod, inputs.containers, inputs.state)
 }
 
 /// Why the pod has no usable sandbox, in the kubelet's words.

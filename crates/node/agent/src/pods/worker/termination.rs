@@ -283,9 +283,11 @@ async fn stop(mut task: StopTask) {
             biased;
             result = hook => {
                 if let Err(error) = result {
-                    let text = format!("PreStopHook failed: {error}");
+                    // The event omits the hook's output, which may contain secrets.
+                    let pod = format!("{}/{}", task.pod.namespace(), task.pod.name());
+                    tracing::warn!(error = ?error.to_string(), %pod, container = spec.name, "a preStop hook failed");
                     let name = Some(spec.name.as_str());
-                    deps.events.warning(&task.pod, name, "FailedPreStopHook", &text);
+                    deps.events.warning(&task.pod, name, "FailedPreStopHook", "PreStopHook failed");
                 }
             }
             () = wait_for_deadline(&mut task.deadline) => {}

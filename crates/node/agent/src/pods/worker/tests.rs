@@ -24,6 +24,7 @@ mod external_docker_commands;
 mod halting;
 mod host_address;
 mod images;
+mod kubelet_reports;
 mod large_pods;
 mod normalizing;
 mod preemption;
@@ -167,8 +168,10 @@ impl Rig {
         self.mailbox.evict(mailbox::Eviction { reason: "Evicted", message, grace_s: 1 });
     }
 
+    /// The status of the container at this index of the spec.
     fn container_status(&self, idx: usize) -> ContainerStatus {
-        self.status().container_statuses.unwrap().remove(idx)
+        let mut all = self.status().container_statuses.unwrap().into_iter();
+        all.find(|it| self.pod["spec"]["containers"][idx]["name"] == it.name).unwrap()
     }
 
     fn waiting_reason(&self, idx: usize) -> Option<String> {
@@ -313,7 +316,7 @@ async fn ephemeral_container_runs_once_and_does_not_affect_the_pod() {
     let reported = rig.status().ephemeral_container_statuses.unwrap();
     let states = reported.iter().map(|it| it.state.clone().unwrap());
     let is_running: Vec<bool> = states.map(|state| state.running.is_some()).collect();
-    assert_eq!(is_running, [true, false]);
+    assert_eq!(is_running, [false, true], "sorted by name");
     assert!(reported.iter().all(|it| !it.ready));
     assert_eq!(rig.condition("Ready"), "True");
     assert_eq!(rig.phase(), "Running");

@@ -1,5 +1,5 @@
-//! Creates the volumes of a pod before its first container, and updates them when the underlying
-//! objects change.
+//! Creates the volumes of a pod before its sandbox, and updates them when the underlying objects
+//! change.
 //!
 //! The volumes are refreshed when a ConfigMap or Secret changes, when a token is due, and when a
 //! restarted agent adopts running containers.
@@ -19,6 +19,8 @@ use crate::{csi, devices};
 /// The interval at which drivers update volumes whose content changes (`requiresRepublish`), and at
 /// which trust bundles and certificates are checked.
 const REPUBLISH_MS: u64 = 90_000;
+/// The first pause of a sandbox that waits for volumes. It doubles up to [`RETRY_MS`].
+const FIRST_PAUSE_MS: u64 = 500;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -39,8 +41,8 @@ pub(super) struct Volumes {
     due_ms: Option<u64>,
     /// When to renew a token, in Unix milliseconds, because tokens expire by the wall clock.
     renewal_ms: Option<u64>,
-    /// When to prepare the volumes again after a failure, on the monotonic clock.
-    retry_ms: u64,
+    /// The last pause after a failure to prepare the volumes for a sandbox.
+    pause_ms: u64,
 }
 
 impl Volumes {
@@ -51,46 +53,66 @@ impl Volumes {
 }
 
 impl Worker {
-    /// Prepares the volumes before a container starts. Returns `false`, after recording an event,
-    /// if they are not ready.
+    /// Prepares the volumes before the sandbox, so that a pod holds no address while it waits for
+    /// them. Returns whether they are ready.
+    pub(super) async fn prepare_volumes_for_sandbox(&mut self) -> bool {
+        let pod = Arc::clone(&self.pod);
+        let Some(first) = pod.spec().containers.first().filter(|_| !self.volumes.is_ready) else {
+            return true;
+        };
+        self.volumes.pause_ms = (self.volumes.pause_ms * 2).clamp(FIRST_PAUSE_MS, RETRY_MS);
+        self.mount_volumes(first, self.volumes.pause_ms).await
+    }
+
+    /// Prepares the volumes before a container starts. Returns whether they are ready.
     pub(super) async fn prepare_volumes(&mut self, spec: &Spec) -> bool {
         // A debugging container may be the first to mount a volume.
         let is_debugging = self.pod.container(&spec.name).is_none();
-        let prepared = if self.volumes.is_ready && !is_debugging {
-            Ok(())
-        } else if self.now_ms() < self.volumes.retry_ms {
-            // The attempt for another container has just failed.
+        if self.volumes.is_ready && !is_debugging {
+            return self.mount_image_volumes(spec).await;
+        }
+        // The attempt for another container may just have failed.
+        if !self.awaits_volumes() && self.mount_volumes(spec, RETRY_MS).await {
+            return self.mount_image_volumes(spec).await;
+        }
+        if self.awaits_volumes() {
             self.wait_for_volumes(spec);
-            return false;
-        } else {
-            let started = tokio::time::Instant::now();
-            let prepared = match self.mount_nfs_volumes(spec).await {
-                None => return false,
-                Some(Err(error)) => Err(error.into()),
-                Some(Ok(())) if self.volumes.is_ready => self.write_volumes().await,
-                Some(Ok(())) => self.prepare_pod().await,
-            };
-            let has_failed = matches!(prepared, Err(Error::Mount(_)));
-            crate::metrics::volumes_mounted(started.elapsed(), !has_failed);
-            prepared
+        }
+        false
+    }
+
+    fn awaits_volumes(&self) -> bool {
+        self.now_ms() < self.state.volumes_retry_ms
+    }
+
+    /// Returns `false` if the container should no longer start, or after a failure, which records
+    /// an event and delays the next attempt by `pause_ms`.
+    async fn mount_volumes(&mut self, spec: &Spec, pause_ms: u64) -> bool {
+        let started = tokio::time::Instant::now();
+        let prepared = match self.mount_nfs_volumes(spec).await {
+            None => return false,
+            Some(Err(error)) => Err(error.into()),
+            Some(Ok(())) if self.volumes.is_ready => self.write_volumes().await,
+            Some(Ok(())) => self.prepare_pod().await,
         };
+        let has_failed = matches!(prepared, Err(Error::Mount(_)));
+        crate::metrics::volumes_mounted(started.elapsed(), !has_failed);
         if let Err(error) = prepared {
             let reason = match error {
                 Error::Mount(_) | Error::MountCancelled => "FailedMount",
                 Error::Devices(_) | Error::DevicesCancelled => "FailedPrepareDynamicResources",
             };
             self.record_warning(None, reason, &error.to_string());
-            self.volumes.retry_ms = self.now_ms() + RETRY_MS;
-            self.wait_for_volumes(spec);
+            self.state.volumes_retry_ms = self.now_ms() + pause_ms;
             return false;
         }
         self.volumes.is_ready = true;
-        self.mount_image_volumes(spec).await
+        true
     }
 
     fn wait_for_volumes(&mut self, spec: &Spec) {
         let waiting = Waiting { reason: "ContainerCreating", message: String::new() };
-        self.state.delay_start(spec, waiting, self.volumes.retry_ms);
+        self.state.delay_start(spec, waiting, self.state.volumes_retry_ms);
     }
 
     /// Mounts the NFS volumes of the pod. That takes minutes if a server is unreachable, so the

@@ -144,7 +144,8 @@ fn check(shapes: &[(usize, usize)]) {
     let allocated = measure(|| {
         runtime.block_on(async {
             pods.assigned(rig.agent.cache.apply(false, changes));
-            tokio::time::sleep(SECOND).await;
+            // This ends before failed volumes are tried again.
+            tokio::time::sleep(Duration::from_millis(400)).await;
         });
     });
     let n_written = size_of_files(&dir);

@@ -1,5 +1,6 @@
 //! Volumes, tokens and devices over the lifetime of a pod.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
@@ -8,6 +9,7 @@ use kontiki_proto::node::{RequestTokenRequest, RequestTokenResponse};
 use kontiki_runtime::RecursiveReadOnly;
 
 use super::*;
+use crate::volumes::{dirs, empty_dir};
 
 /// Issues numbered tokens that are valid for ten minutes, or fails if the test wants that.
 #[derive(Clone, Default)]
@@ -236,6 +238,26 @@ async fn pod_waits_only_for_volumes_that_it_mounts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pod_has_no_sandbox_until_its_volumes_are_mounted() {
+    let dir = TempDir::new();
+    let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
+    spec["spec"]["volumes"] = json!([{"name": "v", "configMap": {"name": "late"}}]);
+    let mut rig = Rig::over(spec, Some(dir.clone())).await;
+    rig.advance(18 * SECOND).await;
+    assert_eq!((rig.count("create"), rig.status().pod_ip), (0, None));
+    assert_eq!(rig.condition("PodReadyToStartContainers"), "False");
+    let state = json!(rig.container_status(0).state);
+    assert_eq!(state, json!({"waiting": {"reason": "ContainerCreating"}}));
+    set_config(&rig, "late", Some(json!({"key": "here"})));
+    rig.advance(SECOND).await;
+    assert_eq!(rig.phase(), "Running", "the pod does not wait for its next retry");
+    let parent = std::fs::metadata(dir.join("pods/u1/volumes")).unwrap();
+    assert_eq!(parent.mode() & 0o777, 0o750, "the machine's users cannot write into the volume");
+    rig.delete(0);
+    rig.advance(SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn downward_api_volume_follows_labels_and_annotations() {
     let dir = TempDir::new();
     let fields = ["labels", "annotations"];
@@ -253,6 +275,11 @@ async fn downward_api_volume_follows_labels_and_annotations() {
         let text = std::fs::read_to_string(dir.join("pods/u1/volumes/v").join(field)).unwrap();
         assert!(text.contains("version=\"new\""), "{field}: {text}");
     }
+    // Without the privilege to mount, no volume is in memory.
+    let (volume, secret) = (dir.join("pods/u1/volumes/v"), dir.join("pods/u1/volumes/secret"));
+    let pod = serde_json::from_value(rig.pod.clone()).unwrap();
+    empty_dir::in_memory(&rig.agent.node, &pod, &secret).unwrap();
+    assert_eq!(dirs::is_mounted(&volume).unwrap(), dirs::is_mounted(&secret).unwrap());
     rig.delete(0);
     rig.advance(SECOND).await;
 }
