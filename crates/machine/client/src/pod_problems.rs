@@ -45,7 +45,10 @@ pub fn describe(pod: &Pod, events: &[Event]) -> Vec<String> {
     let mut events: Vec<&Event> = events.iter().filter(|it| is_relevant(it)).collect();
     events.sort_by_key(|event| Reverse(last_seen_ms(event)));
     let warnings = events.iter().take(MAX_WARNINGS);
-    lines.extend(warnings.map(|it| format!("{}: {}", it.reason.or_empty(), it.message.or_empty())));
+    lines.extend(
+        warnings
+            .map(|it| format!("{}: {}", it.reason.or_empty(), it.message.or_empty().trim_end())),
+    );
     lines
 }
 

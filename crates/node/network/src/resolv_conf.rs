@@ -95,13 +95,14 @@ impl ResolvConf {
 
 impl std::fmt::Display for ResolvConf {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if !self.searches.is_empty() {
+            writeln!(formatter, "search {}", self.searches.join(" "))?;
+        }
         for server in &self.servers {
             writeln!(formatter, "nameserver {server}")?;
         }
-        for (keyword, values) in [("search", &self.searches), ("options", &self.options)] {
-            if !values.is_empty() {
-                writeln!(formatter, "{keyword} {}", values.join(" "))?;
-            }
+        if !self.options.is_empty() {
+            writeln!(formatter, "options {}", self.options.join(" "))?;
         }
         Ok(())
     }
@@ -148,7 +149,7 @@ mod tests {
         let config = ResolvConf::parse(text);
         assert_eq!(
             config.to_string(),
-            "nameserver 192.0.2.1\nnameserver fe80::1%lo\nsearch corp.test lab.test\noptions edns0 ndots:3\n"
+            "search corp.test lab.test\nnameserver 192.0.2.1\nnameserver fe80::1%lo\noptions edns0 ndots:3\n"
         );
         assert_eq!(config.invalid_servers, ["192.0.2.3:5353"]);
         let addresses: Vec<_> = config.socket_addresses().map(|it| it.to_string()).collect();

@@ -12,6 +12,7 @@ pub mod fake;
 pub mod images;
 pub mod labels;
 mod logs;
+mod masked_paths;
 pub mod node_container;
 mod process_tree;
 pub mod registries;

@@ -13,8 +13,9 @@ use super::native_messages::{
     UpdateContainerRequest,
 };
 use super::records::ContainerRecord;
-use super::security::{DEFAULT_CAPABILITIES, MASKED_PATHS, READ_ONLY_PATHS};
+use super::security::{DEFAULT_CAPABILITIES, READ_ONLY_PATHS};
 use crate::defaults::Defaults;
+use crate::masked_paths::MASKED_PATHS;
 use crate::{Error, Result};
 
 /// The JSON for containerd's setting `base_runtime_spec`: its default spec, with our limit of open

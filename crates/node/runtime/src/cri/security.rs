@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::PathBuf;
-use std::sync::LazyLock;
 
 use super::Cri;
 use super::config_messages::{
@@ -11,6 +10,7 @@ use super::config_messages::{
     SecurityProfile,
 };
 use super::seccomp::ProfileFile;
+use crate::masked_paths::masked_paths;
 use crate::{ContainerSpec, Error, Result, Seccomp};
 
 /// The capabilities that Docker and containerd give by default.
@@ -32,20 +32,6 @@ pub(super) const DEFAULT_CAPABILITIES: [&str; 14] = [
 ];
 pub(super) const READ_ONLY_PATHS: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
-pub(super) const MASKED_PATHS: [&str; 12] = [
-    "/proc/acpi",
-    "/proc/asound",
-    "/proc/interrupts",
-    "/proc/kcore",
-    "/proc/keys",
-    "/proc/latency_stats",
-    "/proc/sched_debug",
-    "/proc/scsi",
-    "/proc/timer_list",
-    "/proc/timer_stats",
-    "/sys/devices/virtual/powercap",
-    "/sys/firmware",
-];
 /// How much of an image's `/etc/group` is read.
 const MAX_GROUP_FILE_BYTES: u64 = 4 << 20;
 
@@ -144,18 +130,6 @@ pub(super) fn selinux(parts: &[String]) -> Result<Option<SeLinuxOption>> {
         }
     }
     Ok((!parts.is_empty()).then_some(label))
-}
-
-fn masked_paths() -> Vec<String> {
-    // These counters are a side channel, like `/proc/interrupts`.
-    static THERMAL: LazyLock<Vec<String>> = LazyLock::new(|| {
-        let cpus = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
-        cpus.map(|cpu| cpu.path().join("thermal_throttle"))
-            .filter(|path| path.exists())
-            .map(|path| path.display().to_string())
-            .collect()
-    });
-    MASKED_PATHS.map(String::from).into_iter().chain(THERMAL.iter().cloned()).collect()
 }
 
 /// Sets `user[:group]`, where each part is a number or a name.
