@@ -1,10 +1,25 @@
-# Runs kube-apiserver with three members of etcd on loopback, for comparisons. PEER_BIN names the folder with both programs.
-# Sourced after env.sh, not run.
+# Kubernetes' own programs, for comparisons: the kubelet and kube-proxy, and kube-apiserver with three members of etcd on loopback.
+# PEER_BIN names the folder with the last two. Sourced after env.sh, not run.
 # shellcheck shell=bash
 
 # Below the NodePorts, and below the ports that the kernel gives to outgoing connections.
 KUBERNETES_PORT=26443 ETCD_CLIENT_PORTS=(26451 26452 26453) ETCD_PEER_PORTS=(26461 26462 26463)
 kubernetes_pids=()
+
+# Sets KONTIKI_KUBERNETES to a folder with conda-forge's kubelet and kube-proxy, unless it already names one.
+need_kubernetes_node() {
+    [ -z "${KONTIKI_KUBERNETES:-}" ] || return 0
+    local version=1.34.3 folder
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/kubernetes-node-$version
+    if [ ! -e "$folder/complete" ]; then
+        command -v micromamba >/dev/null || die "install micromamba, or set KONTIKI_KUBERNETES to a folder with kubelet and kube-proxy"
+        say "installing Kubernetes' node programs $version"
+        rm -rf "$folder"
+        micromamba create -q -y -p "$folder" -c conda-forge --no-deps "kubernetes-node=$version"
+        touch "$folder/complete"
+    fi
+    export KONTIKI_KUBERNETES=$folder/bin
+}
 
 # Keeps the data and logs in a folder, and writes the file `kubeconfig` there.
 start_kubernetes() {

@@ -84,6 +84,12 @@ impl ApiServer {
         Ok(authenticated(user))
     }
 
+    /// Identifies the user of a certificate that was presented to a node. This replica has not
+    /// verified its signature, so the certificate stays out of the metrics.
+    pub fn review_certificate(&self, cert: &ClientCert) -> Result<User, Status> {
+        self.user_of_checked_cert(cert).map(authenticated)
+    }
+
     /// Like `authenticate`, but before rejecting a token that this cluster has issued, it catches
     /// up and tries again: its account or the pod that it is bound to may be missing because this
     /// replica lags. Likewise, it fetches an OIDC provider's keys again before rejecting a
@@ -119,8 +125,13 @@ impl ApiServer {
         listed
             .or_else(|| self.user_of_service_account_token(token, audiences))
             .or_else(|| {
-                let user = self.options().oidc.verify(token, self.now_unix_ms())?;
-                self.with_api_audiences(user.ok()?, audiences)
+                let user = self.options().oidc.verify(token, self.now_unix_ms())?.ok()?;
+                // An OIDC provider may have the URL of `service-account-issuer`. It must not admit
+                // a token that was just refused, for example because its pod is deleted.
+                if self.is_issued_by_cluster(token) {
+                    return None;
+                }
+                self.with_api_audiences(user, audiences)
             })
             .map(|(user, audiences)| (authenticated(user), audiences))
     }

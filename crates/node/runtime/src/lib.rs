@@ -12,6 +12,7 @@ pub mod fake;
 pub mod images;
 pub mod labels;
 mod logs;
+mod masked_paths;
 pub mod node_container;
 mod process_tree;
 pub mod registries;
@@ -27,6 +28,7 @@ use bytes::Bytes;
 pub use capabilities::Capabilities;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+pub use logs::rotated_path;
 pub use sandbox::{IdRange, PortMapping, SandboxNetwork, SandboxSpec};
 pub use streams::{AttachSpec, ExecSpec, Input, Output, Resize, Session, Size, Streams};
 pub use types::{
