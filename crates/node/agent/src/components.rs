@@ -115,6 +115,8 @@ impl Components {
         let device_plugins = Arc::new(DevicePlugins::new(&node, &kubelet_dir));
         let csi = Arc::new(CsiDrivers::below(kubelet_dir));
         let is_shutting_down = watch::Sender::new(false);
+        let may_support_strict_groups = runtime.capabilities().may_support_strict_groups;
+        let strict_groups = watch::Sender::new((!may_support_strict_groups).then_some(false));
         let events = Arc::new(EventRecorder::new(
             node.name.clone(),
             Arc::clone(&node.clock),
@@ -126,6 +128,7 @@ impl Components {
             Arc::clone(&cache),
             Arc::clone(&pressure),
             is_shutting_down.subscribe(),
+            strict_groups.subscribe(),
         ));
         let network = Arc::new(NetworkManager::new(
             Arc::clone(&node),
@@ -151,7 +154,7 @@ impl Components {
         });
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
-            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, traffic, network, is_shutting_down, kubelet_port;
+            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, traffic, network, is_shutting_down, kubelet_port, strict_groups;
             reachability: watch::Sender::new(None), assignments_stall: watch::Sender::new(None)
         });
         let workers = Arc::new(wire! {

@@ -58,6 +58,8 @@ pub struct StatusReporter {
     pub is_shutting_down: watch::Sender<bool>,
     /// The open kubelet port; 0 if there is none.
     pub kubelet_port: watch::Sender<u16>,
+    /// Whether the runtime supports `supplementalGroupsPolicy: Strict`; `None` until that is known.
+    pub strict_groups: watch::Sender<Option<bool>>,
     pub reachability: watch::Sender<Option<Reachability>>,
     pub assignments_stall: watch::Sender<Option<String>>,
 }
@@ -74,6 +76,9 @@ impl StatusReporter {
             Ok(Err(error)) => down(error.to_string()),
             Err(_) => down("it did not respond in time".to_owned()),
         };
+        if !is_runtime_down {
+            self.strict_groups.send_replace(Some(info.strict_groups));
+        }
         self.pressure.set_engine_dir(&info.root_dir);
         let images = match images {
             Some(images) => images,
@@ -194,7 +199,7 @@ impl StatusReporter {
         addresses.push(json!({ "type": "Hostname", "address": self.node.name }));
         let or_default =
             |text: &str, other: &str| if text.is_empty() { other } else { text }.to_owned();
-        health.devices.added_to(json!({
+        let mut status = json!({
             "capacity": resources(&self.node.capacity),
             "allocatable": resources(&self.node.allocatable),
             "addresses": addresses,
@@ -216,7 +221,11 @@ impl StatusReporter {
             "images": health.images.iter().map(image).collect::<Vec<_>>(),
             "runtimeHandlers": runtime_handlers(&health.info),
             "volumesInUse": health.volumes_in_use,
-        }))
+        });
+        if let Some(features) = features(*self.strict_groups.borrow()) {
+            status["features"] = features;
+        }
+        health.devices.added_to(status)
     }
 }
 
@@ -302,6 +311,12 @@ fn runtime_handlers(info: &Info) -> Vec<Value> {
     info.runtimes.iter().map(handler).collect()
 }
 
+/// The Node's `status.features`. The server removes the stored ones for an empty object, and keeps
+/// them for `None`, which means that the runtime has not answered yet.
+fn features(strict_groups: Option<bool>) -> Option<Value> {
+    Some(if strict_groups? { json!({"supplementalGroupsPolicy": true}) } else { json!({}) })
+}
+
 /// Conditions; the server keeps the transition times of those that did not change.
 fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -> Value {
     let now = rfc3339(now_ms);
@@ -373,6 +388,13 @@ mod tests {
         };
         let expected = [handler("", true), handler("runc", true), handler("runsc", false)];
         assert_eq!(runtime_handlers(&info), expected);
+    }
+
+    #[test]
+    fn features_are_reported_once_they_are_known() {
+        assert_eq!(features(Some(true)), Some(json!({"supplementalGroupsPolicy": true})));
+        assert_eq!(features(Some(false)), Some(json!({})));
+        assert_eq!(features(None), None);
     }
 
     #[test]

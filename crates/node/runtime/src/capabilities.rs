@@ -16,6 +16,9 @@ pub struct Capabilities {
     pub start_error_reason: &'static str,
     /// Lower memory limits are raised to this.
     pub min_memory_bytes: i64,
+    /// Whether any version of the runtime supports `supplementalGroupsPolicy: Strict`.
+    /// `Info::strict_groups` says whether the running one does.
+    pub may_support_strict_groups: bool,
 }
 
 impl Capabilities {
@@ -26,6 +29,7 @@ impl Capabilities {
         removes_containers_with_sandbox: false,
         start_error_reason: "ContainerCannotRun",
         min_memory_bytes: 6 << 20,
+        may_support_strict_groups: false,
     };
     pub const CONTAINERD: Self = Self {
         name: "containerd",
@@ -34,6 +38,7 @@ impl Capabilities {
         removes_containers_with_sandbox: true,
         start_error_reason: "StartError",
         min_memory_bytes: 0,
+        may_support_strict_groups: true,
     };
 }
 

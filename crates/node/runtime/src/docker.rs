@@ -193,6 +193,10 @@ impl Runtime for Docker {
 
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>> {
         async move {
+            if spec.strict_groups {
+                let reason = "Docker does not support supplementalGroupsPolicy: Strict";
+                return Err(Error::Refused(reason.into()));
+            }
             let options = CreateContainerOptions {
                 name: Some(spec.name.clone()),
                 ..CreateContainerOptions::default()

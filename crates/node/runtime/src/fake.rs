@@ -29,8 +29,8 @@ use self::images::Images;
 use self::sandboxes::Sandboxes;
 use crate::images::PAUSE_IMAGE;
 use crate::types::{
-    Container, ContainerResources, ContainerSpec, ContainerState, Credentials, Disk, Event,
-    EventKind, ExecResult, Image, Info, LogOptions, Stats, Summary,
+    Container, ContainerResources, ContainerSpec, ContainerState, ContainerUser, Credentials, Disk,
+    Event, EventKind, ExecResult, Image, Info, LogOptions, Stats, Summary,
 };
 use crate::{
     Archive, AttachSpec, Capabilities, Error, ExecSpec, Fill, Result, Runtime, SandboxNetwork,
@@ -83,6 +83,8 @@ struct State {
     starts_fail: bool,
     recursive_read_only: BTreeSet<String>,
     user_namespaces: BTreeSet<String>,
+    strict_groups: bool,
+    user: Option<ContainerUser>,
     exec_code: i32,
     memory_bytes: u64,
     calls: Calls,
@@ -214,6 +216,16 @@ impl Fake {
         self.0.state.lock().user_namespaces = runtimes.collect();
     }
 
+    /// Sets whether `supplementalGroupsPolicy: Strict` is reported as supported.
+    pub fn set_strict_groups(&self, is_supported: bool) {
+        self.0.state.lock().strict_groups = is_supported;
+    }
+
+    /// Sets the user that is reported for containers that are created from now on.
+    pub fn set_user(&self, user: ContainerUser) {
+        self.0.state.lock().user = Some(user);
+    }
+
     pub fn set_capabilities(&self, capabilities: Capabilities) {
         self.0.state.lock().capabilities = capabilities;
     }
@@ -299,6 +311,7 @@ impl Fake {
                 created_ms,
                 resources,
                 log_path: "/dev/null".into(),
+                user: state.user.clone(),
             };
             state.calls.push(format!("create {}", spec.name));
             state.containers.insert(id.clone(), container);
@@ -357,6 +370,7 @@ impl Runtime for Fake {
                 runtimes: supported.iter().cloned().chain([String::new()]).collect(),
                 recursive_read_only: supported,
                 user_namespaces: state.user_namespaces.clone(),
+                strict_groups: state.strict_groups,
                 ..Info::default()
             })
         })

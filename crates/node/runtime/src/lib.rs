@@ -32,9 +32,9 @@ pub use logs::rotated_path;
 pub use sandbox::{IdRange, PortMapping, SandboxNetwork, SandboxSpec};
 pub use streams::{AttachSpec, ExecSpec, Input, Output, Resize, Session, Size, Streams};
 pub use types::{
-    Container, ContainerResources, ContainerSpec, ContainerState, Credentials, Device, Disk, Event,
-    EventKind, ExecResult, Fill, Image, ImageMount, Info, LogOptions, Mount, Namespace,
-    RecursiveReadOnly, Seccomp, Stats, Summary, Throttling,
+    Container, ContainerResources, ContainerSpec, ContainerState, ContainerUser, Credentials,
+    Device, Disk, Event, EventKind, ExecResult, Fill, Image, ImageMount, Info, LogOptions, Mount,
+    Namespace, RecursiveReadOnly, Seccomp, Stats, Summary, Throttling,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -110,6 +110,9 @@ pub struct ContainerSpec {
     /// `uid[:gid]`.
     pub user: Option<String>,
     pub groups: Vec<String>,
+    /// Whether the user's groups in the image's `/etc/group` are left out
+    /// (`supplementalGroupsPolicy: Strict`). A runtime that cannot do that refuses the container.
+    pub strict_groups: bool,
     pub stdin: bool,
     /// Whether standard input is closed when the first attached client detaches.
     pub stdin_once: bool,
@@ -214,6 +217,16 @@ pub struct Container {
     pub resources: ContainerResources,
     /// The file on this machine with its output, in the runtime's format; empty before its start.
     pub log_path: String,
+    /// `None` if the runtime does not report it.
+    pub user: Option<ContainerUser>,
+}
+
+/// The identity with which the first process of a container starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerUser {
+    pub uid: i64,
+    pub gid: i64,
+    pub supplemental_groups: Vec<i64>,
 }
 
 /// An entry of the container list.
@@ -257,6 +270,8 @@ pub struct Info {
     pub recursive_read_only: BTreeSet<String>,
     /// The OCI runtimes that can give a sandbox a user namespace.
     pub user_namespaces: BTreeSet<String>,
+    /// Whether the runtime supports [`ContainerSpec::strict_groups`].
+    pub strict_groups: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

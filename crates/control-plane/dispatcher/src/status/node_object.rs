@@ -178,6 +178,9 @@ fn merged_status(old: &Value, sent: &Value, now: &str) -> Value {
             merged.remove(list);
         }
     }
+    if merged.get("features") == Some(&json!({})) {
+        merged.remove("features");
+    }
     let sent = sent.get("conditions").cloned().unwrap_or_default();
     let mut conditions = merged_conditions(&old["conditions"], sent);
     for condition in &mut conditions {
@@ -364,6 +367,14 @@ mod tests {
         let sent = json!({"images": [], "runtimeHandlers": [], "volumesInUse": []});
         let now = merged_status(&old, &sent, "t2");
         assert_eq!(now, json!({"conditions": []}));
+    }
+
+    #[test]
+    fn features_stay_until_the_agent_clears_them() {
+        let sent = json!({"features": {"supplementalGroupsPolicy": true}});
+        let old = merged_status(&Value::Null, &sent, "t1");
+        assert_eq!(merged_status(&old, &json!({}), "t2")["features"], sent["features"]);
+        assert_eq!(merged_status(&old, &json!({"features": {}}), "t2").get("features"), None);
     }
 
     #[test]

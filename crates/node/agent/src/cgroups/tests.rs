@@ -110,6 +110,7 @@ impl Node {
             created_ms: 1,
             resources: ContainerResources::default(),
             log_path: String::new(),
+            user: None,
         };
         self.cgroups.observe(pod, &sandbox);
     }

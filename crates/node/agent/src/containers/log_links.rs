@@ -184,6 +184,7 @@ mod tests {
             created_ms: 1,
             resources: ContainerResources::default(),
             log_path: log.to_string_lossy().into_owned(),
+            user: None,
         }
     }
 

@@ -25,6 +25,7 @@ pub fn apply(
     spec.user = user(pod, &own, &pod_level, image, &container.name)?;
     let groups = pod_level.supplemental_groups.iter().flatten().chain(&pod_level.fs_group);
     spec.groups = groups.map(ToString::to_string).collect();
+    spec.strict_groups = has_strict_groups(pod);
     spec.privileged = own.privileged == Some(true);
     (spec.cap_add, spec.cap_drop) = capabilities::resolve(container);
     spec.read_only_root = own.read_only_root_filesystem == Some(true);
@@ -93,6 +94,11 @@ pub fn has_privileged_container(pod: &Pod) -> bool {
         .chain(ephemeral.map(|it| &it.security_context))
         .flatten()
         .any(|context| context.privileged == Some(true))
+}
+
+pub fn has_strict_groups(pod: &Pod) -> bool {
+    let context = pod.spec().security_context.as_ref();
+    context.and_then(|it| it.supplemental_groups_policy.as_deref()) == Some("Strict")
 }
 
 pub fn needs_apparmor(pod: &Pod) -> bool {

@@ -95,6 +95,8 @@ pub struct PodAdmitter {
     cache: Arc<ObjectCache>,
     pressure: Arc<NodePressure>,
     is_shutting_down: watch::Receiver<bool>,
+    /// Whether the runtime supports `supplementalGroupsPolicy: Strict`; `None` until that is known.
+    strict_groups: watch::Receiver<Option<bool>>,
     /// By pod uid.
     allocated: Mutex<BTreeMap<String, AllocatedResources>>,
     released: Notify,
@@ -115,12 +117,14 @@ impl PodAdmitter {
         cache: Arc<ObjectCache>,
         pressure: Arc<NodePressure>,
         is_shutting_down: watch::Receiver<bool>,
+        strict_groups: watch::Receiver<Option<bool>>,
     ) -> Self {
         Self {
             node,
             cache,
             pressure,
             is_shutting_down,
+            strict_groups,
             allocated: Mutex::default(),
             released: Notify::new(),
         }
@@ -244,8 +248,9 @@ impl PodAdmitter {
             let message = "Failed to admit pod as the OS field doesn't match node OS";
             return Err(Rejection::new("PodOSNotSupported", message));
         }
-        let policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
-        if policy == Some("Strict") {
+        // A rejection is final, so a runtime that has not answered yet causes none. If it turns out
+        // to lack the feature, it refuses to create the containers.
+        if security::has_strict_groups(pod) && *self.strict_groups.borrow() == Some(false) {
             let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
             return Err(Rejection::new("SupplementalGroupsPolicyNotSupported", message));
         }
@@ -382,9 +387,14 @@ fn forbidden_sysctl(pod: &Pod, sysctl: &Sysctl, allowed: &[String]) -> Option<St
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::clock::ManualClock;
+    use kontiki_network::hollow::Hollow;
+    use kontiki_runtime::Capabilities;
+    use kontiki_runtime::fake::{Fake, exit_if_once};
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::testing;
 
     fn pod(uid: &str, spec: &Value) -> Pod {
         serde_json::from_value(json!({"metadata": {"name": uid, "uid": uid}, "spec": spec}))
@@ -399,7 +409,7 @@ mod tests {
 
     #[test]
     fn admission_tracks_resources_and_host_ports() {
-        let agent = crate::testing::agent_in(None);
+        let agent = testing::agent_in(None);
         let admitter = &agent.workers.admitter;
         let admit = |uid: &str, spec: Value| admitter.admit(&pod(uid, &spec));
         admit("a", spec_with("1500m", Some(80))).unwrap();
@@ -422,7 +432,7 @@ mod tests {
 
     #[test]
     fn critical_pod_waits_only_for_resources_it_needs() {
-        let agent = crate::testing::agent_in(None);
+        let agent = testing::agent_in(None);
         let admitter = &agent.workers.admitter;
         admitter.admit(&pod("a", &spec_with("1", Some(80)))).unwrap();
         admitter.mark_evicted("a");
@@ -442,12 +452,12 @@ mod tests {
 
     #[test]
     fn admission_checks_node_affinity_and_taints() {
-        let agent = crate::testing::agent_in(None);
+        let agent = testing::agent_in(None);
         let own = json!({
             "metadata": {"labels": {"disk": "ssd"}},
             "spec": {"taints": [{"key": "k", "effect": "NoExecute"}]},
         });
-        let change = crate::testing::change(OWN_NODE_RESOURCE, "", &agent.node.name, "", &own);
+        let change = testing::change(OWN_NODE_RESOURCE, "", &agent.node.name, "", &own);
         agent.cache.apply(false, vec![change]);
         let pod = |disk: &str, tolerations: Value| {
             let selector = json!({"disk": disk});
@@ -465,6 +475,39 @@ mod tests {
         let from_file = [("kubernetes.io/config.source".into(), "file".into())];
         intolerant.metadata.annotations = Some(from_file.into());
         assert_eq!(reason(&intolerant), None, "static pods ignore taints");
+    }
+
+    fn groups_pod(policy: &str) -> Pod {
+        let context = json!({"supplementalGroupsPolicy": policy});
+        pod("p", &json!({"containers": [], "securityContext": context}))
+    }
+
+    #[test]
+    fn docker_rejects_strict_groups_without_being_asked() {
+        let agent = testing::agent_in(None);
+        let rejection = agent.workers.admitter.admit(&groups_pod("Strict")).unwrap_err();
+        assert_eq!(rejection.reason, "SupplementalGroupsPolicyNotSupported");
+        agent.workers.admitter.admit(&groups_pod("Merge")).unwrap();
+    }
+
+    #[tokio::test]
+    async fn containerd_rejects_strict_groups_only_once_it_is_known_to_lack_them() {
+        for is_supported in [true, false] {
+            let fake = Fake::new(ManualClock::new(0), exit_if_once);
+            fake.set_capabilities(Capabilities::CONTAINERD);
+            fake.set_strict_groups(is_supported);
+            let agent = testing::components(testing::default_node_info(), &fake, Hollow::default());
+            let admitter = &agent.workers.admitter;
+            for (is_down, admits) in [(true, true), (false, is_supported), (true, is_supported)] {
+                fake.set_unreachable(is_down);
+                agent.status.initial_health().await;
+                assert_eq!(admitter.admit(&groups_pod("Strict")).is_ok(), admits);
+            }
+            let mut running = groups_pod("Strict");
+            let status = json!({"startTime": "2025-01-01T00:00:00Z"});
+            running.status = serde_json::from_value(status).unwrap();
+            admitter.admit(&running).unwrap();
+        }
     }
 
     #[test]

@@ -306,6 +306,15 @@ pub(super) struct LinuxContainerSecurityContext {
     pub seccomp: Option<SecurityProfile>,
     #[prost(message, optional, tag = "16")]
     pub apparmor: Option<SecurityProfile>,
+    #[prost(enumeration = "SupplementalGroupsPolicy", tag = "17")]
+    pub supplemental_groups_policy: i32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub(super) enum SupplementalGroupsPolicy {
+    Merge = 0,
+    Strict = 1,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

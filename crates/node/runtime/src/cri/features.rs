@@ -40,6 +40,8 @@ pub(super) struct Features {
     pub config: PluginConfig,
     /// Empty before containerd 2.0.
     handlers: Vec<RuntimeHandler>,
+    /// False before containerd 2.0.
+    pub strict_groups: bool,
 }
 
 impl Features {
@@ -73,7 +75,8 @@ impl Cri {
         let config = serde_json::from_str(config).map_err(|error| {
             Error::Refused(format!("failed to read containerd's configuration: {error}"))
         })?;
-        Ok(Features { config, handlers: status.runtime_handlers })
+        let strict_groups = status.features.is_some_and(|it| it.supplemental_groups_policy);
+        Ok(Features { config, handlers: status.runtime_handlers, strict_groups })
     }
 
     /// The version, such as `2.1.9`. An unsupported runtime is an error.
@@ -104,6 +107,7 @@ impl Cri {
             runtimes: handlers.chain([String::new()]).collect(),
             recursive_read_only: features.recursive_read_only(),
             user_namespaces: features.user_namespaces(),
+            strict_groups: features.strict_groups,
         })
     }
 

@@ -13,7 +13,7 @@ use super::native_messages::{GET_PROCESS, GetProcessResponse, ProcessId, Process
 use super::records::{self, ContainerRecord, SandboxRecord};
 use super::{CALL_TIMEOUT, Cri, if_found};
 use crate::images::PAUSE_IMAGE;
-use crate::{Container, ContainerResources, ContainerState, Error, Result, Summary};
+use crate::{Container, ContainerResources, ContainerState, ContainerUser, Error, Result, Summary};
 
 /// The exit code of a process whose end containerd has not seen.
 const UNKNOWN_EXIT_CODE: i32 = 255;
@@ -211,6 +211,11 @@ fn container(status: ContainerStatus) -> Container {
             memory_bytes: limit(resources.memory_limit_in_bytes),
         },
         log_path: if started_ms == 0 { String::new() } else { status.log_path },
+        user: status.user.and_then(|it| it.linux).map(|it| ContainerUser {
+            uid: it.uid,
+            gid: it.gid,
+            supplemental_groups: it.supplemental_groups,
+        }),
     }
 }
 
@@ -239,6 +244,7 @@ fn sandbox(status: PodSandboxStatus) -> Container {
         created_ms,
         resources: ContainerResources::default(),
         log_path: String::new(),
+        user: None,
     }
 }
 

@@ -55,6 +55,14 @@ pub(super) struct StatusResponse {
     pub info: BTreeMap<String, String>,
     #[prost(message, repeated, tag = "3")]
     pub runtime_handlers: Vec<RuntimeHandler>,
+    #[prost(message, optional, tag = "4")]
+    pub features: Option<RuntimeFeatures>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct RuntimeFeatures {
+    #[prost(bool, tag = "1")]
+    pub supplemental_groups_policy: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -283,6 +291,24 @@ pub(super) struct ContainerStatus {
     pub log_path: String,
     #[prost(message, optional, tag = "16")]
     pub resources: Option<ContainerResources>,
+    #[prost(message, optional, tag = "18")]
+    pub user: Option<ContainerUser>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ContainerUser {
+    #[prost(message, optional, tag = "1")]
+    pub linux: Option<LinuxContainerUser>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct LinuxContainerUser {
+    #[prost(int64, tag = "1")]
+    pub uid: i64,
+    #[prost(int64, tag = "2")]
+    pub gid: i64,
+    #[prost(int64, repeated, tag = "3")]
+    pub supplemental_groups: Vec<i64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::Cri;
 use super::config_messages::{
     Capability, Int64Value, LinuxContainerSecurityContext, ProfileType, SeLinuxOption,
-    SecurityProfile,
+    SecurityProfile, SupplementalGroupsPolicy,
 };
 use super::seccomp::ProfileFile;
 use crate::masked_paths::masked_paths;
@@ -70,6 +70,9 @@ impl Cri {
         if !spec.privileged && !spec.unmasked_proc {
             context.masked_paths = masked_paths();
             context.readonly_paths = READ_ONLY_PATHS.map(String::from).into();
+        }
+        if spec.strict_groups {
+            context.set_supplemental_groups_policy(SupplementalGroupsPolicy::Strict);
         }
         if let Some(user) = &spec.user {
             set_user(&mut context, user);

@@ -70,6 +70,7 @@ pub fn container(found: ContainerInspectResponse) -> Container {
         created_ms,
         resources: found.host_config.map(resources).unwrap_or_default(),
         log_path: found.log_path.unwrap_or_default(),
+        user: None,
     }
 }
 
@@ -230,6 +231,7 @@ pub fn info(found: SystemInfo) -> Info {
         kernel_version: found.kernel_version.unwrap_or_default(),
         // The engine maps users for all of its containers or for none.
         user_namespaces: BTreeSet::new(),
+        strict_groups: false,
     }
 }
 

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use kontiki_runtime::{
-    ContainerSpec, ContainerState, Device, Error, IdRange, Mount, Namespace, PortMapping,
-    RecursiveReadOnly, Runtime as _, SandboxSpec, Seccomp,
+    ContainerSpec, ContainerState, Device, Error, IdRange, LogOptions, Mount, Namespace,
+    PortMapping, RecursiveReadOnly, Runtime as _, SandboxSpec, Seccomp,
 };
 use serde_json::json;
 
@@ -81,6 +81,37 @@ async fn users_and_confinement_take_effect() {
         (|it| it.unmasked_proc = true, "grep -cE ' /proc/(sys|keys) ' /proc/mounts", "0"),
     ];
     check(&node, &sandbox, cases).await;
+}
+
+#[tokio::test]
+async fn strict_groups_leave_out_the_images_groups_and_the_user_is_reported() {
+    let node = Node::start().await;
+    let sandbox = node.sandbox(&pod("web")).await;
+    let spec = |name: &str, strict_groups: bool| ContainerSpec {
+        user: Some("1000".into()),
+        groups: words("7"),
+        strict_groups,
+        ..container(&sandbox, name, "id -G; exec sleep 600")
+    };
+    let info = node.cri.info().await.unwrap();
+    assert_eq!(info.strict_groups, !info.version.starts_with("containerd://1."), "{info:?}");
+    if !info.strict_groups {
+        let result = node.cri.create(&spec("strict", true)).await;
+        assert!(matches!(&result, Err(Error::Refused(it)) if it.contains("Strict")), "{result:?}");
+        return;
+    }
+    for (spec, printed, groups) in [
+        (spec("merge", false), "1001 7 29\n", vec![7, 29, 1001]),
+        (spec("strict", true), "1001 7\n", vec![7, 1001]),
+    ] {
+        let id = node.run(&spec).await;
+        node.wait_for_log(&id, "\n").await;
+        assert_eq!(node.log(&id, &LogOptions::default()).await, printed);
+        assert_eq!(node.sh(&id, "id -G").await, printed);
+        let mut user = node.cri.inspect(&id).await.unwrap().user.unwrap();
+        user.supplemental_groups.sort_unstable();
+        assert_eq!((user.uid, user.gid, user.supplemental_groups), (1000, 1001, groups));
+    }
 }
 
 #[tokio::test]

@@ -107,6 +107,7 @@ impl Attempt {
             created_ms: self.created_ms,
             resources: ContainerResources::default(),
             log_path: String::new(),
+            user: None,
         }
     }
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
-    ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodCondition, PodIP, PodStatus,
+    ContainerStateWaiting, ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, Pod,
+    PodCondition, PodIP, PodStatus,
 };
 use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
@@ -227,13 +228,17 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         running.is_some_and(|found| desired_resources(inputs.pod, found, inputs.state).is_some());
     let reported = before.filter(|_| is_resizing_container).and_then(|it| it.resources.clone());
     let allocated = newest.map(|_| spec.resources.clone().unwrap_or_default());
+    let container_id = newest.map(|found| status_id(inputs, found));
+    // A container that the runtime no longer has, or cannot be asked about, keeps its user.
+    let reported_user = || before.filter(|it| it.container_id == container_id)?.user.clone();
     ContainerStatus {
+        user: newest.and_then(user).or_else(reported_user),
         allocated_resources: allocated.as_ref().and_then(|it| it.requests.clone()),
         resources: reported.or(allocated),
         name: spec.name.clone(),
         image: spec.image.clone().unwrap_or_default(),
         image_id: newest.map_or_else(String::new, |found| found.reported_image_id().to_owned()),
-        container_id: newest.map(|found| status_id(inputs, found)),
+        container_id,
         ready,
         started: Some(running.is_some_and(|found| is_started(spec, found, inputs.state))),
         restart_count: attempts.max(before.map_or(0, |before| before.restart_count)),
@@ -245,6 +250,14 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         ),
         ..ContainerStatus::default()
     }
+}
+
+fn user(found: &Container) -> Option<ContainerUser> {
+    let user = found.user.as_ref()?;
+    let groups = &user.supplemental_groups;
+    let supplemental_groups = (!groups.is_empty()).then(|| groups.clone());
+    let linux = LinuxContainerUser { uid: user.uid, gid: user.gid, supplemental_groups };
+    Some(ContainerUser { linux: Some(linux) })
 }
 
 /// Whether a status shows an exit after which the container's restart policy does not restart it.

@@ -33,6 +33,7 @@ fn instance(name: &str, attempt: u32, created_ms: u64, state: ContainerState) ->
         created_ms,
         resources: container_resources::compute(&Pod::default(), &Spec::default()).unwrap(),
         log_path: String::new(),
+        user: None,
     }
 }
 

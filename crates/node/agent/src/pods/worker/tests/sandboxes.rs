@@ -1,5 +1,6 @@
 //! Sandboxes, on a runtime like Docker and on one like containerd.
 
+use kontiki_runtime::ContainerUser;
 use kontiki_runtime::labels::kubernetes;
 
 use super::*;
@@ -63,6 +64,25 @@ async fn id_scheme_and_minimum_memory_depend_on_the_runtime() {
         assert_eq!(main.resources.memory_bytes, Some(memory));
         assert_eq!((rig.count("start kontiki_main"), rig.count("update")), (1, 0));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn strict_groups_reach_the_runtime_and_the_status_keeps_the_reported_user() {
+    let mut pod = pod_of("Never", &[], &["main"]);
+    pod["spec"]["securityContext"] = json!({"supplementalGroupsPolicy": "Strict"});
+    let mut rig = Rig::on(Capabilities::CONTAINERD, pod, None).await;
+    rig.fake.set_user(ContainerUser { uid: 1, gid: 2, supplemental_groups: vec![2, 3] });
+    rig.advance(SECOND).await;
+    assert!(rig.fake.spec("kontiki_main").unwrap().strict_groups);
+    let expected = json!({"linux": {"uid": 1, "gid": 2, "supplementalGroups": [2, 3]}});
+    assert_eq!(json!(rig.container_status(0).user), expected);
+    rig.stop_agent(true);
+    rig.fake.finish("kontiki_main", 0);
+    rig.fake.prune();
+    rig.start_agent().await;
+    let status = rig.container_status(0);
+    assert!(status.state.unwrap().terminated.is_some());
+    assert_eq!(json!(status.user), expected);
 }
 
 #[tokio::test(start_paused = true)]
