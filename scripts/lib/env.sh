@@ -55,6 +55,10 @@ private_node_dirs() {
     local dir log
     # A test reads dpkg.log through its node.
     log=$(cat /var/log/dpkg.log)
+    # The last agent outside of this namespace removes these if they are empty, which would detach the mounts.
+    for dir in /opt/cni /run/kontiki /var/lib/kubelet; do
+        install -D -m 644 /dev/null "$dir/.kept-for-tests"
+    done
     for dir in /etc/cni /opt/cni /run/kontiki /run/netns /var/lib/kubelet /var/log; do
         mkdir -p "$dir"
         mount -t tmpfs -o mode=755 private "$dir"
