@@ -61,6 +61,8 @@ private_node_dirs() {
     done
     for dir in /etc/cni /opt/cni /run/kontiki /run/netns /var/lib/kubelet /var/log; do
         mkdir -p "$dir"
+        # containerd would go by the propagation of a hidden mount.
+        ! mountpoint --quiet "$dir" || umount --lazy "$dir"
         mount -t tmpfs -o mode=755 private "$dir"
     done
     echo "$log" >/var/log/dpkg.log
