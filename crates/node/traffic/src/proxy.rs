@@ -24,10 +24,11 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use self::config::ProxyConfig;
 use self::ports::WantedPorts;
+use self::standby::Reason;
 use self::workers::Workers;
 use crate::directory::Directory;
 use crate::protocol::{IngressStatus, PortStatus};
-use crate::socket::{Socket, SocketKey, SpareSockets};
+use crate::socket::{Protocol, Socket, SocketKey, SpareSockets};
 use crate::state::{Changed, Kind, State};
 use crate::{AccessLog, IngressConfig, Options};
 
@@ -62,7 +63,7 @@ enum Loader {
 struct Port {
     socket: Socket,
     /// Ends when the process of another node has taken the socket.
-    offer: Option<AbortOnDropHandle<()>>,
+    offer: Option<(Reason, AbortOnDropHandle<()>)>,
     _stop: DropGuard,
 }
 
@@ -185,22 +186,33 @@ impl ProxyServer {
 
     /// Offers the open ports to the other nodes of this machine, or withdraws the offers. Closes
     /// the ports that have been taken.
-    pub fn offer_ports(&mut self, is_offering: bool) {
-        let is_taken = |port: &Port| port.offer.as_ref().is_some_and(|it| it.is_finished());
+    pub fn offer_ports(&mut self, is_orphan: bool) {
+        let lacks_http = self.http_port().is_some_and(Result::is_err);
+        let reason = is_orphan.then_some(Reason::NoAgent).or(lacks_http.then_some(Reason::Split));
+        let is_taken = |port: &Port| port.offer.as_ref().is_some_and(|(_, it)| it.is_finished());
         self.ports.retain(|_, port| !port.as_ref().is_ok_and(is_taken));
         for port in self.ports.values_mut().flatten() {
-            if !is_offering {
-                port.offer = None;
-            } else if port.offer.is_none() {
-                port.offer = standby::offer(&self.cluster_id, &port.socket);
+            port.offer.take_if(|(offered, _)| Some(*offered) != reason);
+            if let (None, Some(reason)) = (&port.offer, reason) {
+                let task = standby::offer(&self.cluster_id, &port.socket, reason);
+                port.offer = task.map(|task| (reason, task));
             }
         }
     }
 
+    /// The port for the HTTP listeners of Ingresses, if it should be open.
+    fn http_port(&self) -> Option<&io::Result<Port>> {
+        self.ports.get(&SocketKey::wildcard(Protocol::Tcp, self.options.as_ref()?.ports.http))
+    }
+
     /// Takes the offered sockets of the ports that are in use.
     pub async fn take_offered_ports(&self, spare: &mut SpareSockets) {
+        let has_http = self.http_port().is_some_and(Result::is_ok);
         for (key, _) in self.ports.iter().filter(|(_, port)| port.is_err()) {
-            spare.add(standby::take(&self.cluster_id, *key).await);
+            spare.add(standby::take(&self.cluster_id, *key, Reason::NoAgent).await);
+            if has_http {
+                spare.add(standby::take(&self.cluster_id, *key, Reason::Split).await);
+            }
         }
     }
 

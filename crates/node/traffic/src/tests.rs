@@ -323,6 +323,22 @@ async fn node_that_stands_by_takes_the_ports_of_a_process_without_an_agent() {
 }
 
 #[tokio::test]
+async fn node_with_the_http_port_gets_the_other_ports_of_its_machine() {
+    set_up().await;
+    let (first, mut second) = (TestNode::new("first"), TestNode::new("second"));
+    second.options.cluster_id.clone_from(&first.options.cluster_id);
+    let http = Socket::bind(SocketKey::wildcard(Protocol::Tcp, 80)).unwrap();
+    let mut loser = TestAgent::start(&first, Vec::new()).await;
+    loser.assign(web());
+    loser.wait_for(|report| ports(report).filter(|it| it.error.is_none()).count() == 1).await;
+
+    let mut winner = TestAgent::start(&second, vec![http]).await;
+    winner.assign(web());
+    winner.wait_for(is_listening).await;
+    loser.wait_for(|report| ports(report).filter(|it| it.error.is_some()).count() == 2).await;
+}
+
+#[tokio::test]
 async fn settings_turn_dns_and_the_proxy_off_and_on() {
     set_up().await;
     let node = TestNode::new("node");
