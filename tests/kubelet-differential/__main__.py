@@ -12,6 +12,7 @@ from pathlib import Path
 
 import access
 import cluster
+import costs
 import specs
 from api import Failure
 from cluster import NODES
@@ -31,6 +32,9 @@ def compare(options: argparse.Namespace, cases: list[specs.Case]) -> bool:
     for node in NODES:
         specs.create_namespace(api, node)
     cluster.join_kubelet(api)
+    if options.costs:
+        costs.report(api)
+        return True
     if not options.skip_access and not access.check(api):
         return False
     score = Score(HERE / "known.yaml", options.runtime)
@@ -46,6 +50,7 @@ def main() -> int:
     parser.add_argument("filter", nargs="?", default="", help="only pods whose names match this regular expression")
     parser.add_argument("--runtime", choices=("docker", "builtin"), default="docker", help="the agent's container runtime")
     parser.add_argument("--skip-access", action="store_true", help="do not check the kubelet's readiness, logs, exec and metrics")
+    parser.add_argument("--costs", action="store_true", help="measure the time, CPU and memory of pods on both nodes instead")
     parser.add_argument("--logs", type=Path, metavar="FOLDER", help="copy the logs of the cluster, the kubelet and the runtimes there")
     parser.add_argument("--verbose", action="store_true", help="also print the known differences, and those that resemble others")
     options = parser.parse_args()

@@ -34,7 +34,7 @@ def run(*command: object, stdin: str = "") -> str:
     return result.stdout
 
 
-def wait_for(condition: Callable[[], T | None], what: str, seconds: float = WAIT_SECONDS) -> T:
+def wait_for(condition: Callable[[], T | None], what: str, seconds: float = WAIT_SECONDS, interval: float = 0.4) -> T:
     """Returns the first true result. A `Failure` counts as false."""
     deadline, cause = time.monotonic() + seconds, ""
     while time.monotonic() < deadline:
@@ -43,7 +43,7 @@ def wait_for(condition: Callable[[], T | None], what: str, seconds: float = WAIT
                 return result
         except Failure as error:
             cause = f": {error}"
-        time.sleep(0.4)
+        time.sleep(interval)
     raise Failure(f"waited {seconds} s for {what}{cause}")
 
 

@@ -1,4 +1,4 @@
-"""Starts a cluster with one agent, and joins a stock kubelet to it as docs/nodes.md describes.
+"""Starts a cluster with one agent, and joins a stock kubelet to it as docs/kubelet.md describes.
 
 Everything runs in the namespaces that namespaces.sh has prepared, and ends with them. That includes a Docker Engine, because the
 machine's engine would not see the agent's mounts. The kubelet has further network and mount namespaces.
@@ -164,3 +164,8 @@ def join_kubelet(api: Api) -> None:
     network = {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "isGateway": True, "ipam": ipam}]}
     (KUBELET / "cni/10-pods.conflist").write_text(json.dumps(network))
     wait_for(lambda: is_ready(api.get(f"nodes/{node.name}")), "the kubelet's node to become ready")
+
+
+def route_to_kubelets_pods(api: Api) -> None:
+    cidr = api.get(f"nodes/{KUBELET_NODE.name}")["spec"]["podCIDR"]
+    run("ip", "route", "replace", cidr, "via", KUBELET_NODE.address)
