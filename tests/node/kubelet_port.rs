@@ -248,7 +248,7 @@ async fn node_registers_with_taints_roles_and_an_external_address() {
 
     cluster.process("node-1").stop().await.unwrap();
     kubectl.run(&["delete", "node", "node-1"]).await.unwrap();
-    cluster.restart_stopped();
+    cluster.start_node("node-1");
     assert_eq!(has_taint_and_role(&registered(EXTERNAL).await), (true, true));
 
     kubectl.run(&["taint", "node", "node-1", "dedicated-"]).await.unwrap();
