@@ -1,7 +1,7 @@
 """Behaviour that Kubernetes' conformance tests got since 1.21, shown on a running cluster: `scripts/scenarios` starts one.
 
 KUBECONFIG=... python3 tests/scenarios [WORD...] runs the scenarios whose names contain a word; all without one. They need
-the package `kubernetes`, kubectl, the sample's images on the nodes, and Docker where the nodes run.
+the package `kubernetes`, kubectl, and the sample's and busybox's images on the nodes.
 """
 
 import importlib

@@ -1,10 +1,20 @@
-"""Resources of running pods: changed in place, and held against what Docker Engine enforces."""
+"""Resources of running pods: changed in place, and compared with the limits of the containers' cgroups."""
 
 import json
 import re
-import subprocess
 
 from support import STRATEGIC, Space, condition, container, port, same, scenario, shell, until
+
+
+def idle(resources, name="c"):
+    """A container in which `cgroup_value` can run."""
+    return shell("exec /bin/busybox sleep 3600", name=name, resources=resources)
+
+
+def cgroup_value(space, name, v2_file, v1_file):
+    """The first word in a file of a container's cgroup. Only one of the two files exists."""
+    paths = (f"/sys/fs/cgroup/{it}" for it in (v2_file, v1_file))
+    return space.exec("p", "/bin/busybox", "cat", *paths, container=name, check=False).strip().partition(" ")[0]
 
 
 def resize(space, wanted):
@@ -14,7 +24,7 @@ def resize(space, wanted):
 
 
 def has_resources(space, wanted):
-    """Waits until the status of pod `p` tells these resources; then the engine has to hold them, without a restart."""
+    """Waits until the status of pod `p` tells these resources; then the cgroups must have them, without a restart."""
 
     def told():
         status = space.get("pods", "p")["status"]
@@ -23,14 +33,15 @@ def has_resources(space, wanted):
         return not is_pending and found == wanted and status["containerStatuses"]
 
     for status in until(f"the resources are {wanted}", told):
-        limits = wanted[status["name"]].get("limits", {})
-        inspect = ["docker", "inspect", status["containerID"].split("//")[1]]
-        enforced = json.loads(subprocess.run(inspect, capture_output=True, check=True).stdout)[0]["HostConfig"]
+        name = status["name"]
+        limits = wanted[name].get("limits", {})
         if "cpu" in limits:
             # In microseconds of 100 milliseconds; the kernel takes no less than one millisecond.
-            same(enforced["CpuQuota"], max(int(limits["cpu"].removesuffix("m")) * 100, 1000), "quota")
+            quota = max(int(limits["cpu"].removesuffix("m")) * 100, 1000)
+            same(cgroup_value(space, name, "cpu.max", "cpu/cpu.cfs_quota_us"), str(quota), "quota")
         if "memory" in limits:
-            same(enforced["Memory"], int(limits["memory"].removesuffix("Mi")) << 20, "memory")
+            n_bytes = int(limits["memory"].removesuffix("Mi")) << 20
+            same(cgroup_value(space, name, "memory.max", "memory/memory.limit_in_bytes"), str(n_bytes), "memory")
         same(status["restartCount"], 0, "restarts")
 
 
@@ -52,8 +63,7 @@ def resize_of_five_containers():
             "c4": {"requests": {"cpu": "15m", "memory": "20Mi"}},
             "c5": {"requests": {"cpu": "20m", "memory": "25Mi"}},
         }
-        ports = range(8081, 8086)
-        space.pod("p", *(container(name=it, resources=begin[it], env=port(n)) for it, n in zip(begin, ports, strict=True)))
+        space.pod("p", *(idle(resources, name) for name, resources in begin.items()))
         has_resources(space, begin)
         resize(space, end)
         has_resources(space, end)
@@ -65,7 +75,7 @@ def resize_with_equivalents_and_back():
     with Space() as space:
         much = {"c": {"requests": {"cpu": "2m"}, "limits": {"cpu": "10m"}}}
         little = {"c": {"requests": {"cpu": "1m"}, "limits": {"cpu": "5m"}}}
-        space.pod("p", container(resources=much["c"]))
+        space.pod("p", idle(much["c"]))
         for wanted in (little, much):
             resize(space, wanted)
             has_resources(space, wanted)
