@@ -50,24 +50,6 @@ claim_target_dir() {
     echo "$ROOT" >"$last"
 }
 
-# Gives this mount namespace its own copy of the directories that all agents of a machine share.
-private_node_dirs() {
-    local dir log
-    # A test reads dpkg.log through its node.
-    log=$(cat /var/log/dpkg.log)
-    # The last agent outside of this namespace removes these if they are empty, which would detach the mounts.
-    for dir in /opt/cni /run/kontiki /var/lib/kubelet; do
-        install -D -m 644 /dev/null "$dir/.kept-for-tests"
-    done
-    for dir in /etc/cni /opt/cni /run/kontiki /run/netns /var/lib/kubelet /var/log; do
-        mkdir -p "$dir"
-        # containerd would go by the propagation of a hidden mount.
-        ! mountpoint --quiet "$dir" || umount --lazy "$dir"
-        mount -t tmpfs -o mode=755 private "$dir"
-    done
-    echo "$log" >/var/log/dpkg.log
-}
-
 # Prints the path of the binary that was built last, optimized or not.
 built_kontiki() {
     local debug=$CARGO_TARGET_DIR/debug/kontiki release=$CARGO_TARGET_DIR/release/kontiki
