@@ -70,7 +70,10 @@ pub async fn fetch_cluster_id(
     let mut backoff = RECONNECT;
     loop {
         let attempt = async {
-            let health = status.initial_health().await;
+            let mut health = status.initial_health().await;
+            // This session registers the node, but ends at once. Whoever waits for the node to be
+            // ready must find it reachable.
+            health.not_ready.get_or_insert_with(|| "the agent is starting".to_owned());
             let server = Server::connect(config).await?;
             let (channel, activity) = (server.channel.clone(), server.activity.clone());
             let welcome = async {
