@@ -6,6 +6,8 @@
 # Kubernetes has changed since the kubelet's version.
 - why: the event for an image that is on the node now also says that the pod may use it
   match: '\| event Normal Pulled .*: kubelet \["(.*already present on machine)"\], Kontiki \["\1 and can be accessed by the pod"\]$'
+- why: since 1.37, the condition PodReadyToStartContainers says why it is false
+  match: 'conditions\[PodReadyToStartContainers\]\.(reason|message): kubelet \(absent\), Kontiki "'
 
 - why: with runAsGroup, Docker does not add the user's groups from the image
   runtime: docker

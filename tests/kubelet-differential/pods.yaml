@@ -17,7 +17,7 @@
 #   security, requests, limits
 
 # The slowest pods come first.
-crash-loop: {run: sleep 1; exit 3, until: "restarted, waiting CrashLoopBackOff", racy: restartCount|^last status}
+crash-loop: {run: sleep 1; exit 3, until: "restarted, waiting CrashLoopBackOff", racy: restartCount|^last status|^event Normal Killing}
 deadline: {activeDeadlineSeconds: 25, until: ended}
 liveness-failure:
   restartPolicy: Never

@@ -227,7 +227,11 @@ impl ImageRequest<'_> {
         match self.pull(is_here).await {
             Ok(image) => Ok(image),
             Err(error) => {
-                let reason = format!("failed to pull image \"{reference}\": {error}");
+                // containerd's errors name the image themselves.
+                let reason = match error.to_string() {
+                    text if text.starts_with("failed to pull") => text,
+                    text => format!("failed to pull image \"{reference}\": {text}"),
+                };
                 if preloaded.is_some() && error.is_stall() {
                     // The pod's next containers and restarts should not wait for the registry
                     // again.

@@ -1,7 +1,7 @@
 //! Kills a command that was run in a container, with all processes that it has started.
 //!
-//! Neither engine has a call for this. The OCI runtime makes the command the leader of a session, so
-//! its processes are the members of that session and their descendants. Only a daemon, which has
+//! Neither engine has a call for this. The OCI runtime makes the command the leader of a session,
+//! so its processes are the members of that session and their descendants. Only a daemon, which has
 //! left both its session and its parent, is not found.
 
 use std::collections::BTreeSet;

@@ -71,7 +71,8 @@ impl ApiClient {
             options: None,
         };
         let answer = in_time("POST", self.client()?.create(request)).await?;
-        let mut review: Value = serde_json::from_slice(&answer.object.unwrap_or_default().json)?;
+        let mut review: Value =
+            kontiki_base::json::from_slice(&answer.object.unwrap_or_default().json)?;
         Ok(review.get_mut("status").map(Value::take).unwrap_or_default())
     }
 

@@ -284,13 +284,12 @@ impl Worker {
         id: &str,
         error: &RuntimeError,
     ) -> Result<(), RuntimeError> {
-        let text = format!("failed to start container \"{}\": {error}", spec.name);
         self.inspect(id).await?;
         let is_lost = self.containers.get(id).is_some_and(|found| found.is_lost());
         if is_lost || self.is_created(id) {
             self.discard(id).await?;
         }
-        self.failed_start(spec, "RunContainerError", &text);
+        self.failed_start(spec, "RunContainerError", &error.to_string());
         Ok(())
     }
 
