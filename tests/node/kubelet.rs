@@ -340,10 +340,15 @@ fn check_image_load(cluster: &LocalCluster) {
         String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap()
     };
     assert_eq!(load(file), format!("node-1: loaded {name}\n"));
+    let mut expected = format!("node-1: {name} is there already\n");
     if !is_docker() {
         docker(&["load", "-i", file]);
+        // Docker's containerd image store has other ids than CRI, so the image is sent again.
+        if docker(&["info", "--format", "{{.DriverStatus}}"]).contains("containerd") {
+            expected = format!("node-1: loaded {name}\n");
+        }
     }
-    assert_eq!(load(&name), format!("node-1: {name} is there already\n"));
+    assert_eq!(load(&name), expected);
     assert!(!docker(&["rmi", &name]).is_empty());
     assert!(load(&name).contains("neither a file nor an image"));
     std::fs::write(file, "no archive").unwrap();
