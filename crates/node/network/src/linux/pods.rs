@@ -63,7 +63,7 @@ impl Linux {
         if self.plugins.is_some()
             && let Err(error) = self.socket.link(pod_uid)
         {
-            // Under Docker, only a delegating plugin needs the link. The plugin reports its absence.
+            // On Docker, only a delegating plugin needs the link, and it reports its absence.
             tracing::debug!(%error, "failed to link a pod to the socket of the CNI plugin");
         }
         Ok(Some(address))

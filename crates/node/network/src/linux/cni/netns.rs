@@ -62,7 +62,7 @@ pub fn release(record_path: &Path) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
         match remove(name) {
-            // `ip netns add` has mounted the directory over itself, which hides a copy of the mount.
+            // `ip netns add` mounts the directory over itself, which hides a copy of the mount.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                 tracing::warn!(%error, path = %name.display(), "failed to remove a pod's namespace");
             }
