@@ -24,7 +24,8 @@ shift 2
 for folder in /var/lib/docker /run/netns; do
     ! mountpoint --quiet "$folder" || umount --lazy "$folder"
 done
-for folder in /run /var/lib /var/log; do
+mkdir -p /etc/cni /opt/cni
+for folder in /etc/cni /opt/cni /run /var/lib /var/log; do
     mount -t tmpfs -o mode=755,size=16g tmpfs "$folder"
 done
 
