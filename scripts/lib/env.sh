@@ -128,19 +128,26 @@ need_kubectl() {
     export KUBECTL
 }
 
-# Unpacks Debian 13's kubectl into a folder. apt verifies the package against Debian's keys, and uses a sources list and indexes of
-# its own, so the machine's packages are not affected.
-unpack_kubectl() {
-    local folder=$1 apt=$1/apt options
+# download_from_debian SUITE ARCH FOLDER PACKAGE...: apt verifies the packages against Debian's keys, and uses a sources list and indexes
+# of its own in the folder, so the machine's packages are not affected.
+download_from_debian() {
+    local apt=$3 options
     need_packages debian-archive-keyring
+    mkdir -p "$apt/lists/partial"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian $1 main" >"$apt/sources.list"
+    options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
+        -o Dir::State::status=/dev/null -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root
+        -o APT::Architecture="$2" -o APT::Architectures="$2")
+    apt-get "${options[@]}" --error-on=any update
+    (cd "$apt" && apt-get "${options[@]}" download "${@:4}")
+}
+
+# Unpacks Debian 13's kubectl into a folder.
+unpack_kubectl() {
+    local folder=$1 apt=$1/apt
     say "installing kubectl from Debian 13"
     rm -rf "$folder"
-    mkdir -p "$apt/lists/partial"
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian trixie main" >"$apt/sources.list"
-    options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
-        -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root)
-    apt-get "${options[@]}" --error-on=any update
-    (cd "$apt" && apt-get "${options[@]}" download kubectl)
+    download_from_debian trixie "$(dpkg --print-architecture)" "$apt" kubectl
     dpkg-deb --fsys-tarfile "$apt"/kubectl_*.deb | tar -x -C "$folder" --strip-components 3 ./usr/bin/kubectl
     rm -r "$apt"
     touch "$folder/complete"
@@ -150,19 +157,13 @@ unpack_kubectl() {
 # keeps its latest packages; `scripts/test-containerd-store` prints the one it got.
 need_new_docker() {
     [ -n "${KONTIKI_NEW_DOCKER:-}" ] && return
-    local folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/docker-sid apt options package
+    local folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/docker-sid apt package
     if [ ! -e "$folder/complete" ]; then
         apt=$folder/apt
-        need_packages debian-archive-keyring
         say "installing Docker Engine from Debian sid"
         rm -rf "$folder"
-        mkdir -p "$apt/lists/partial" "$folder/bin"
-        # As for kubectl, apt verifies the packages, and the machine's own are not affected.
-        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" >"$apt/sources.list"
-        options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
-            -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root)
-        apt-get "${options[@]}" --error-on=any update
-        (cd "$apt" && apt-get "${options[@]}" download docker.io containerd)
+        mkdir -p "$folder/bin"
+        download_from_debian sid "$(dpkg --print-architecture)" "$apt" docker.io containerd
         for package in "$apt"/*.deb; do
             dpkg-deb -x "$package" "$apt/root"
         done

@@ -48,7 +48,7 @@ build_runtime() {
     local arch=$1 folder=$2 work=$2/work files=$2/files program needs library_path
     [ ! -e "$folder/complete" ] || return 0
     [ -n "$(runtime_pins "$arch")" ] || die "no build of runc is pinned for $arch; add one to scripts/lib/runtime.sh"
-    need_packages binutils ca-certificates curl debian-archive-keyring jq unzip zstd
+    need_packages binutils ca-certificates jq unzip zstd
     say "building the archive of containerd and runc for $arch"
     umask 022
     rm -rf "$folder"
@@ -81,16 +81,11 @@ build_runtime() {
 }
 
 # add_containerd ARCH WORK FILES: adds Debian sid's programs, and prints their entry of the manifest. No version is pinned, because sid
-# only keeps its latest; apt verifies the package, and the machine's own packages are not affected.
+# only keeps its latest.
 add_containerd() {
-    local apt=$2/apt unpacked=$2/containerd options version
-    mkdir -p "$apt/lists/partial" "$3/licenses/containerd"
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" >"$apt/sources.list"
-    options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
-        -o Dir::State::status=/dev/null -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root
-        -o APT::Architecture="$1" -o APT::Architectures="$1")
-    apt-get "${options[@]}" --error-on=any update >&2
-    (cd "$apt" && apt-get "${options[@]}" download containerd >&2)
+    local apt=$2/apt unpacked=$2/containerd version
+    mkdir -p "$3/licenses/containerd"
+    download_from_debian sid "$1" "$apt" containerd >&2
     version=$(dpkg-deb --field "$apt"/containerd_*.deb Version)
     [[ $version = 2.* ]] || die "Debian sid has containerd $version, but Kontiki writes the config of version 2"
     dpkg-deb -x "$apt"/containerd_*.deb "$unpacked"
