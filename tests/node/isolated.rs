@@ -8,6 +8,7 @@ mod idle;
 mod kube_proxy;
 mod machines;
 mod outages;
+mod own_containerd;
 mod rebuild;
 mod runtime_class;
 mod traffic;

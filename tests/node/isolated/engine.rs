@@ -65,6 +65,14 @@ pub struct Engine {
     process: Child,
 }
 
+/// Writes the wrapper of `crun` into a folder, and returns its path.
+pub fn write_crun(dir: &Path) -> PathBuf {
+    let crun = dir.join("crun");
+    std::fs::write(&crun, CRUN).unwrap();
+    std::fs::set_permissions(&crun, std::fs::Permissions::from_mode(0o755)).unwrap();
+    crun
+}
+
 fn ip(args: &[&str]) -> bool {
     let output = Command::new("ip").args(args).output();
     output.unwrap().status.success()
@@ -79,6 +87,8 @@ fn start(dir: &Path) -> Child {
         .arg(path("data"))
         .arg("--exec-root")
         .arg(path("exec"))
+        .arg("--config-file")
+        .arg(path("daemon.json"))
         .arg("--pidfile")
         .arg(path("pid"))
         .args(["--bridge", BRIDGE, "--iptables=false", "--ip6tables=false"])
@@ -105,9 +115,8 @@ impl Engine {
             let tmpfs = Some("tmpfs");
             mount(tmpfs, &data, tmpfs, MsFlags::empty(), Some(&*options)).unwrap();
         }
-        let crun = dir.path().join("crun");
-        std::fs::write(&crun, CRUN).unwrap();
-        std::fs::set_permissions(&crun, std::fs::Permissions::from_mode(0o755)).unwrap();
+        write_crun(dir.path());
+        std::fs::write(dir.path().join("daemon.json"), "{}").unwrap();
         // A killed test may have left the bridge behind.
         let _ = ip(&["link", "delete", BRIDGE]);
         assert!(ip(&["link", "add", BRIDGE, "type", "bridge"]));
@@ -140,7 +149,11 @@ impl Engine {
 
     /// Kills the engine, which leaves its containers running, and starts it again.
     async fn crash(&mut self) {
-        self.process.kill().unwrap();
+        self.restart(Signal::SIGKILL).await;
+    }
+
+    async fn restart(&mut self, signal: Signal) {
+        self.signal(signal);
         self.process.wait().unwrap();
         // It may exit on state left by the crash, so restart it as systemd would.
         eventually_within(TIMEOUT, "the engine is back", || {
@@ -226,4 +239,29 @@ async fn pods_follow_their_restart_policy_after_an_engine_crash() {
         .await;
         eprintln!("{round} kills passed");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_outlive_a_restart_of_an_engine_with_live_restore() {
+    let mut engine = Engine::start().await;
+    let cluster = LocalCluster::up_with(1, 1, vec![("DOCKER_HOST", engine.host())], &[]);
+    let kubectl = cluster.kubectl();
+    kubectl.apply(PODS).await.unwrap();
+    let before = wait_for_pod(&kubectl, "once", &["Running"], 0).await;
+    wait_for_pod(&kubectl, "always", &["Running"], 0).await;
+    // As `kontiki doctor` advises it.
+    std::fs::write(engine.dir.path().join("daemon.json"), r#"{"live-restore": true}"#).unwrap();
+    engine.signal(Signal::SIGHUP);
+    eventually_within(TIMEOUT, "the engine has reloaded its config", || async {
+        engine.docker(&["info", "-f", "{{.LiveRestoreEnabled}}"]).filter(|it| it.trim() == "true")
+    })
+    .await;
+
+    engine.restart(Signal::SIGTERM).await;
+    // The agent can only delete a pod once it is in contact with the engine again.
+    kubectl.run(&["delete", "pod", "always"]).await.unwrap();
+    assert_eq!(wait_for_pod(&kubectl, "once", &["Running"], 0).await, before);
+    assert_eq!(engine.docker(&["ps", "-q"]).unwrap().lines().count(), 2);
+    // With live-restore, the engine would leave the containers behind when it ends.
+    kubectl.run(&["delete", "pods", "--all"]).await.unwrap();
 }
