@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::task::Poll;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -33,6 +34,18 @@ impl PodNetwork for Hollow {
 
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>> {
         self.0.lock().allocate(pod_uid).map(Some)
+    }
+
+    fn reserve(&self, pod_uid: &str, owner: &str, address: Ipv4Addr) {
+        self.0.lock().reserve(pod_uid, owner, address);
+    }
+
+    fn vacate(&self, pod_uid: &str) {
+        self.0.lock().vacate(pod_uid);
+    }
+
+    fn reclaim(&self, pod_uid: &str, owner: &str) -> Poll<()> {
+        self.0.lock().reclaim(pod_uid, owner)
     }
 
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {

@@ -3,9 +3,13 @@
 //! Nothing is stored here: a pod's address is a label of its pause container, and a restarted agent
 //! adopts the addresses that it finds. Allocation is round-robin, so that a released address is
 //! reused as late as possible.
+//!
+//! An address may be reserved for an owner, whose next pod then gets it. Other pods only get a
+//! reserved address when there is no other one.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::task::Poll;
 
 use crate::{Address, Cidr, Error, Result};
 
@@ -16,7 +20,20 @@ pub struct Ipam {
     ipv6: Option<Cidr<Ipv6Addr>>,
     by_pod: BTreeMap<String, Ipv4Addr>,
     next_offset: u64,
+    /// The least recently used one first, and at most one for each address.
+    reservations: Vec<Reservation>,
 }
+
+#[derive(Debug)]
+struct Reservation {
+    address: Ipv4Addr,
+    owner: String,
+    /// Whether the pod that has the address is terminating.
+    is_vacating: bool,
+}
+
+/// The most addresses that stay reserved without a pod.
+const MAX_UNUSED_RESERVATIONS: usize = 128;
 
 /// Offset of the node's own address; pods start after it.
 const GATEWAY_OFFSET: u64 = 1;
@@ -67,13 +84,66 @@ impl Ipam {
             let Some(address) = cidr.nth(offset) else {
                 break;
             };
-            if !self.by_pod.values().any(|taken| *taken == address) {
+            if self.is_free(address) && self.reservations.iter().all(|it| it.address != address) {
                 self.next_offset = first + (offset - first + 1) % n_offsets;
                 self.by_pod.insert(pod_uid.to_owned(), address);
                 return Ok(address);
             }
         }
-        Err(Error::Exhausted(cidr))
+        let is_usable = |it: &Reservation| cidr.contains(it.address) && self.is_free(it.address);
+        let oldest = self.reservations.iter().position(is_usable).ok_or(Error::Exhausted(cidr))?;
+        let address = self.reservations.remove(oldest).address;
+        self.by_pod.insert(pod_uid.to_owned(), address);
+        Ok(address)
+    }
+
+    fn is_free(&self, address: Ipv4Addr) -> bool {
+        self.addresses().all(|taken| taken != address)
+    }
+
+    /// Reserves the address that a pod has or had for `owner`, unless another pod has it now.
+    pub fn reserve(&mut self, pod_uid: &str, owner: &str, address: Ipv4Addr) {
+        if self.address(pod_uid) != Some(address) && !self.is_free(address) {
+            return;
+        }
+        self.reservations.retain(|it| it.address != address);
+        let owner = owner.to_owned();
+        self.reservations.push(Reservation { address, owner, is_vacating: false });
+        let unused: Vec<Ipv4Addr> =
+            self.reservations.iter().map(|it| it.address).filter(|it| self.is_free(*it)).collect();
+        let expired = &unused[..unused.len().saturating_sub(MAX_UNUSED_RESERVATIONS)];
+        self.reservations.retain(|it| !expired.contains(&it.address));
+    }
+
+    /// Notes that a pod is terminating, so that its successor waits for its reserved address.
+    pub fn vacate(&mut self, pod_uid: &str) {
+        let address = self.address(pod_uid);
+        let is_own = |it: &Reservation| Some(it.address) == address && !it.is_vacating;
+        if let Some(idx) = self.reservations.iter().position(is_own) {
+            let reservation = self.reservations.remove(idx);
+            self.reservations.push(Reservation { is_vacating: true, ..reservation });
+        }
+    }
+
+    /// Gives a pod without an address the most recently used one of `owner`, if there is one. It is
+    /// pending while a terminating pod still has that address.
+    pub fn reclaim(&mut self, pod_uid: &str, owner: &str) -> Poll<()> {
+        let Some(cidr) = self.cidr.filter(|_| self.address(pod_uid).is_none()) else {
+            return Poll::Ready(());
+        };
+        let newest = self
+            .reservations
+            .iter()
+            .filter(|it| it.owner == owner && cidr.contains(it.address))
+            .rfind(|it| it.is_vacating || self.is_free(it.address))
+            .map(|it| it.address);
+        if let Some(address) = newest {
+            if !self.is_free(address) {
+                return Poll::Pending;
+            }
+            self.by_pod.insert(pod_uid.to_owned(), address);
+        }
+        Poll::Ready(())
     }
 
     pub fn address(&self, pod_uid: &str) -> Option<Ipv4Addr> {
@@ -93,13 +163,52 @@ impl Ipam {
     }
 
     pub fn release(&mut self, pod_uid: &str) {
-        self.by_pod.remove(pod_uid);
+        let address = self.by_pod.remove(pod_uid);
+        for reservation in self.reservations.iter_mut().filter(|it| Some(it.address) == address) {
+            reservation.is_vacating = false;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Gives a pod of `owner` its address, as the agent does.
+    fn start(ipam: &mut Ipam, pod: &str, owner: &str) -> Ipv4Addr {
+        assert!(ipam.reclaim(pod, owner).is_ready());
+        let address = ipam.allocate(pod).unwrap();
+        ipam.reserve(pod, owner, address);
+        address
+    }
+
+    #[test]
+    fn reserved_addresses_return_to_their_owner_until_addresses_run_short() {
+        let mut ipam = Ipam::default();
+        ipam.set_cidr("10.0.0.0/29".parse().unwrap(), None);
+        let [first, second] = ["a1", "a2"].map(|pod| start(&mut ipam, pod, "shop/api"));
+        ipam.release("a2");
+        ipam.vacate("a1");
+        assert!(ipam.reclaim("a3", "shop/api").is_pending());
+        ipam.release("a1");
+        assert!(![first, second].contains(&start(&mut ipam, "b", "other/api")));
+        assert_eq!(start(&mut ipam, "a3", "shop/api"), first);
+        ipam.reserve("finished", "other/api", first);
+        ipam.release("a3");
+        assert!(![first, second].contains(&ipam.allocate("plain").unwrap()));
+        assert_eq!(ipam.allocate("last").unwrap(), second, "the least recently used one");
+        assert_eq!(start(&mut ipam, "a4", "shop/api"), first);
+    }
+
+    #[test]
+    fn unused_reservations_are_limited() {
+        let mut ipam = Ipam::default();
+        for idx in 0..=u8::MAX {
+            ipam.reserve("finished", &format!("shop/{idx}"), Ipv4Addr::new(10, 0, 0, idx));
+        }
+        assert_eq!(ipam.reservations.len(), MAX_UNUSED_RESERVATIONS);
+        assert_eq!(ipam.reservations.last().unwrap().owner, "shop/255");
+    }
 
     #[test]
     fn allocation_continues_after_addresses_adopted_before_the_cidr() {
