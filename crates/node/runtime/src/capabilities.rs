@@ -12,6 +12,8 @@ pub struct Capabilities {
     pub writes_pod_logs: bool,
     /// Whether the removal of a sandbox removes its containers, and so their logs.
     pub removes_containers_with_sandbox: bool,
+    /// Whether a container that has exited can be started again, with its files and its log.
+    pub restarts_containers: bool,
     /// The reason in the status of a container whose program could not be started.
     pub start_error_reason: &'static str,
     /// Lower memory limits are raised to this.
@@ -27,6 +29,7 @@ impl Capabilities {
         connects_sandboxes: false,
         writes_pod_logs: false,
         removes_containers_with_sandbox: false,
+        restarts_containers: true,
         start_error_reason: "ContainerCannotRun",
         min_memory_bytes: 6 << 20,
         may_support_strict_groups: false,
@@ -36,6 +39,7 @@ impl Capabilities {
         connects_sandboxes: true,
         writes_pod_logs: true,
         removes_containers_with_sandbox: true,
+        restarts_containers: false,
         start_error_reason: "StartError",
         min_memory_bytes: 0,
         may_support_strict_groups: true,

@@ -16,6 +16,16 @@ use serde_json::{Value, json};
 pub const POD_ANNOTATION: &str = "kontiki.io/compose-options";
 /// The annotation of a headless Service that holds its [`Networks`].
 pub const NETWORKS_ANNOTATION: &str = "kontiki.io/compose-networks";
+/// The annotation of a pod that holds its [`Lifecycles`]. It changes while the pod runs. It is not
+/// part of the options, so that agents without [`LIFECYCLE_FEATURE`] still run the pod.
+pub const LIFECYCLE_ANNOTATION: &str = "kontiki.io/compose-lifecycle";
+/// Among the `declaredFeatures` of a node whose agent follows [`Lifecycles`], and keeps the address
+/// of a service for its next pod.
+pub const LIFECYCLE_FEATURE: &str = "KontikiComposeLifecycle";
+/// The waiting reason of a container that a user has stopped.
+pub const STOPPED: &str = "Stopped";
+/// The waiting reason of a container that has exited, and that its policy does not restart.
+pub const EXITED: &str = "Exited";
 /// Stands for the node's address in [`PodOptions::hosts`].
 pub const HOST_GATEWAY: &str = "host-gateway";
 /// The limits that a container may set. Others, such as `rtprio`, would let it starve its node.
@@ -40,7 +50,8 @@ pub struct Networks {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct PodOptions {
-    /// The pod's own Service, whose [`Networks`] decide what short names resolve to.
+    /// The pod's own Service, whose [`Networks`] decide what short names resolve to. The pod
+    /// gets the address that an earlier pod of this Service and namespace has had on its node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// A host name that `spec.hostname` does not allow.
@@ -92,6 +103,55 @@ pub struct ContainerOptions {
     /// readiness probe.
     #[serde(skip_serializing_if = "HealthCheck::is_empty")]
     pub health_check: HealthCheck,
+}
+
+/// The lifecycles of a pod's containers, by name.
+pub type Lifecycles = BTreeMap<String, Lifecycle>;
+
+/// When a container runs. This replaces the pod's restart policy and the kubelet's back-off.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct Lifecycle {
+    pub restart: RestartPolicy,
+    /// How often [`RestartPolicy::OnFailure`] restarts the container; `None` for no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_retries: Option<u32>,
+    /// Each change starts the container, after stopping it if it runs.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub generation: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
+    /// The grace period for `stopped` and `generation`. The deletion of the pod has its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<u64>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// Docker's restart policies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RestartPolicy {
+    #[default]
+    No,
+    OnFailure,
+    /// Also stands for `unless-stopped`.
+    Always,
+}
+
+impl Lifecycle {
+    /// Whether the policy restarts a container that it has already restarted `retries` times.
+    pub fn restarts(&self, exit_code: i32, retries: u32) -> bool {
+        match self.restart {
+            RestartPolicy::No => false,
+            RestartPolicy::OnFailure => {
+                exit_code != 0 && self.max_retries.is_none_or(|limit| retries < limit)
+            }
+            RestartPolicy::Always => true,
+        }
+    }
 }
 
 /// A health check of Docker. Absent fields are inherited from the image, or have Docker's defaults.

@@ -11,7 +11,8 @@ use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::compose::{
-    ContainerOptions, HOST_GATEWAY, POD_ANNOTATION, PodOptions, ULIMITS, is_device_path,
+    ContainerOptions, HOST_GATEWAY, LIFECYCLE_ANNOTATION, Lifecycles, POD_ANNOTATION, PodOptions,
+    ULIMITS, is_device_path,
 };
 use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, labels, node_container};
 
@@ -28,6 +29,8 @@ pub const FILL_POD_UID: &str = "fill";
 pub enum Error {
     #[error("invalid annotation {POD_ANNOTATION}, or this agent is too old for it: {0}")]
     Syntax(#[from] serde_json::Error),
+    #[error("invalid annotation {LIFECYCLE_ANNOTATION}, or this agent is too old for it: {0}")]
+    Lifecycle(serde_json::Error),
     #[error("annotation {POD_ANNOTATION}: {0:?} is not a valid name or address")]
     Name(String),
     #[error("annotation {POD_ANNOTATION}: the limit {0:?} cannot be set")]
@@ -69,7 +72,29 @@ pub fn pod_options(pod: &Pod) -> Option<PodOptions> {
     parse(pod).ok().flatten()
 }
 
+fn parse_lifecycles(pod: &Pod) -> Result<Lifecycles, Error> {
+    let text = annotation(&pod.metadata, LIFECYCLE_ANNOTATION);
+    text.map_or(Ok(Lifecycles::new()), serde_json::from_str).map_err(Error::Lifecycle)
+}
+
+/// The lifecycles of a pod's regular containers. As with options, invalid ones count as absent.
+pub fn lifecycles(pod: &Pod) -> Lifecycles {
+    let mut lifecycles = parse_lifecycles(pod).unwrap_or_default();
+    lifecycles.retain(|name, _| pod.spec().containers.iter().any(|it| it.name == *name));
+    lifecycles
+}
+
+/// The name under which the node reserves a pod's address for its successors. It contains the
+/// namespace, so that no pod can ask for an address of another one. Pods without a controller, such
+/// as those of one-off commands, have no successors.
+pub fn address_owner(pod: &Pod) -> Option<String> {
+    let service = pod_options(pod)?.service?;
+    let has_controller = pod.metadata.owner_references.iter().flatten().next().is_some();
+    (has_controller && !pod.on_host_network()).then(|| format!("{}/{service}", pod.namespace()))
+}
+
 pub fn container_options(pod: &Pod, container: &Container) -> Result<ContainerOptions, Error> {
+    parse_lifecycles(pod)?;
     let own = parse(pod)?.and_then(|mut options| options.containers.remove(&container.name));
     Ok(own.unwrap_or_default())
 }
@@ -159,7 +184,7 @@ pub fn unmounted_volume_warnings(pod: &Pod, container: &Container, image: &Image
     let is_unmounted = |path: &&String| !mounted.contains(Path::new(path));
     let message = |path| {
         format!(
-            "the files in {path}, a VOLUME of the image, are lost at each restart or update; to keep them, add that path to `volumes`"
+            "the files in {path}, a VOLUME of the image, are lost when the container is replaced, as in an update; to keep them, add that path to `volumes`"
         )
     };
     image.volumes.iter().filter(is_unmounted).map(message).collect()

@@ -17,6 +17,7 @@ mod execute;
 mod history;
 mod hooks;
 mod host_address;
+mod lifecycle;
 pub mod mailbox;
 pub mod plan;
 pub mod pod_containers;
@@ -157,6 +158,7 @@ impl Worker {
             active_before_ms: 0,
             state: WorkerState {
                 runtime,
+                lifecycles: crate::containers::compose::lifecycles(&pod),
                 is_terminal,
                 keeps_status: status::is_final(&last),
                 // A pod without container statuses has never run here.

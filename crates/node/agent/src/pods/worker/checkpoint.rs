@@ -15,6 +15,7 @@ use std::sync::LazyLock;
 use kontiki_runtime::{Container, ContainerResources, ContainerState, labels};
 use serde::{Deserialize, Serialize};
 
+use super::lifecycle::Runs;
 use super::pod_containers::{ContainerExt as _, PodContainers};
 use crate::files::{self, PathError, with_path};
 use crate::node::NodeInfo;
@@ -39,6 +40,9 @@ pub struct Checkpoint {
     pub start_ms: Option<u64>,
     pub failure: Option<Failure>,
     attempts: Vec<Attempt>,
+    /// Only pods of Compose projects have these. Earlier agents ignore them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) runs: Runs,
 }
 
 /// The node's decision that a pod has failed, whatever its containers do.
@@ -138,6 +142,7 @@ impl Checkpoint {
             start_ms,
             failure,
             attempts: attempts.collect(),
+            runs: Runs::new(),
         }
     }
 
@@ -296,6 +301,14 @@ mod tests {
         again.save(&node, "u2", Durability::Synced).await.unwrap();
         let written = fs::read_to_string(dir.join("checkpoints/u2.json"));
         assert_eq!(written.unwrap(), VERSION_1);
+    }
+
+    #[test]
+    fn runs_of_compose_containers_keep_their_format() {
+        let runs = r#"{"main":{"generation":2,"retries":1,"delay_ms":100,"has_ended":true,"restart_count":3}}"#;
+        let (node, _dir) = node_with(&VERSION_1.replacen('{', &format!(r#"{{"runs":{runs},"#), 1));
+        let read = Checkpoint::load(&node, "u1").unwrap();
+        assert_eq!(serde_json::to_string(&read.runs).unwrap(), runs);
     }
 
     #[test]

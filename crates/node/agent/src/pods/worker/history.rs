@@ -3,7 +3,7 @@
 //!
 //! An attempt only moves forward: from created to running to exited. An attempt stays in the record
 //! when the engine loses its container, and keeps its result when somebody starts that container
-//! again.
+//! again. Only the containers of Compose projects run several times in one attempt.
 
 use std::collections::BTreeSet;
 
@@ -58,6 +58,17 @@ impl PodContainers {
         }
         *recorded = found;
         observation
+    }
+
+    /// Whether the engine describes another run of a current container than the recorded one.
+    pub fn was_started_again(&self, found: &Container) -> bool {
+        let recorded = self.current(found.container()).filter(|it| it.id == found.id);
+        recorded.is_some_and(|recorded| match recorded.state {
+            ContainerState::Exited { started_ms, .. } => {
+                found.state.is_running() || started_at(&found.state) != started_ms
+            }
+            _ => is_another_run(recorded, found),
+        })
     }
 
     fn add(&mut self, found: Container, existing: &BTreeSet<String>) -> Observation {

@@ -4,12 +4,15 @@
 //! This is level-triggered: the result does not depend on how the current state came about.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 use kontiki_apimachinery::messages::failed_probe;
 use kontiki_apimachinery::pod::restart::should_restart;
+use kontiki_runtime::compose::Lifecycles;
 use kontiki_runtime::{Capabilities, Container, ContainerResources, ContainerState, labels};
 
+use super::lifecycle::{Action, Runs, action};
 use super::pod_containers::{ContainerExt as _, LOST_CODE, PodContainers};
 use crate::containers::container_resources;
 use crate::pod::{PodExt as _, is_sidecar, log_name};
@@ -54,6 +57,9 @@ pub struct Resize {
 #[derive(Debug, Default)]
 pub struct WorkerState {
     pub runtime: Capabilities,
+    /// The lifecycles that the pod's annotation asks for.
+    pub lifecycles: Lifecycles,
+    pub runs: Runs,
     /// Restart back-off by container name.
     pub restarts: BTreeMap<String, RestartBackoff>,
     /// When each container was last started by this worker, by name. Like all times here, it is on
@@ -136,12 +142,13 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
     }
     let code = |spec: &Spec| pod_containers.newest(&spec.name)?.exit_code();
     let mut inits = pod.init_containers().iter();
-    let is_over = |spec: &Spec| {
-        code(spec).is_some_and(|code| !should_restart(spec, pod.restart_policy(), code))
+    let is_over = |spec: &Spec| match action(pod, pod_containers, state, &spec.name) {
+        Some(action) => action == Action::Complete,
+        None => code(spec).is_some_and(|code| !should_restart(spec, pod.restart_policy(), code)),
     };
     inits.any(|init| !is_sidecar(init) && code(init) != Some(0) && is_over(init))
         || pod.spec().containers.iter().all(is_over)
-        || is_stranded(pod, pod_containers)
+        || state.lifecycles.is_empty() && is_stranded(pod, pod_containers)
 }
 
 /// Whether a pod has lost its sandbox and gets no new one, because the pod never restarts and has
@@ -196,6 +203,9 @@ impl Planner<'_> {
             } else if let Some(reason) = self.state.kill_requests.get(&running.id) {
                 let (id, reason) = (running.id.clone(), reason.clone());
                 self.plan.steps.push(Step::Stop { id, reason });
+            } else if let Some(Action::Stop { grace_s }) = self.action(name) {
+                let reason = KillRequest { message: format!("Stopping container {name}"), grace_s };
+                self.plan.steps.push(Step::Stop { id: running.id.clone(), reason });
             } else if self.image_changed(running) {
                 let message = format!("Container {name} definition changed, will be restarted");
                 self.stop(running, message);
@@ -313,7 +323,31 @@ impl Planner<'_> {
         self.pod.restart_policy() == "Never" && newest.and_then(|it| it.exit_code()) == Some(0)
     }
 
+    fn action(&self, name: &str) -> Option<Action> {
+        action(self.pod, self.containers, self.state, name)
+    }
+
+    /// Starts a container of a Compose project if its lifecycle asks for that.
+    fn follow_lifecycle(&mut self, spec: &Spec, action: Action) {
+        match action {
+            Action::Start => self.start(spec),
+            Action::Restart { delay_ms } => {
+                let at_ms = self.state.exited_ms.get(&spec.name).map_or(0, |at| at + delay_ms);
+                if self.now_ms < at_ms {
+                    self.back_off(spec, &format!("{:?}", Duration::from_millis(delay_ms)), at_ms);
+                } else {
+                    self.start(spec);
+                }
+            }
+            Action::KeepRunning | Action::Stop { .. } | Action::Hold(_) | Action::Complete => {}
+        }
+    }
+
     fn keep_running(&mut self, spec: &Spec) {
+        if let Some(action) = self.action(&spec.name) {
+            self.follow_lifecycle(spec, action);
+            return;
+        }
         match self.containers.newest(&spec.name).map(|found| &found.state) {
             Some(ContainerState::Running { .. }) => {}
             Some(ContainerState::Exited { code, .. }) => {
@@ -339,6 +373,10 @@ impl Planner<'_> {
         } else {
             format!("{}m{}s", delay_s / 60, delay_s % 60)
         };
+        self.back_off(spec, &delay, at_ms);
+    }
+
+    fn back_off(&mut self, spec: &Spec, delay: &str, at_ms: u64) {
         let (name, pod) = (&spec.name, log_name(self.pod));
         let message = format!("back-off {delay} restarting failed container={name} pod={pod}");
         let reason = "CrashLoopBackOff";

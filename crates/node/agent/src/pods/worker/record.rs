@@ -32,6 +32,7 @@ impl Worker {
         if let Some(saved) = Checkpoint::load(&self.deps.node, self.pod.uid()) {
             self.containers = saved.containers();
             self.termination_messages = saved.termination_messages();
+            self.state.runs = saved.runs.clone();
             if self.last.start_time.is_none() {
                 self.last.start_time = saved.start_ms.map(time::time);
             }
@@ -96,6 +97,7 @@ impl Worker {
             }
             Err(error) => return Err(error),
         };
+        self.accept_new_run(&found);
         let (had_exited, unix_ms) = (self.has_exited(id), self.unix_ms());
         let existing = &self.record.existing;
         let observation = self.containers.observe(found, existing, unix_ms);
@@ -121,6 +123,10 @@ impl Worker {
             self.kill_stray(id).await?;
         }
         Ok(())
+    }
+
+    pub(super) fn engine_has(&self, id: &str) -> bool {
+        self.record.existing.contains(id)
     }
 
     fn has_exited(&self, id: &str) -> bool {
@@ -220,7 +226,8 @@ impl Worker {
         }
         let start_ms = self.last.start_time.as_ref().map(time::unix_ms);
         let (containers, messages) = (&self.containers, &self.termination_messages);
-        let current = Checkpoint::new(containers, messages, start_ms, self.lasting_failure());
+        let mut current = Checkpoint::new(containers, messages, start_ms, self.lasting_failure());
+        current.runs = self.state.runs.clone();
         let is_saved = match &self.record.saved {
             Some(saved) => *saved == current,
             None => current.is_empty(),

@@ -71,6 +71,7 @@ impl Worker {
         {
             self.volumes.changed();
         }
+        self.state.lifecycles = crate::containers::compose::lifecycles(&pod);
         self.pod = pod;
     }
 

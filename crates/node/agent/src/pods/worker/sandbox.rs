@@ -14,7 +14,7 @@ use kontiki_network::{Address as _, Connected, Error as NetworkError, HostPort, 
 use kontiki_runtime::{Error as RuntimeError, SandboxSpec, labels};
 
 use super::{RESYNC_PERIOD, RETRY, Worker, sandbox_spec};
-use crate::containers::{etc_files, spec, sysctls};
+use crate::containers::{compose, etc_files, spec, sysctls};
 use crate::network::services::protocol;
 use crate::pod::PodExt as _;
 use crate::session::api_client;
@@ -48,6 +48,8 @@ pub(super) enum Error {
     MissingRuntimeClass(String),
     #[error("the pod's network could not be set up")]
     NotConnected,
+    #[error("the pod's predecessor still has its address")]
+    AddressInUse,
     #[error("the CNI plugins have given the pod no IPv4 address")]
     NoIpv4Address,
     #[error(transparent)]
@@ -100,6 +102,7 @@ impl Worker {
     async fn prepare_sandbox(&mut self, attempt: u32) -> Result<SandboxSpec, Error> {
         let handler = self.runtime().await?;
         if !self.pod.on_host_network() {
+            self.reclaim_address()?;
             match self.deps.network.pod_network.allocate(self.pod.uid())? {
                 Some(address) => self.set_pod_ip(address),
                 // Another network's plugins only choose an address when the pod is connected.
@@ -108,6 +111,26 @@ impl Worker {
         }
         let hostname = self.write_etc()?;
         Ok(self.sandbox_spec(attempt, &hostname, &handler).await?)
+    }
+
+    /// Gives a pod of a Compose service the address of its predecessor, which programs such as
+    /// nginx keep using. A controller creates the pod before that address is released, so the pod
+    /// waits, but no longer than for the node's network.
+    fn reclaim_address(&self) -> Result<(), Error> {
+        let network = &self.deps.network.pod_network;
+        let is_pending = compose::address_owner(&self.pod)
+            .is_some_and(|owner| network.reclaim(self.pod.uid(), &owner).is_pending());
+        if is_pending && self.is_too_early(&Error::AddressInUse) {
+            return Err(Error::AddressInUse);
+        }
+        Ok(())
+    }
+
+    /// Keeps the address of a Compose service for its next pod.
+    fn reserve_for_successor(&self, address: Ipv4Addr) {
+        if let Some(owner) = compose::address_owner(&self.pod) {
+            self.deps.network.pod_network.reserve(self.pod.uid(), &owner, address);
+        }
     }
 
     /// Writes the pod's files in `/etc`. Returns its host name.
@@ -189,6 +212,7 @@ impl Worker {
         }
         self.addresses.pod_ip = Some(address);
         self.addresses.pod_ipv6 = self.deps.network.pod_network.ipv6_address(address);
+        self.reserve_for_successor(address);
     }
 
     /// Reserves the address in the pod's status, so that no other pod gets it before this pod's
@@ -198,6 +222,10 @@ impl Worker {
             let network = &self.deps.network.pod_network;
             network.adopt(self.pod.uid(), address);
             network.adopt_host_ports(self.pod.uid(), host_ports(&self.pod));
+        }
+        // This includes finished pods, whose Jobs may run again.
+        if let Some(address) = self.addresses.pod_ip {
+            self.reserve_for_successor(address);
         }
     }
 
@@ -237,7 +265,7 @@ impl Worker {
     }
 
     fn is_too_early(&self, error: &Error) -> bool {
-        matches!(error, Error::Network(NetworkError::NotConfigured))
+        matches!(error, Error::Network(NetworkError::NotConfigured) | Error::AddressInUse)
             && self.now_ms() - self.created_ms < NETWORK_GRACE_MS
     }
 

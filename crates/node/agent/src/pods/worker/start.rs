@@ -38,7 +38,7 @@ impl Worker {
         if self.connected.as_ref() != Some(&sandbox) {
             return Err(RuntimeError::Refused("the pod is not connected yet".into()));
         }
-        if !self.prepare_volumes(spec).await {
+        if !self.prepare_volumes(spec).await || self.start_again(spec).await? {
             return Ok(());
         }
         let Some(image) = self.provide_image(spec, &sandbox).await else {
@@ -135,7 +135,8 @@ impl Worker {
     fn should_start(&self, spec: &Spec) -> bool {
         let is_changed = |current: &Spec| current.image != spec.image;
         let is_over = self.is_terminating() || self.is_halting || self.state.failed.is_some();
-        !is_over && !self.pod.container(&spec.name).is_some_and(is_changed)
+        let is_stopped = self.state.lifecycles.get(&spec.name).is_some_and(|it| it.stopped);
+        !is_over && !is_stopped && !self.pod.container(&spec.name).is_some_and(is_changed)
     }
 
     /// Awaits a slow step of a container's start, and keeps reconciling the rest of the pod
@@ -220,21 +221,25 @@ impl Worker {
             let backoff = RestartBackoff::after_restart(previous, self.now_ms());
             self.state.restarts.insert(spec.name.clone(), backoff);
         }
+        self.note_start(&spec.name);
         match self.deps.runtime.start(&id).await {
-            Ok(()) => {
-                METRICS.agent_containers_started_total.inc();
-                let text = format!("Started container {}", spec.name);
-                self.record_normal(name, "Started", &text);
-                self.state.failed_starts.remove(&spec.name);
-                let now_ms = self.now_ms();
-                self.state.launched_ms.insert(spec.name.clone(), now_ms);
-                self.inspect(&id).await?;
-                self.run_post_start_hook(spec, &id).await;
-                Ok(())
-            }
+            Ok(()) => self.finish_start(spec, &id).await,
             Err(error @ RuntimeError::Unreachable(_)) => Err(error),
             Err(error) => self.handle_start_error(spec, &id, &error).await,
         }
+    }
+
+    /// Records a container that the engine has just started, and runs its postStart hook.
+    pub(super) async fn finish_start(&mut self, spec: &Spec, id: &str) -> Result<(), RuntimeError> {
+        METRICS.agent_containers_started_total.inc();
+        let text = format!("Started container {}", spec.name);
+        self.record_normal(Some(&spec.name), "Started", &text);
+        self.state.failed_starts.remove(&spec.name);
+        let now_ms = self.now_ms();
+        self.state.launched_ms.insert(spec.name.clone(), now_ms);
+        self.inspect(id).await?;
+        self.run_post_start_hook(spec, id).await;
+        Ok(())
     }
 
     /// Removes an attempt that was created and never started, if it cannot be reused: its sandbox

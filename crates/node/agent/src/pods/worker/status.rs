@@ -8,12 +8,13 @@ use k8s_openapi::api::core::v1::{
     ContainerStateWaiting, ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, Pod,
     PodCondition, PodIP, PodStatus,
 };
-use kontiki_apimachinery::pod::restart::should_restart;
+use kontiki_apimachinery::pod::restart::{CONTAINERS_STOPPED, should_restart};
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::time::time;
 use kontiki_runtime::{Container, ContainerState as RuntimeState, labels};
 
 use super::history::container_statuses;
+use super::lifecycle::{self, Action};
 use super::mailbox::EVICTED;
 use super::plan::{Waiting, WorkerState, desired_resources, is_finished, is_started};
 use super::pod_containers::{
@@ -177,9 +178,17 @@ fn mark_terminated(container: &mut ContainerStatus) {
     }
 }
 
+/// What the lifecycle of a container of a Compose project asks for, unless the pod is ending.
+fn lifecycle_action(inputs: &StatusInputs<'_>, name: &str) -> Option<Action> {
+    let StatusInputs { pod, containers, state, is_terminating, .. } = *inputs;
+    let is_ending = is_terminating || state.is_terminal || state.failed.is_some();
+    lifecycle::action(pod, containers, state, name).filter(|_| !is_ending)
+}
+
 fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> ContainerStatus {
     let newest = inputs.containers.newest(&spec.name);
-    let waiting = inputs.waiting.get(&spec.name);
+    let held = lifecycle_action(inputs, &spec.name).and_then(lifecycle::waiting);
+    let waiting = inputs.waiting.get(&spec.name).or(held.as_ref());
     let running = newest.filter(|found| found.state.is_running());
     let ready = match running {
         // An init container is only ready once it has completed.
@@ -222,6 +231,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         }),
     };
     let attempts = newest.map_or(0, |found| found.attempt() as i32);
+    let restarts = inputs.state.runs.get(&spec.name).map_or(0, |run| run.restart_count);
     // The container's actual resources. Until a resize is complete, these are the previously
     // reported ones.
     let is_resizing_container =
@@ -241,7 +251,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         container_id,
         ready,
         started: Some(running.is_some_and(|found| is_started(spec, found, inputs.state))),
-        restart_count: attempts.max(before.map_or(0, |before| before.restart_count)),
+        restart_count: attempts.max(restarts).max(before.map_or(0, |before| before.restart_count)),
         state: Some(state),
         last_state: Some(last_state.unwrap_or_default()),
         volume_mounts: mount_statuses(
@@ -387,9 +397,15 @@ fn conditions(
         .filter(|status| !status.ready)
         .map(|status| status.name.as_str())
         .collect();
+    let is_stopped = |status: &ContainerStatus| {
+        matches!(lifecycle_action(inputs, &status.name), Some(Action::Hold(_)))
+    };
     let cause = match phase {
         PodPhase::Succeeded => Some(("PodCompleted", None)),
         PodPhase::Failed if !is_deleted_while_pending(inputs) => Some(("PodFailed", None)),
+        _ if !unready.is_empty() && containers.iter().all(is_stopped) => {
+            Some((CONTAINERS_STOPPED, None))
+        }
         _ if !unready.is_empty() => {
             let message = format!("containers with unready status: [{}]", unready.join(" "));
             Some(("ContainersNotReady", Some(message)))

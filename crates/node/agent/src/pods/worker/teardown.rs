@@ -72,7 +72,8 @@ async fn record_pod(deps: &WorkerDeps, uid: &str, found: Vec<Container>) {
     }
     let start_ms = saved.and_then(|saved| saved.start_ms);
     let failure = saved.and_then(|saved| saved.failure.clone());
-    let current = Checkpoint::new(&containers, &messages, start_ms, failure);
+    let mut current = Checkpoint::new(&containers, &messages, start_ms, failure);
+    current.runs = saved.map(|saved| saved.runs.clone()).unwrap_or_default();
     // The containers are removed even if this write fails, because their removal may be what frees
     // a full disk.
     if saved != Some(&current)

@@ -155,6 +155,7 @@ impl Worker {
     /// Reconciles a pod that is deleted or no longer assigned. Returns `None` once nothing is left
     /// of it.
     pub(super) async fn terminate_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
+        self.deps.network.pod_network.vacate(self.pod.uid());
         let running = self.stop_running();
         self.waiting.clear();
         self.report_state().await?;
@@ -173,6 +174,7 @@ impl Worker {
 
     /// Reports the status of the pod, and saves its record.
     pub(super) async fn report_state(&mut self) -> Result<(), RuntimeError> {
+        self.note_ended_containers();
         // The record is saved first if the pod has failed or ended: a reported failure must not be
         // forgotten, and saving a result must not wait for drivers. Any other status is reported
         // first, so that it does not wait for the disk.

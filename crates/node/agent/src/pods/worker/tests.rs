@@ -20,6 +20,7 @@ use crate::components::Components;
 use crate::testing::{self, EPOCH_MS, TempDir};
 
 mod clock;
+mod compose;
 mod external_docker_commands;
 mod halting;
 mod host_address;
