@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use kontiki_tests::runtime::is_docker;
 use kontiki_tests::{LocalCluster, eventually, free_address};
 
 use crate::busybox::{IMAGE, load_busybox};
@@ -77,4 +78,70 @@ volumes: {{bin: {{}}}}"
     compose("blog", &["down", "--volumes"]);
     assert_eq!(compose("blog", &["ps", "--services"]), "");
     assert_eq!(compose("wiki", &["ps", "--services"]), "my_db\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compose_services_keep_their_addresses_and_containers() {
+    load_busybox();
+    let cluster = LocalCluster::up(1, 1);
+    let (file, address) = (cluster.scratch().join("compose.yaml"), free_address());
+    let compose = |words: &[&str]| {
+        cluster.run_ok(&[&["compose", "-f", file.to_str().unwrap(), "-p", "day"], words].concat())
+    };
+    // The page has a letter for each run of the container.
+    let up = |letter: char| {
+        let text = format!(
+            "services:
+  api:
+    image: {IMAGE}
+    command: [/bin/busybox, sh, -c, 'echo -n {letter} >>/index.html; exec /bin/busybox httpd -f -p 80']
+    ports: ['{address}:80']
+    stop_grace_period: 0s
+  task:
+    image: {IMAGE}
+    command: [/bin/busybox, sh, -c, 'exit 3']"
+        );
+        std::fs::write(&file, text).unwrap();
+        compose(&["up", "-d"]);
+    };
+    let serves = async |on_docker: &str| {
+        let expected = if is_docker() { on_docker } else { &on_docker[..1] };
+        eventually("the page is served", || async { page(&address).filter(|it| it == expected) })
+            .await;
+    };
+    let kubectl = cluster.kubectl();
+    let pod_ip = async || {
+        let selector = "app.kubernetes.io/name=api";
+        let pods = kubectl.json(&["get", "pods", "-l", selector]).await.unwrap();
+        pods["items"][0]["status"]["podIP"].as_str().unwrap().to_owned()
+    };
+
+    up('a');
+    serves("a").await;
+    let first = pod_ip().await;
+    eventually("the task stays exited", || async {
+        compose(&["ps", "-a", "task"]).contains("Exited (3)").then_some(())
+    })
+    .await;
+    compose(&["restart", "api"]);
+    serves("aa").await;
+
+    compose(&["stop"]);
+    assert_eq!(compose(&["ps", "--services"]), "");
+    assert!(compose(&["ps", "-a", "api"]).contains("Exited (137)"));
+    assert_eq!(page(&address), None);
+    let slices = ["get", "endpointslices", "-l", "kubernetes.io/service-name=api"];
+    eventually("the name has no address", || async {
+        (!kubectl.json(&slices).await.unwrap().to_string().contains(&first)).then_some(())
+    })
+    .await;
+    compose(&["start", "api"]);
+    serves("aaa").await;
+    compose(&["stop", "api"]);
+    up('a');
+    serves("aaaa").await;
+
+    up('b');
+    serves("b").await;
+    assert_eq!(pod_ip().await, first);
 }

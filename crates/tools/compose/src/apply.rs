@@ -1,14 +1,15 @@
-//! Starts, restarts and removes a project: service by service, waiting for the conditions of
+//! Creates, updates and removes a project: service by service, waiting for the conditions of
 //! `depends_on` in between.
 
-mod nodes;
+mod addresses;
+pub(crate) mod nodes;
 mod remove;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use k8s_openapi::api::core::v1::{self, ContainerPort};
+use k8s_openapi::api::core::v1::{self, ContainerPort, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::{items, text, true_condition};
@@ -17,20 +18,22 @@ use kontiki_io::output::{self, Progress};
 use serde_json::{Value, json};
 
 pub use self::remove::down;
-use crate::cluster::{Cluster, is_named};
+use crate::cluster::Cluster;
+use crate::lifecycle::{Request, Target};
 use crate::names::{MANAGED_BY, PART_OF, hash, label_of, name_of};
 use crate::progress::{POLL_INTERVAL, start, wait};
 use crate::project::Project;
 use crate::ps;
 use crate::service::{Condition, Service};
-use crate::workload::{Record, mounted};
+use crate::workload::{mounted, retry_in_place};
 
 /// Annotation of pods with the versions of their configs and secrets. A mounted file never changes,
 /// so a new version needs new pods.
 const FILE_VERSIONS: &str = "kontiki.io/compose-files";
-/// Annotation of pods that changes with each restart.
+/// Annotation of pods that changes whenever they have to be replaced although nothing has changed.
 const RESTARTED: &str = "kontiki.io/compose-restarted";
-/// Annotation of a Job with a hash of its spec.
+/// Annotation of a workload with a hash of all that needs new pods if it changes: the spec of a
+/// Job, and otherwise the template.
 const SPEC_HASH: &str = "kontiki.io/compose-hash";
 /// The number of attempts to read a Service's address, which it gets shortly after its creation.
 const ADDRESS_POLLS: usize = 25;
@@ -49,7 +52,7 @@ pub struct UpOptions {
 /// Makes the cluster run the project as it is now.
 pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Result<()> {
     check_sources(cluster, project).await?;
-    let has_nodes = nodes::check(cluster, project).await?;
+    let nodes::Nodes { exist: has_nodes, have_lifecycle } = nodes::check(cluster, project).await?;
     // Outdated objects are removed first, because they may hold ports and volumes.
     remove::outdated(cluster, project, options.keep_orphans).await?;
     let mut versions = BTreeMap::new();
@@ -61,6 +64,8 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
         versions.insert((text(&object["kind"]), name_of(object)), version);
     }
     let mut progress = Progress::default();
+    // The pods of each service before it was applied, and the services that get new ones.
+    let (mut earlier_pods, mut replaced) = (Vec::new(), BTreeSet::new());
     for service in &project.services {
         progress.begin(&service.name);
         for dependency in &service.after {
@@ -84,7 +89,16 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
             workload["spec"]["template"]["metadata"]["annotations"][FILE_VERSIONS] =
                 files.join(",").into();
         }
-        apply(cluster, &workload, options).await?;
+        if have_lifecycle {
+            retry_in_place(&mut workload);
+        }
+        let pods = cluster.pods(&workload).await?;
+        let follows = have_lifecycle && !service.record.restarts_with.is_disjoint(&replaced);
+        let request = if follows { Request::Restart { grace_s: None } } else { Request::Start };
+        if apply_workload(cluster, workload, &pods, request, options).await? {
+            replaced.extend(service.record.services.values().cloned());
+        }
+        earlier_pods.push(pods);
         progress.end("applied");
     }
     for service in project.services.iter().filter(|_| options.wait) {
@@ -98,14 +112,47 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
         wait(cluster, &mut progress, own, condition, options.timeout).await?;
         progress.end(outcome);
     }
-    for service in project.services.iter().filter(|_| has_nodes) {
+    for (service, before) in project.services.iter().zip(earlier_pods).filter(|_| has_nodes) {
         let own = (service.name.as_str(), &service.workload);
         for line in start(cluster, own, options.timeout).await? {
+            output::warn(&line);
+        }
+        let after = cluster.pods(&service.workload).await?;
+        if let Some(line) = addresses::describe_change(&service.name, &before, &after) {
             output::warn(&line);
         }
         report_ports(cluster, service).await?;
     }
     Ok(())
+}
+
+/// Applies a workload whose current pods are `pods`. If those stay, they get `request`. Returns
+/// whether the workload has changed.
+async fn apply_workload(
+    cluster: &Cluster,
+    mut workload: Value,
+    pods: &[Pod],
+    request: Request,
+    options: &UpOptions,
+) -> Result<bool> {
+    let spec = &workload["spec"];
+    let hashed = if workload["kind"] == "Job" { spec } else { &spec["template"] };
+    let hash = format!("{:016x}", hash(&hashed.to_string()));
+    let stored = cluster.objects.get(&cluster.path(&workload)?).await?;
+    let is_changed = stored.as_ref().is_some_and(|it| {
+        options.recreate || Meta::new(it).annotation(SPEC_HASH) != Some(hash.as_str())
+    });
+    workload["metadata"]["annotations"][SPEC_HASH] = hash.into();
+    let kept = stored.filter(|it| !is_changed && !is_finished(it));
+    match &kept {
+        Some(stored) => addresses::keep_preferred_nodes(&mut workload, stored),
+        None => addresses::prefer_nodes(&mut workload, pods),
+    }
+    apply(cluster, &workload, options).await?;
+    if kept.is_some() {
+        Target::new(&workload).run(cluster, request, options.timeout).await?;
+    }
+    Ok(is_changed)
 }
 
 /// Fails before anything is changed if a volume, config or secret cannot be provided.
@@ -130,33 +177,27 @@ async fn check_sources(cluster: &Cluster, project: &Project) -> Result<()> {
 /// Applies an object, unless one with the same name exists that does not belong to the project.
 async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result<Value> {
     let (objects, path) = (&cluster.objects, cluster.path(object)?);
-    let mut object = object.clone();
-    if object["kind"] == "Job" {
-        let hash = format!("{:016x}", hash(&object["spec"].to_string()));
-        object["metadata"]["annotations"][SPEC_HASH] = hash.into();
-    }
     let Some(found) = objects.get(&path).await? else {
-        return objects.apply(&object, &cluster.namespace).await;
+        return objects.apply(object, &cluster.namespace).await;
     };
-    if [PART_OF, MANAGED_BY].iter().any(|it| label_of(&found, it) != label_of(&object, it)) {
+    if [PART_OF, MANAGED_BY].iter().any(|it| label_of(&found, it) != label_of(object, it)) {
         bail!(
             "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
         );
     }
     let is_deleted = Meta::new(&found).is_deleting();
-    if is_deleted
-        || object["kind"] == "Job" && (options.recreate || must_run_again(&found, &object))
+    if is_deleted || object["kind"] == "Job" && (options.recreate || must_run_again(&found, object))
     {
         replace(cluster, &found, options.timeout).await?;
-        return objects.apply(&object, &cluster.namespace).await;
+        return objects.apply(object, &cluster.namespace).await;
     }
     let strategy = |it: &Value| it["spec"]["strategy"]["type"].clone();
-    if strategy(&object) == "Recreate" && strategy(&found) != "Recreate" {
+    if strategy(object) == "Recreate" && strategy(&found) != "Recreate" {
         // Server-side apply would leave the defaults of `rollingUpdate`, which this type forbids.
         let patch = json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}});
         objects.send("PATCH", &path, Some(&patch)).await?.check()?;
     }
-    let applied = objects.apply(&object, &cluster.namespace).await?;
+    let applied = objects.apply(object, &cluster.namespace).await?;
     let template = |it: &Value| it["spec"]["template"].clone();
     if options.recreate && !template(&found).is_null() && template(&found) == template(&applied) {
         roll(cluster, &applied).await?;
@@ -168,8 +209,12 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
 /// Compose does, or its template, which is immutable, has changed.
 fn must_run_again(found: &Value, job: &Value) -> bool {
     let hash = |it: &Value| it["metadata"]["annotations"][SPEC_HASH].clone();
-    hash(found) != hash(job)
-        || ["Complete", "Failed"].iter().any(|it| true_condition(found, it).is_some())
+    hash(found) != hash(job) || is_finished(found)
+}
+
+/// Whether a workload is a Job that has completed or failed.
+pub(crate) fn is_finished(workload: &Value) -> bool {
+    ["Complete", "Failed"].iter().any(|it| true_condition(workload, it).is_some())
 }
 
 /// Deletes an object that is about to be created again.
@@ -240,45 +285,19 @@ async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Opti
     Ok(None)
 }
 
-/// Gives services new containers, or all services if none is named. With `with_dependents`,
-/// services whose `depends_on` has `restart: true` are restarted too.
-pub async fn restart(
+/// Gives a stored workload new pods.
+pub(crate) async fn replace_pods(
     cluster: &Cluster,
-    services: &[String],
-    with_dependents: bool,
+    workload: &Value,
     timeout: Duration,
 ) -> Result<()> {
-    cluster.check_services(services)?;
-    let mut workloads: Vec<_> =
-        cluster.existing.workloads().map(|it| (Record::of(it), it)).collect();
-    if workloads.is_empty() {
-        bail!("project {} is not running in namespace {}", cluster.project, cluster.namespace);
+    if workload["kind"] != "Job" {
+        return roll(cluster, workload).await;
     }
-    workloads.sort_by_key(|(record, _)| record.depth);
-    let mut restarted: Vec<String> = Vec::new();
-    let mut progress = Progress::default();
-    for (record, workload) in workloads {
-        let is_named =
-            record.services.values().any(|own| services.iter().any(|it| is_named(own, it)));
-        let follows =
-            with_dependents && restarted.iter().any(|it| record.restarts_with.contains(it));
-        if !(services.is_empty() || is_named || follows) {
-            continue;
-        }
-        let names: Vec<String> = record.services.into_values().collect();
-        let name = names.join(" ");
-        progress.begin(&name);
-        if workload["kind"] == "Job" {
-            replace(cluster, workload, timeout).await?;
-            cluster.objects.apply(&job_to_repeat(workload), &cluster.namespace).await?;
-        } else {
-            roll(cluster, workload).await?;
-        }
-        wait(cluster, &mut progress, (&name, workload), Condition::Started, timeout).await?;
-        progress.end("restarted");
-        restarted.extend(names);
-    }
-    Ok(())
+    let mut job = job_to_repeat(workload);
+    addresses::prefer_nodes(&mut job, &cluster.pods(workload).await?);
+    replace(cluster, workload, timeout).await?;
+    cluster.objects.apply(&job, &cluster.namespace).await.map(drop)
 }
 
 /// A stored Job without what the server has generated for it.

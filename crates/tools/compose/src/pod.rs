@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use kontiki_apimachinery::names::qualified_name;
-use kontiki_runtime::compose::{ContainerOptions, POD_ANNOTATION, PodOptions};
+use kontiki_runtime::compose::{
+    ContainerOptions, LIFECYCLE_ANNOTATION, Lifecycle, Lifecycles, POD_ANNOTATION, PodOptions,
+};
 use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, append};
@@ -17,6 +19,7 @@ const OTHER_LABELS: &str = "kontiki.io/compose-labels";
 pub struct Pod {
     pub spec: Value,
     pub options: PodOptions,
+    lifecycles: Lifecycles,
     annotations: BTreeMap<String, String>,
     other_labels: BTreeMap<String, String>,
     /// Whether there is only one such pod.
@@ -52,6 +55,7 @@ impl Pod {
         Self {
             spec: json!({"automountServiceAccountToken": false, "enableServiceLinks": false}),
             options: PodOptions::default(),
+            lifecycles: Lifecycles::new(),
             annotations: BTreeMap::new(),
             other_labels: BTreeMap::new(),
             is_single,
@@ -64,7 +68,8 @@ impl Pod {
         self.spec["hostNetwork"] == true
     }
 
-    pub fn add(&mut self, container: Container) {
+    pub fn add(&mut self, container: Container, lifecycle: Lifecycle) {
+        self.lifecycles.insert(container.name.clone(), lifecycle);
         append(&mut self.spec["containers"], container.spec);
         if container.options != ContainerOptions::default() {
             self.options.containers.insert(container.name, container.options);
@@ -105,6 +110,7 @@ impl Pod {
 
     pub fn into_template(mut self, labels: &Value) -> Value {
         self.annotations.insert(POD_ANNOTATION.into(), json!(self.options).to_string());
+        self.annotations.insert(LIFECYCLE_ANNOTATION.into(), json!(self.lifecycles).to_string());
         if !self.other_labels.is_empty() {
             self.annotations.insert(OTHER_LABELS.into(), json!(self.other_labels).to_string());
         }

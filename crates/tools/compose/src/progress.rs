@@ -7,20 +7,24 @@ use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_client::json::{text, true_condition};
+use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::pod_problems::{self, why_unscheduled};
-use kontiki_client::typed::{container_statuses, last_terminated, running, terminated};
+use kontiki_client::typed::{container_statuses, last_terminated, running, terminated, waiting};
 use kontiki_io::output::Progress;
-use kontiki_runtime::compose::DIFFERENCE;
+use kontiki_runtime::compose::{DIFFERENCE, EXITED, STOPPED};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::names::{NAME, PART_OF, label_of};
+use crate::names::{NAME, PART_OF, label_of, name_of};
 use crate::service::Condition;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Problems of pods are reported once in this many polls, so that transient ones are not reported.
 const POLLS_PER_REPORT: usize = 15;
+/// The number of attempts to see a service's endpoints follow its pods, and the pause between them.
+const ENDPOINT_POLLS: usize = 100;
+const ENDPOINT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until a workload has met a condition, and reports problems of its pods in the meantime.
 pub async fn wait(
@@ -37,8 +41,12 @@ pub async fn wait(
             if condition != Condition::Started && true_condition(&object, "Failed").is_some() {
                 bail!("{name} has failed: see `kontiki compose logs {name}`");
             }
-            if has_reached(&object, &pods, condition) {
-                break;
+            // Only the pods of the current template count.
+            if has_reached(&object, &pods, Condition::Started) && has_met(name, &pods, condition)? {
+                let has_exited = condition == Condition::Completed && object["kind"] != "Job";
+                if has_exited || has_reached(&object, &pods, condition) {
+                    return wait_for_endpoints(cluster, workload).await;
+                }
             }
             if n_polls % POLLS_PER_REPORT == 0 {
                 let new = obstacles(cluster, &object, &pods)
@@ -66,6 +74,72 @@ pub async fn wait(
             label_of(workload, PART_OF),
         ),
     }
+}
+
+/// Whether containers that have started meet a condition; the status of their workload lags behind
+/// a restart. Fails if one does not run and will not meet it.
+fn has_met(name: &str, pods: &[Pod], condition: Condition) -> Result<bool> {
+    if condition == Condition::Started {
+        return Ok(true);
+    }
+    let mut has_met = true;
+    for status in pods.iter().flat_map(container_statuses) {
+        let is_awaited = condition == Condition::Completed;
+        match (held_reason(status), last_terminated(status).map(|it| it.exit_code)) {
+            (Some(EXITED), Some(0)) if is_awaited => {}
+            (Some(EXITED), Some(code)) => {
+                bail!("{name} has exited with code {code}: see `kontiki compose logs {name}`")
+            }
+            (Some(_), _) => bail!("{name} is stopped: run `kontiki compose start {name}`"),
+            (None, _) => has_met &= terminated(status).is_some() || status.ready && !is_awaited,
+        }
+    }
+    Ok(has_met)
+}
+
+/// Waits until a service's name leads to just those of its pods that run, because a program that
+/// cannot resolve a name may exit for good. The wait is short, and not being able to is no error.
+pub async fn wait_for_endpoints(cluster: &Cluster, workload: &Value) -> Result<()> {
+    let path = format!(
+        "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices?labelSelector=kubernetes.io/service-name%3D{}",
+        cluster.namespace,
+        name_of(workload)
+    );
+    for _ in 0..ENDPOINT_POLLS {
+        let Ok(Some(slices)) = cluster.objects.get(&path).await else {
+            break;
+        };
+        let listed: BTreeSet<&str> = items(&slices["items"])
+            .iter()
+            .flat_map(|slice| items(&slice["endpoints"]))
+            .map(|endpoint| text(&endpoint["targetRef"]["uid"]))
+            .collect();
+        let is_settled = |pod: &Pod| {
+            let runs = !container_statuses(pod).iter().all(is_held);
+            pod.metadata.deletion_timestamp.is_some()
+                || pod.phase().is_terminal()
+                || listed.contains(pod.metadata.uid.or_empty()) == runs
+        };
+        if cluster.pods(workload).await?.iter().all(is_settled) {
+            break;
+        }
+        tokio::time::sleep(ENDPOINT_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Why a container stays as it is until a user starts it: [`STOPPED`] or [`EXITED`].
+fn held_reason(status: &ContainerStatus) -> Option<&str> {
+    waiting(status)?.reason.as_deref().filter(|reason| [STOPPED, EXITED].contains(reason))
+}
+
+/// Whether a container stays as it is until a user starts it.
+pub fn is_held(status: &ContainerStatus) -> bool {
+    held_reason(status).is_some()
+}
+
+pub fn has_run(status: &ContainerStatus) -> bool {
+    running(status).is_some() || terminated(status).is_some() || last_terminated(status).is_some()
 }
 
 /// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go
@@ -141,16 +215,15 @@ async fn obstacles(cluster: &Cluster, workload: &Value, pods: &[Pod]) -> Vec<Str
 
 fn problems(pod: &Pod, events: &[Event]) -> Vec<String> {
     let mut lines = pod_problems::describe(pod, events);
-    lines.retain(|line| !line.ends_with(pod_problems::NOT_READY));
+    // If a container has exited with an error, another line has its code.
+    let exited = format!("is waiting: {EXITED}");
+    lines.retain(|line| !line.ends_with(pod_problems::NOT_READY) && !line.ends_with(&exited));
     lines.extend(why_unscheduled(pod).map(|why| format!("no node can run it: {why}")));
     lines
 }
 
 fn has_started(pod: &Pod) -> bool {
     let statuses = container_statuses(pod);
-    let has_run = |it: &ContainerStatus| {
-        running(it).is_some() || terminated(it).is_some() || last_terminated(it).is_some()
-    };
     !statuses.is_empty() && statuses.iter().all(has_run)
 }
 
@@ -161,7 +234,7 @@ fn has_reached(object: &Value, pods: &[Pod], condition: Condition) -> bool {
     if object["kind"] == "Job" {
         let desired = object["spec"]["completions"].as_u64().unwrap_or(1);
         return match condition {
-            Condition::Started => started >= desired || true_condition(object, "Failed").is_some(),
+            Condition::Started => started >= desired || crate::apply::is_finished(object),
             Condition::Healthy => number("ready") + number("succeeded") >= desired,
             Condition::Completed => true_condition(object, "Complete").is_some(),
         };
@@ -192,6 +265,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn waiting_for_an_exited_service_fails_with_its_code() {
+        let met = |code: i32, condition| {
+            let status = json!({"state": {"waiting": {"reason": EXITED}},
+                "lastState": {"terminated": {"exitCode": code}}});
+            let pod = Pod::decode(&json!({"status": {"containerStatuses": [status]}})).unwrap();
+            has_met("api", &[pod], condition)
+        };
+        assert!(met(3, Condition::Started).unwrap());
+        assert!(met(0, Condition::Completed).unwrap());
+        let error = met(3, Condition::Healthy).unwrap_err();
+        assert!(error.to_string().starts_with("api has exited with code 3"), "{error}");
+    }
 
     #[test]
     fn a_deployment_meets_conditions_with_its_new_pods() {

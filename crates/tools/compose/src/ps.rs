@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Replica};
 use crate::names::NAME;
+use crate::progress::is_held;
 
 /// A line names at most this many ports.
 const MAX_SHOWN_PORTS: usize = 12;
@@ -36,8 +37,8 @@ pub struct Row {
     ports: Vec<String>,
 }
 
-/// The containers of these services, or of all if none is named. Those that have ended for good are
-/// only listed with `all`.
+/// The containers of these services, or of all if none is named. Those that are stopped or have
+/// exited are only listed with `all`.
 pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<Vec<Row>> {
     let now_ms = SystemClock::shared().unix_ms();
     let own = cluster
@@ -61,7 +62,7 @@ pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<V
             node: node_name(&replica.pod).unwrap_or_default().to_owned(),
             state,
             status,
-            ports: ports(declared, own),
+            ports: if state == "exited" { Vec::new() } else { ports(declared, own) },
         }
     };
     let replicas = cluster.replicas(services).await?;
@@ -97,6 +98,9 @@ fn state(replica: &Replica, now_ms: u64) -> (&'static str, String) {
         ("running", format!("Up {}{health}", age(run.started_at.as_ref(), now_ms)))
     } else if let Some(exit) = exit.filter(|_| has_ended) {
         ("exited", format!("Exited {}", describe(exit)))
+    } else if status.is_some_and(is_held) {
+        let exited = last_exit.map(|exit| format!("Exited {}", describe(exit)));
+        ("exited", exited.unwrap_or_else(|| "Created".to_owned()))
     } else if has_ended {
         let message = pod.status.as_ref().map_or("", |it| it.message.or_empty());
         ("exited", format!("Failed: {message}"))

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use kontiki_runtime::compose::NETWORKS_ANNOTATION;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::build::{self, Build};
@@ -20,14 +21,16 @@ use crate::workload::{Record, Workload};
 use crate::{container, networks, ports, security};
 
 /// A condition of `depends_on`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum Condition {
     Started,
     Healthy,
     Completed,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Dependency {
     pub service: String,
     pub condition: Condition,
@@ -45,8 +48,6 @@ pub struct Service {
     pub after: Vec<Dependency>,
     /// Whether another service waits for it to complete.
     pub is_awaited: bool,
-    /// Whether it is restarted although the file does not ask for that.
-    pub restarts_implicitly: bool,
     pub builds: Vec<Build>,
     pub workload: Value,
     /// The headless Service, and those of published ports.
@@ -86,14 +87,12 @@ impl Converter<'_> {
             record: Record::default(),
             after: Vec::new(),
             is_awaited: self.awaited.contains(name),
-            restarts_implicitly: false,
             builds: Vec::new(),
             workload: Value::Null,
             services: Vec::new(),
         };
         let mut deploy = keys.nested("deploy")?;
         let workload = Workload::take(&mut keys, &mut deploy, service.is_awaited)?;
-        service.restarts_implicitly = workload.restarts_implicitly;
         let object_name = names.workload(name);
         let mut pod = Pod::new(workload.is_single());
         pod.options.service = Some(object_name.clone());
@@ -107,21 +106,23 @@ impl Converter<'_> {
         let mut container = self.container(name, &mut keys, deploy, &mut pod, &mut service)?;
         let seed = format!("{}/{name}", names.project);
         let ports = ports::take(&mut keys, &seed, &mut container, &mut pod)?;
-        pod.add(container);
+        pod.add(container, workload.lifecycle);
         keys.finish();
         for (guest, mut keys) in guests {
             keys.note("network_mode", format!(
-                "it is a container in the pod of {name}, so it starts without waiting for that service, and restarts, scales and stops with it"
+                "it is a container in the pod of {name}, so it starts without waiting for that service, and is scaled and replaced with it"
             ));
-            keys.skip(&["network_mode", "restart", "scale", "expose"]);
+            keys.skip(&["network_mode", "scale", "expose"]);
             let mut deploy = keys.nested("deploy")?;
-            deploy.skip(&["replicas", "restart_policy"]);
+            deploy.skip(&["replicas"]);
+            let lifecycle = workload.guest_lifecycle(&mut keys, &mut deploy)?;
             let container = self.container(&guest, &mut keys, deploy, &mut pod, &mut service)?;
-            pod.add(container);
+            pod.add(container, lifecycle);
             keys.finish();
         }
         let members = &service.record.services;
         service.after.retain(|it| members.values().all(|member| *member != it.service));
+        service.record.after.clone_from(&service.after);
         for claim in std::mem::take(&mut pod.claims) {
             self.shared.add(claim);
         }
@@ -148,7 +149,7 @@ impl Converter<'_> {
                 let spec = json!({"type": kind, "ports": Vec::from_iter(ports.into_values())});
                 // An unhealthy pod only stops getting traffic if the service has other pods to take
                 // over.
-                service.services.push(object(suffix, spec, !workload.rolls(&pod)));
+                service.services.push(object(suffix, spec, !workload.has_other_pods(&pod)));
             }
         }
         service.workload = workload.into_object(pod, &labels);

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use kontiki_client::json::text;
-use kontiki_runtime::compose::{NETWORKS_ANNOTATION, POD_ANNOTATION};
+use kontiki_runtime::compose::{LIFECYCLE_ANNOTATION, NETWORKS_ANNOTATION, POD_ANNOTATION};
 use serde_json::{Value, json};
 
 use crate::cluster::Existing;
@@ -225,6 +225,37 @@ fn a_volume_that_is_read_as_a_drive_is_refused() {
     let loaded = load(&options, &warnings).unwrap();
     let error = convert(loaded, &Existing::default(), &warnings).unwrap_err();
     assert!(format!("{error:#}").contains("more than one letter"));
+}
+
+#[test]
+fn restart_policies_reach_the_node() {
+    for (keys, kind, expected) in [
+        ("", "Deployment", json!({"restart": "no"})),
+        ("restart: unless-stopped", "Deployment", json!({"restart": "always"})),
+        ("restart: 'no'", "Job", json!({"restart": "no"})),
+        ("restart: on-failure", "Job", json!({"restart": "on-failure"})),
+        ("restart: 'on-failure:2'", "Job", json!({"restart": "on-failure", "maxRetries": 2})),
+    ] {
+        let (mut project, notes) = converted(&format!("services:\n  a:\n    image: a\n    {keys}"));
+        assert_eq!(notes, Vec::<String>::new());
+        assert_eq!(annotation(template(&project), LIFECYCLE_ANNOTATION)["a"], expected);
+        let object = &mut project.services[0].workload;
+        assert_eq!(object["kind"], kind);
+        let before = object.clone();
+        crate::workload::retry_in_place(object);
+        assert_eq!(*object != before, expected["maxRetries"] == 2, "{keys}");
+    }
+}
+
+#[test]
+fn a_service_in_anothers_pod_has_its_own_restart_policy() {
+    let (project, _) = converted(
+        "services: {a: {image: a}, b: {image: a, restart: always, network_mode: 'service:a'}}",
+    );
+    assert_eq!(
+        annotation(template(&project), LIFECYCLE_ANNOTATION),
+        json!({"a": {"restart": "no"}, "b": {"restart": "always"}})
+    );
 }
 
 #[test]

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail};
 use kontiki_apimachinery::names::{label_value, qualified_name};
 use kontiki_client::json::{items, text};
+use kontiki_runtime::compose::{Lifecycle, RestartPolicy};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, set};
 use crate::pod::Pod;
+use crate::service::Dependency;
 
 /// Annotation of a workload with its [`Record`].
 pub const RECORD: &str = "kontiki.io/compose-workload";
@@ -26,6 +28,9 @@ pub struct Record {
     /// The services whose restart restarts it too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub restarts_with: BTreeSet<String>,
+    /// The conditions that must be met before it starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<Dependency>,
 }
 
 impl Record {
@@ -48,10 +53,22 @@ enum Restart {
     Never,
 }
 
+impl From<Restart> for Lifecycle {
+    fn from(restart: Restart) -> Self {
+        let (restart, limit) = match restart {
+            Restart::Always => (RestartPolicy::Always, None),
+            Restart::OnFailure(limit) => (RestartPolicy::OnFailure, limit),
+            Restart::Never => (RestartPolicy::No, None),
+        };
+        let max_retries = limit.and_then(|limit| limit.try_into().ok());
+        Self { restart, max_retries, ..Self::default() }
+    }
+}
+
 pub struct Workload {
+    /// The policy of its pods, which applies on nodes that ignore `lifecycle`.
     restart: Restart,
-    /// Whether it is restarted although the file does not ask for that.
-    pub restarts_implicitly: bool,
+    pub lifecycle: Lifecycle,
     replicas: i64,
     is_global: bool,
     /// The fields of a Deployment for `update_config`.
@@ -76,12 +93,16 @@ impl Workload {
             None | Some(Restart::Always) if mode.ends_with("-job") => Restart::OnFailure(None),
             _ => asked.unwrap_or(Restart::Always),
         };
+        // A service without a policy is long-running, but stays exited as with `no`.
+        let effective = match restart {
+            Restart::Always => asked.unwrap_or(Restart::Never),
+            other => other,
+        };
         let is_global = mode == "global";
         deploy.skip(&["labels", "endpoint_mode"]);
         Ok(Self {
             restart: if is_global { Restart::Always } else { restart },
-            restarts_implicitly: asked != Some(Restart::Always)
-                && (is_global || restart == Restart::Always),
+            lifecycle: effective.into(),
             replicas: deploy.number("replicas")?.or(service.number("scale")?).unwrap_or(1),
             is_global,
             update: update(deploy)?,
@@ -93,24 +114,34 @@ impl Workload {
         self.replicas <= 1 && !self.is_global
     }
 
-    /// Whether old and new pods run side by side in an update. By default, Compose stops a
-    /// container before it starts the next.
-    pub fn rolls(&self, pod: &Pod) -> bool {
+    /// Whether several of its pods may run side by side.
+    pub fn has_other_pods(&self, pod: &Pod) -> bool {
         !pod.is_exclusive && (self.update.is_some() || self.replicas > 1)
+    }
+
+    /// The lifecycle of a service that uses this one's network. In a Job it has this one's, so that
+    /// the Job can complete.
+    pub fn guest_lifecycle(
+        &self,
+        service: &mut Mapping<'_>,
+        deploy: &mut Mapping<'_>,
+    ) -> Result<Lifecycle> {
+        let own = restart(service, deploy)?.unwrap_or(Restart::Never);
+        Ok(if self.restart == Restart::Always { own.into() } else { self.lifecycle })
     }
 
     /// The object, without its metadata.
     pub fn into_object(self, mut pod: Pod, labels: &Value) -> Value {
-        let rolls = self.rolls(&pod);
+        // By default, Compose stops a container before it starts the next, which gets its address.
+        let update = self.update.filter(|_| !pod.is_exclusive);
         set(&mut pod.spec, "affinity", self.affinity);
         let mut spec = json!({"template": pod.into_template(labels)});
         let (version, kind) = match self.restart {
             Restart::Always if self.is_global => ("apps/v1", "DaemonSet"),
             Restart::Always => {
                 spec["replicas"] = self.replicas.into();
-                let recreate = json!({"strategy": {"type": "Recreate"}});
-                let update = if rolls { self.update } else { Some(recreate) };
-                for (field, value) in update.iter().filter_map(Value::as_object).flatten() {
+                let update = update.unwrap_or_else(|| json!({"strategy": {"type": "Recreate"}}));
+                for (field, value) in update.as_object().into_iter().flatten() {
                     spec[field] = value.clone();
                 }
                 ("apps/v1", "Deployment")
@@ -129,6 +160,16 @@ impl Workload {
         };
         set(&mut spec, "selector", (kind != "Job").then(|| json!({"matchLabels": labels})));
         json!({"apiVersion": version, "kind": kind, "spec": spec})
+    }
+}
+
+/// Leaves the limited retries of a Job to the agents. The Job's controller would count restarts by
+/// users too, and delete the pod with its log during the last retry.
+pub fn retry_in_place(workload: &mut Value) {
+    if workload["spec"]["backoffLimit"].as_i64().is_some_and(|limit| limit < i64::from(i32::MAX)) {
+        let spec = &mut workload["spec"];
+        spec["backoffLimit"] = 0.into();
+        spec["template"]["spec"]["restartPolicy"] = "Never".into();
     }
 }
 

@@ -1,13 +1,16 @@
 //! Checks that the nodes know the annotations of Compose projects. Older agents, and kubelets,
 //! would ignore them.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::version::is_stock_kubelet;
-use kontiki_client::json::text;
+use kontiki_client::json::{items, text};
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
-use kontiki_runtime::compose::{ContainerOptions, POD_ANNOTATION, PodOptions};
+use kontiki_runtime::compose::{ContainerOptions, LIFECYCLE_FEATURE, POD_ANNOTATION, PodOptions};
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::names::{NAME, label_of, name_of};
@@ -18,19 +21,71 @@ use crate::service::Service;
 /// label, the version is reverted by a rollback.
 const FIRST_MINOR: u32 = 37;
 
-/// Fails if an older node would run a service wrongly, and otherwise warns about such nodes.
-/// Returns whether there are any nodes.
-pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
+/// What `up` has found out about the nodes.
+pub struct Nodes {
+    pub exist: bool,
+    /// Whether all schedulable nodes follow the lifecycles of containers.
+    pub have_lifecycle: bool,
+}
+
+/// The list of nodes; `None` if the user may not read it.
+async fn list(cluster: &Cluster) -> Result<Option<Value>> {
     let response = cluster.objects.send("GET", "/api/v1/nodes", None).await?;
-    if response.code == 403 {
+    if response.code == 403 { Ok(None) } else { response.json().map(Some) }
+}
+
+/// The names of the nodes that are known to ignore the lifecycles of containers.
+pub async fn without_lifecycle(cluster: &Cluster) -> Result<BTreeSet<String>> {
+    Ok(list(cluster).await?.as_ref().map(names_without_lifecycle).unwrap_or_default())
+}
+
+fn names_without_lifecycle(list: &Value) -> BTreeSet<String> {
+    let has_feature = |node: &Value| {
+        items(&node["status"]["declaredFeatures"]).iter().any(|it| it == LIFECYCLE_FEATURE)
+    };
+    let nodes = items(&list["items"]).iter();
+    nodes.filter(|it| !has_feature(it)).map(|it| name_of(it).to_owned()).collect()
+}
+
+/// Fails if an older node would run a service wrongly, and otherwise warns about such nodes.
+pub async fn check(cluster: &Cluster, project: &Project) -> Result<Nodes> {
+    let Some(list) = list(cluster).await? else {
         eprintln!(
             "note: you may not list nodes, so it was not checked that they are new enough for this project"
         );
-        return Ok(true);
+        return Ok(Nodes { exist: true, have_lifecycle: true });
+    };
+    let nodes = Node::decode_items(&list)?;
+    check_options(&nodes, project)?;
+    let unsupported = names_without_lifecycle(&list);
+    let (older, current): (Vec<&Node>, Vec<&Node>) = nodes
+        .iter()
+        .filter(|it| !typed::is_cordoned(it))
+        .partition(|it| unsupported.contains(typed::name_of(*it)));
+    if !older.is_empty() {
+        let names: Vec<&str> = older.iter().map(|it| typed::name_of(*it)).collect();
+        output::warn(&format!(
+            "some nodes have an older agent or a kubelet ({}). There, a service without `restart` is \
+             restarted when it exits, a restart gives it a new container and address, and `stop` is refused",
+            names.join(", ")
+        ));
     }
-    let nodes = Node::decode_items(&response.json()?)?;
-    let Some((problem, advice)) = describe_unsupported(&nodes) else {
-        return Ok(!nodes.is_empty());
+    if current.iter().any(|it| has_containerd(it)) {
+        eprintln!(
+            "note: unlike under Compose, a container that starts again on containerd is a new one, without its earlier log and its files outside of volumes"
+        );
+    }
+    Ok(Nodes { exist: !nodes.is_empty(), have_lifecycle: older.is_empty() })
+}
+
+fn has_containerd(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+    info.is_some_and(|it| it.container_runtime_version.starts_with("containerd"))
+}
+
+fn check_options(nodes: &[Node], project: &Project) -> Result<()> {
+    let Some((problem, advice)) = describe_unsupported(nodes) else {
+        return Ok(());
     };
     for service in &project.services {
         if let Some(harm) = harm(service) {
@@ -41,7 +96,7 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
         "some nodes have {problem}. There, services only resolve by the names of their Services, new volumes stay \
          empty, and host-gateway, init, ulimits, devices, stop_signal and an image's HEALTHCHECK have no effect; {advice}"
     ));
-    Ok(true)
+    Ok(())
 }
 
 /// The schedulable nodes that would ignore the annotations, and what to do about them.
@@ -102,6 +157,15 @@ mod tests {
 
     use super::*;
     use crate::tests::converted;
+
+    #[test]
+    fn lifecycles_need_the_declared_feature() {
+        let list = json!({"items": [
+            {"metadata": {"name": "new"}, "status": {"declaredFeatures": ["A", LIFECYCLE_FEATURE]}},
+            {"metadata": {"name": "old"}, "status": {"declaredFeatures": ["A"]}},
+        ]});
+        assert_eq!(Vec::from_iter(names_without_lifecycle(&list)), ["old"]);
+    }
 
     #[test]
     fn upgrade_is_advised_only_for_agents() {

@@ -1,7 +1,6 @@
 # networks: services without a common network cannot resolve each other's names, but can reach each other's addresses; keep them apart with a NetworkPolicy
 # services.db.volumes: the node that runs the service mounts its own /srv/shop/init
 # services.web.logging is ignored: output goes to the node's rotated log, which `kontiki compose logs` shows
-# unlike under Compose, a container is restarted when it exits, unless it has `restart: "no"` or `on-failure`: db, api, web
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -65,6 +64,7 @@ spec:
   template:
     metadata:
       annotations:
+        kontiki.io/compose-lifecycle: "{\"db\":{\"restart\":\"no\"}}"
         kontiki.io/compose-options: "{\"containers\":{\"db\":{\"fill\":[\"/var/lib/postgresql/data\"]}},\"ownNames\":[\"db\",\"shop-db-1\"],\"service\":\"db\"}"
       labels:
         app.kubernetes.io/name: db
@@ -125,7 +125,7 @@ kind: Job
 metadata:
   annotations:
     kontiki.io/compose-project: shop
-    kontiki.io/compose-workload: "{\"depth\":1,\"services\":{\"migrate\":\"migrate\"}}"
+    kontiki.io/compose-workload: "{\"after\":[{\"condition\":\"started\",\"isRequired\":true,\"service\":\"db\"}],\"depth\":1,\"services\":{\"migrate\":\"migrate\"}}"
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: migrate
@@ -138,6 +138,7 @@ spec:
   template:
     metadata:
       annotations:
+        kontiki.io/compose-lifecycle: "{\"migrate\":{\"restart\":\"no\"}}"
         kontiki.io/compose-options: "{\"ownNames\":[\"migrate\",\"shop-migrate-1\"],\"service\":\"migrate\"}"
       labels:
         app.kubernetes.io/name: migrate
@@ -181,7 +182,7 @@ kind: Deployment
 metadata:
   annotations:
     kontiki.io/compose-project: shop
-    kontiki.io/compose-workload: "{\"depth\":2,\"services\":{\"api\":\"api\"}}"
+    kontiki.io/compose-workload: "{\"after\":[{\"condition\":\"completed\",\"isRequired\":true,\"service\":\"migrate\"}],\"depth\":2,\"services\":{\"api\":\"api\"}}"
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: api
@@ -198,6 +199,7 @@ spec:
   template:
     metadata:
       annotations:
+        kontiki.io/compose-lifecycle: "{\"api\":{\"restart\":\"no\"}}"
         kontiki.io/compose-options: "{\"ownNames\":[\"api\",\"shop-api-1\"],\"service\":\"api\"}"
       labels:
         app.kubernetes.io/name: api
@@ -287,7 +289,7 @@ kind: Deployment
 metadata:
   annotations:
     kontiki.io/compose-project: shop
-    kontiki.io/compose-workload: "{\"depth\":3,\"services\":{\"web\":\"web\"}}"
+    kontiki.io/compose-workload: "{\"after\":[{\"condition\":\"healthy\",\"isRequired\":true,\"service\":\"api\"}],\"depth\":3,\"services\":{\"web\":\"web\"}}"
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: web
@@ -304,6 +306,7 @@ spec:
   template:
     metadata:
       annotations:
+        kontiki.io/compose-lifecycle: "{\"web\":{\"restart\":\"no\"}}"
         kontiki.io/compose-options: "{\"service\":\"web\"}"
       labels:
         app.kubernetes.io/name: web

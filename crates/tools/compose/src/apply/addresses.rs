@@ -1,0 +1,86 @@
+//! Keeps the addresses of a service when its pods are replaced. A node reserves an address for the
+//! service's next pod, so that pod has to go to the same node.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::pod::node_name;
+use serde_json::{Value, json};
+
+const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+/// A service whose pods are on more nodes than this prefers only some of them.
+const MAX_PREFERRED_NODES: usize = 32;
+
+/// Makes a workload's new pods prefer the nodes of its current ones.
+pub fn prefer_nodes(workload: &mut Value, pods: &[Pod]) {
+    let nodes: BTreeSet<&str> = pods.iter().filter_map(node_name).collect();
+    if nodes.is_empty() || workload["kind"] == "DaemonSet" {
+        return;
+    }
+    let term = |node: &str| {
+        let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
+        json!({"weight": 100, "preference": {"matchFields": [field]}})
+    };
+    workload["spec"]["template"]["spec"]["affinity"]["nodeAffinity"][PREFERRED] =
+        nodes.into_iter().take(MAX_PREFERRED_NODES).map(term).collect();
+}
+
+/// Copies the preferences of the stored workload, because other ones would replace its pods.
+pub fn keep_preferred_nodes(workload: &mut Value, stored: &Value) {
+    let terms = &stored["spec"]["template"]["spec"]["affinity"]["nodeAffinity"][PREFERRED];
+    if !terms.is_null() {
+        workload["spec"]["template"]["spec"]["affinity"]["nodeAffinity"][PREFERRED] = terms.clone();
+    }
+}
+
+/// A warning if a service has given up an address for a new one.
+pub fn describe_change(service: &str, before: &[Pod], after: &[Pod]) -> Option<String> {
+    let (before, after) = (addresses(before), addresses(after));
+    let (old, new) = (before.difference(&after).next()?, after.difference(&before).next()?);
+    Some(format!(
+        "unlike under Compose, {service} has moved from {old} to {new}: an address only stays on the \
+         same node, with the built-in pod network, and if the old container stops first. Restart \
+         programs that resolve its name only once, such as nginx"
+    ))
+}
+
+fn addresses(pods: &[Pod]) -> BTreeSet<&str> {
+    pods.iter()
+        .filter(|pod| pod.metadata.deletion_timestamp.is_none())
+        .filter_map(|pod| pod.status.as_ref()?.pod_ip.as_deref())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_client::typed::Decode as _;
+
+    use super::*;
+
+    fn pods(addresses: &[&str]) -> Vec<Pod> {
+        let pod =
+            |ip| json!({"spec": {"containers": [], "nodeName": "n1"}, "status": {"podIP": ip}});
+        addresses.iter().map(|ip| Pod::decode(&pod(ip)).unwrap()).collect()
+    }
+
+    #[test]
+    fn unchanged_service_keeps_its_template() {
+        let plain = json!({"kind": "Deployment", "spec": {"template": {"spec": {}}}});
+        let (mut stored, mut again) = (plain.clone(), plain.clone());
+        keep_preferred_nodes(&mut again, &stored);
+        assert_eq!(again, plain);
+        prefer_nodes(&mut stored, &pods(&["10.0.0.2", "10.0.0.3"]));
+        assert_eq!(stored.to_string().matches("n1").count(), 1);
+        keep_preferred_nodes(&mut again, &stored);
+        assert_eq!(again, stored);
+    }
+
+    #[test]
+    fn scaling_is_no_change_of_address() {
+        let (one, two) = (pods(&["10.0.0.2"]), pods(&["10.0.0.2", "10.0.0.3"]));
+        assert_eq!(describe_change("api", &one, &two), None);
+        assert_eq!(describe_change("api", &two, &one), None);
+        let warning = describe_change("api", &one, &pods(&["10.0.1.2"])).unwrap();
+        assert!(warning.contains("from 10.0.0.2 to 10.0.1.2"), "{warning}");
+    }
+}
