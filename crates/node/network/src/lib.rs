@@ -225,6 +225,14 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Allocates an address for a pod, or returns its existing one. `None` if another network's
     /// plugins choose the address. Call this before each of the pod's sandboxes is run.
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>>;
+    /// Keeps the address that a pod has or had for the next pod of `owner`, until addresses run
+    /// short.
+    fn reserve(&self, pod_uid: &str, owner: &str, address: Ipv4Addr);
+    /// Notes that a pod is about to release its address.
+    fn vacate(&self, pod_uid: &str);
+    /// Makes `allocate` return an address that is reserved for `owner`, if there is one. It is
+    /// pending while another pod vacates that address, and has to be called again.
+    fn reclaim(&self, pod_uid: &str, owner: &str) -> std::task::Poll<()>;
     /// The IPv6 address that corresponds to a pod's IPv4 address, on a dual-stack node.
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr>;
     /// Records the address of a pod that is already running.

@@ -37,6 +37,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -320,6 +321,21 @@ impl PodNetwork for Linux {
 
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>> {
         self.allocate_address(pod_uid)
+    }
+
+    fn reserve(&self, pod_uid: &str, owner: &str, address: Ipv4Addr) {
+        self.ipam.lock().reserve(pod_uid, owner, address);
+    }
+
+    fn vacate(&self, pod_uid: &str) {
+        self.ipam.lock().vacate(pod_uid);
+    }
+
+    fn reclaim(&self, pod_uid: &str, owner: &str) -> Poll<()> {
+        if !self.is_built_in() {
+            return Poll::Ready(());
+        }
+        self.ipam.lock().reclaim(pod_uid, owner)
     }
 
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {

@@ -16,6 +16,7 @@ pub mod cluster;
 pub mod command;
 mod container;
 pub mod exec;
+pub mod lifecycle;
 pub mod load;
 pub mod logs;
 mod mapping;

@@ -1,6 +1,6 @@
 //! Prints the output of a project's containers, each line with the name of its container.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Limited};
 use kontiki_client::api::ApiClient;
 use kontiki_client::https::Response;
-use kontiki_client::typed::{last_terminated, waiting};
+use kontiki_client::typed::{last_terminated, running, terminated, unix_ms, waiting};
 use kontiki_io::output;
 
 use crate::cluster::{Cluster, Replica};
@@ -43,7 +43,8 @@ pub async fn run(
     services: &[String],
     options: &Options,
 ) -> Result<()> {
-    let mut query = format!("&follow={}&timestamps={}", options.follow, options.timestamps);
+    let format = format!("&follow={}&timestamps={}", options.follow, options.timestamps);
+    let mut query = format.clone();
     if let Some(since) = &options.since {
         query += &match kontiki_apimachinery::time::parse(since) {
             Some(ms) => format!("&sinceTime={}", kontiki_apimachinery::time::rfc3339(ms)),
@@ -56,7 +57,7 @@ pub async fn run(
         };
     }
     let mut tail = options.tail.map(|lines| format!("&tailLines={lines}"));
-    let (mut seen, mut width) = (BTreeSet::new(), 0);
+    let (mut seen, mut width) = (BTreeMap::new(), 0);
     let mut streams = FuturesUnordered::new();
     loop {
         let mut replicas = cluster.replicas(services).await?;
@@ -68,10 +69,19 @@ pub async fn run(
             let Some(id) = container_id(replica) else {
                 continue;
             };
-            seen.insert(id.to_owned());
-            if before.contains(id) {
-                continue;
-            }
+            let (restart_count, started_ms) = latest_run(replica);
+            seen.insert(id.to_owned(), restart_count);
+            let query = match before.get(id) {
+                None => query.clone(),
+                Some(count) if *count == restart_count => continue,
+                // The container was started again, and its log still has the earlier runs.
+                Some(_) => {
+                    format!(
+                        "{format}&sinceTime={}",
+                        kontiki_apimachinery::time::rfc3339(started_ms)
+                    )
+                }
+            };
             let prefix = options.has_prefix.then(|| format!("{:<width$}  | ", replica.name()));
             let path = replica.path("log") + &query + &tail;
             let stream = print(api, replica.name(), path, prefix.unwrap_or_default());
@@ -106,6 +116,20 @@ fn container_id(replica: &Replica) -> Option<&str> {
         Some(_) => &last_terminated(status)?.container_id,
     };
     id.as_deref().filter(|id| !id.is_empty())
+}
+
+/// The restart count of a container, and when its latest run has started.
+fn latest_run(replica: &Replica) -> (i32, u64) {
+    let Some(status) = replica.status() else {
+        return (0, 0);
+    };
+    let started_at = match running(status) {
+        Some(run) => run.started_at.as_ref(),
+        None => {
+            terminated(status).or(last_terminated(status)).and_then(|it| it.started_at.as_ref())
+        }
+    };
+    (status.restart_count, unix_ms(started_at).unwrap_or(0))
 }
 
 /// Whether the reader of the output has gone, as `head` does.

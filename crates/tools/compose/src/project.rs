@@ -104,7 +104,6 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
         converted.push(converter.convert(name, keys(name)?, guests)?);
     }
     let mut services = ordered(converted, warnings);
-    note_restarts(&services, warnings);
     let shared = converter.shared;
     keep_together(&mut services, &shared.objects, &names.label);
     let disabled = loaded.disabled.keys();
@@ -192,15 +191,6 @@ fn note_shared_network(services: &Value, warnings: &Warnings) {
         |a: &Map<String, Value>, b: &Map<String, Value>| a.keys().all(|it| !b.contains_key(it));
     if all.iter().any(|a| all.iter().any(|b| are_apart(a, b))) {
         warnings.push("networks: services without a common network cannot resolve each other's names, but can reach each other's addresses; keep them apart with a NetworkPolicy");
-    }
-}
-
-fn note_restarts(services: &[Service], warnings: &Warnings) {
-    let restarted: Vec<&str> =
-        services.iter().filter(|it| it.restarts_implicitly).map(|it| it.name.as_str()).collect();
-    if !restarted.is_empty() {
-        let names = restarted.join(", ");
-        warnings.push(format!("unlike under Compose, a container is restarted when it exits, unless it has `restart: \"no\"` or `on-failure`: {names}"));
     }
 }
 

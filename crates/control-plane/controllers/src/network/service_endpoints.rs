@@ -75,7 +75,7 @@ pub fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     (!selector.is_empty()).then_some(selector)
 }
 
-/// The unfinished pods that the Service selects and that have an address.
+/// The pods that the Service selects, that have an address, and are neither finished nor stopped.
 pub fn selected_pods(
     view: &View<'_>,
     service: &Stored<Service>,
@@ -95,7 +95,7 @@ pub fn selected_pods(
             continue;
         }
         match EndpointPod::decode(object) {
-            Ok(pod) if pod.has_ip() => pods.push(pod),
+            Ok(pod) if pod.has_ip() && !pod.is_stopped() => pods.push(pod),
             Ok(_) => {}
             Err(error) => (view.on_decode_error)(&error),
         }
