@@ -58,9 +58,11 @@ pub struct AgentConfig {
     /// Resources that are not available to pods: `cpu`, `memory`, `ephemeral-storage` (kubelet's
     /// `systemReserved`).
     pub system_reserved: BTreeMap<String, String>,
-    /// Eviction thresholds for `memory.available` and `nodefs.available`, as a quantity or a
-    /// percentage (kubelet's `evictionHard`).
+    /// Eviction thresholds for `memory.available`, `nodefs.available` and `nodefs.inodesFree`, as a
+    /// quantity or a percentage (kubelet's `evictionHard`).
     pub eviction_hard: BTreeMap<String, String>,
+    /// When unused images that the node has pulled are removed; defaults to `disk-usage`.
+    pub image_gc: Option<ImageGc>,
     /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches
     /// any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
@@ -89,6 +91,13 @@ pub struct AgentConfig {
     /// 127.0.0.1, for TCP. If so, anyone who can create Services can take ports there that no
     /// program uses.
     pub localhost_ports: bool,
+    /// Whether other machines can reach the node's ports, Services and pods. Only a cluster on one
+    /// machine works without. The default is not written, so that older versions can read the file.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub lan_access: bool,
+    /// DNS names by which pods reach this machine, at the address `host-gateway`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub host_gateway_names: Vec<String>,
     /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open
     /// while there are routes to serve. If this or `ingress-https-port` is 0, the node serves
     /// neither.
@@ -111,6 +120,16 @@ pub struct AgentConfig {
     /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
     pub remote_upgrade: Option<bool>,
     pub log: String,
+}
+
+/// When a node removes unused images.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ImageGc {
+    /// When the disk is 85% full, and under disk pressure.
+    DiskUsage,
+    DiskPressure,
+    Off,
 }
 
 impl Default for AgentConfig {
@@ -136,6 +155,7 @@ impl Default for AgentConfig {
             join: None,
             system_reserved: BTreeMap::new(),
             eviction_hard: BTreeMap::new(),
+            image_gc: None,
             allowed_unsafe_sysctls: Vec::new(),
             resolv_conf: None,
             container_open_files: None,
@@ -146,6 +166,8 @@ impl Default for AgentConfig {
             cni_config_dir: None,
             cni_bin_dir: PathBuf::from("/opt/cni/bin"),
             localhost_ports: false,
+            lan_access: true,
+            host_gateway_names: Vec::new(),
             ingress_http_port: 80,
             ingress_https_port: 443,
             ingress_trusted_proxies: Vec::new(),

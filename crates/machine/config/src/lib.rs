@@ -29,7 +29,7 @@ use kontiki_io::files;
 pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
-pub use self::agent::AgentConfig;
+pub use self::agent::{AgentConfig, ImageGc};
 pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
@@ -237,9 +237,12 @@ impl JoinConfig {
 
 /// Reads a config file.
 pub fn load<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T> {
-    toml::from_str(&files::read(path)?)
-        .map_err(|error| anyhow::anyhow!(one_line(&error.to_string())))
-        .with_context(|| format!("cannot use {}", path.display()))
+    parse(&files::read(path)?).with_context(|| format!("cannot use {}", path.display()))
+}
+
+/// Parses the text of a config file.
+pub fn parse<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T> {
+    toml::from_str(text).map_err(|error| anyhow::anyhow!(one_line(&error.to_string())))
 }
 
 /// Writes a config file.
