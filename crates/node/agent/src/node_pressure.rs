@@ -17,9 +17,6 @@ use crate::pod::{PodExt as _, is_critical, qos_class};
 /// `evictionPressureTransitionPeriod`).
 const TRANSITION_MS: u64 = 300_000;
 
-/// The kubelet's `nodefs.inodesFree` threshold.
-const MIN_FREE_INODES: Threshold = Threshold::Percent(5);
-
 /// When memory pressure and disk pressure were last observed, on the monotonic clock; 0 for never.
 #[derive(Debug, Default)]
 pub struct NodePressure {
@@ -123,16 +120,21 @@ pub fn storage(node: &NodeInfo, pressure: &NodePressure) -> ResourceLevel {
         levels.push(ResourceLevel {
             resource: "ephemeral-storage",
             free,
-            threshold: node.thresholds.disk.resolve(size),
+            threshold: limit_of(node.thresholds.disk, size),
         });
         levels.push(ResourceLevel {
             resource: "inodes",
             free: n_free,
-            threshold: MIN_FREE_INODES.resolve(n_files),
+            threshold: limit_of(node.thresholds.inodes, n_files),
         });
     }
     let short = levels.iter().find(|level| level.is_low());
     *short.unwrap_or(&levels[0])
+}
+
+/// A file system without a limit, such as btrfs for inodes, reports a size of 0 and nothing free.
+fn limit_of(threshold: Threshold, size: u64) -> u64 {
+    if size == 0 { 0 } else { threshold.resolve(size) }
 }
 
 /// Updates and returns the conditions `MemoryPressure` and `DiskPressure`.

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use kontiki_runtime::Result;
 
+use crate::config::ImageGc;
 use crate::images::{ImageManager, archives};
 use crate::machine;
 use crate::volumes::image_volume;
@@ -32,10 +33,18 @@ impl ImageCollector {
         now_ms.abs_diff(self.last_ms) >= PERIOD_MS
     }
 
+    fn should_collect(&self, policy: ImageGc, is_low: bool, now_ms: u64) -> bool {
+        match policy {
+            ImageGc::DiskUsage => is_low || self.is_due(now_ms),
+            ImageGc::DiskPressure => is_low,
+            ImageGc::Off => false,
+        }
+    }
+
     /// Removes unused images down to the low threshold, or all of them if disk space `is_low`.
     pub async fn collect(&mut self, images: &ImageManager, is_low: bool) {
         let now_ms = images.node.now_ms();
-        if !is_low && !self.is_due(now_ms) {
+        if !self.should_collect(images.node.image_gc, is_low, now_ms) {
             return;
         }
         self.last_ms = now_ms;
@@ -94,6 +103,16 @@ async fn remove(images: &ImageManager, id: &str, references: &BTreeSet<String>) 
 mod tests {
     use super::*;
     use crate::testing::EPOCH_MS;
+
+    #[test]
+    fn policy_limits_the_occasions() {
+        let collector = ImageCollector::default();
+        let occasions =
+            |policy| [false, true].map(|it| collector.should_collect(policy, it, EPOCH_MS));
+        assert_eq!(occasions(ImageGc::DiskUsage), [true, true]);
+        assert_eq!(occasions(ImageGc::DiskPressure), [false, true]);
+        assert_eq!(occasions(ImageGc::Off), [false, false]);
+    }
 
     #[test]
     fn collection_is_due_after_a_period_or_when_the_clock_is_set_back() {
