@@ -45,6 +45,7 @@ impl Listeners {
             .into_iter()
             .flat_map(|protocol| ["", "6"].map(|family| read(protocol, family)))
             .flatten()
+            .map(|(socket, _)| socket)
             .filter(|&(_, protocol, port)| {
                 wanted.contains(&(protocol, port)) && !is_proxy(protocol, port)
             })
@@ -60,7 +61,25 @@ impl Listeners {
     }
 }
 
-fn read(protocol: Protocol, family: &str) -> Vec<Socket<IpAddr>> {
+/// The listening sockets of this process. They include those of the traffic process, because the
+/// agent holds duplicates of them.
+pub fn of_this_process() -> std::io::Result<BTreeSet<Socket<IpAddr>>> {
+    let inode = |entry: std::fs::DirEntry| {
+        let target = entry.path().read_link().ok()?;
+        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse::<u64>().ok()
+    };
+    let own: BTreeSet<u64> =
+        std::fs::read_dir("/proc/self/fd")?.flatten().filter_map(inode).collect();
+    Ok([Protocol::Tcp, Protocol::Udp]
+        .into_iter()
+        .flat_map(|protocol| ["", "6"].map(|family| read(protocol, family)))
+        .flatten()
+        .filter_map(|(socket, inode)| own.contains(&inode).then_some(socket))
+        .collect())
+}
+
+/// The listening sockets, each with its inode.
+fn read(protocol: Protocol, family: &str) -> Vec<(Socket<IpAddr>, u64)> {
     let path = format!("/proc/thread-self/net/{}{family}", protocol.as_str());
     let file = match File::open(&path) {
         Ok(file) => file,
@@ -78,7 +97,9 @@ fn read(protocol: Protocol, family: &str) -> Vec<Socket<IpAddr>> {
         match (protocol, state) {
             (Protocol::Tcp, Some(TCP_LISTEN)) | (Protocol::Udp, Some(UDP_UNCONNECTED)) => {
                 let address = local.and_then(socket_address);
-                sockets.extend(address.map(|it| (it.ip(), protocol, it.port())));
+                let inode = fields.nth(5).and_then(|it| it.parse::<u64>().ok());
+                let socket = address.map(|it| (it.ip(), protocol, it.port()));
+                sockets.extend(socket.zip(inode));
             }
             // The kernel lists listeners first. There may be very many connections after them.
             (Protocol::Tcp, _) => break,
@@ -110,5 +131,7 @@ mod tests {
         let found = Listeners::find([tcp, udp, client].map(|it| (it.1, it.2)).into());
         let is_found = [tcp, udp, client].map(|it| found.sockets.contains(&it));
         assert_eq!(is_found, [true, true, false]);
+        let own = of_this_process().unwrap();
+        assert_eq!([tcp, udp, client].map(|it| own.contains(&it)), is_found);
     }
 }

@@ -25,6 +25,7 @@ impl Linux {
         let mut checks = self.checks.lock().await;
         checks.follow(network.node_ip, &served).await;
         drop(checks);
+        self.update_lan_filter().await?;
         let machine = self.machine_ports(&network);
         self.update_ipv4(&network, &machine).await?;
         if let Some(localhost) = &self.localhost {
@@ -49,6 +50,7 @@ impl Linux {
         let dns_server = dns_server.map(|it| SocketAddress { ip: *it.ip(), port: it.port() });
         let frame = Frame {
             features: self.features(),
+            lan_access: self.lan_filter.is_none(),
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
             pod_cidr: network.pod_cidr,
@@ -86,6 +88,7 @@ impl Linux {
     ) -> Result<()> {
         let frame = Frame {
             features: self.features(),
+            lan_access: self.lan_filter.is_none(),
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
             pod_cidr: ipv6.pod_cidr,

@@ -13,6 +13,8 @@ pub const MARKER_CHAIN: &str = "traffic_process";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame<A = Ipv4Addr> {
     pub features: Features,
+    /// Whether packets from other machines are translated.
+    pub lan_access: bool,
     pub table: String,
     pub bridge: String,
     pub pod_cidr: Cidr<A>,
@@ -120,6 +122,12 @@ impl<A: Address> Frame<A> {
         } else {
             format!("ct original {ip} daddr {} ", self.service_cidr)
         };
+        // Without a translation, NodePorts, load balancers and host ports are closed ports.
+        let from_lan = match (self.lan_access, self.n_pods) {
+            (true, _) => String::new(),
+            (false, 0) => format!("iifname != \"lo\" {ip} saddr != {cluster_cidr} return\n    "),
+            (false, _) => "iifname != \"lo\" iifname != \"ktk*\" return\n    ".to_owned(),
+        };
         let to_outside = if self.features.pod_network {
             format!(
                 "{ip} saddr {pod_cidr} {ip} daddr != {cluster_cidr} oifname != \"ktk*\" masquerade"
@@ -136,7 +144,7 @@ impl<A: Address> Frame<A> {
   chain prerouting {{
     type nat hook prerouting priority dstnat; policy accept;
     iifname \"ktk*\" iifname != \"{bridge}\" return
-    jump dispatch
+    {from_lan}jump dispatch
   }}
   chain output {{
     type nat hook output priority -100; policy accept;

@@ -11,6 +11,7 @@ use crate::{Endpoint, Service, Target};
 fn frame() -> Frame {
     Frame {
         features: crate::Features::default(),
+        lan_access: true,
         table: "t".into(),
         bridge: "ktk0".into(),
         pod_cidr: "10.244.1.0/24".parse().unwrap(),

@@ -13,6 +13,7 @@ fn translation(services: &[Service], host_port: Option<u16>) -> Translation {
     let server = SocketAddress { ip: [10, 244, 1, 1].into(), port: 4053 };
     let (mut table, _) = Table::new(Frame {
         features: crate::Features::default(),
+        lan_access: true,
         table: "t".into(),
         bridge: "ktk0".into(),
         pod_cidr: "10.244.1.0/24".parse().unwrap(),

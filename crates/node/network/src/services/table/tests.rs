@@ -10,6 +10,7 @@ use crate::services::{Endpoint, Service, ServiceName, Target};
 fn frame() -> Frame {
     Frame {
         features: crate::Features::default(),
+        lan_access: true,
         table: "t".into(),
         bridge: "ktk0".into(),
         pod_cidr: "10.244.1.0/24".parse().unwrap(),
@@ -165,6 +166,7 @@ fn ipv6_has_its_own_table() {
     let [client, dns] = ["fd00:0:0:1::2", "fd00:1::7"].map(|ip| ip.parse::<Ipv6Addr>().unwrap());
     let frame = Frame {
         features: crate::Features::default(),
+        lan_access: true,
         table: "t".into(),
         bridge: "ktk0".into(),
         pod_cidr: "fd00:0:0:1::/64".parse().unwrap(),
