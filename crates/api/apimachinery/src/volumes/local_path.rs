@@ -19,6 +19,9 @@ pub const LOCAL_PATH_CLASS: &str = "local-path";
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The annotation of a local-path volume with its [`DirectoryState`].
 pub const DIRECTORY_STATE: &str = "storage.kontiki.io/directory";
+/// The label of nodes that can use each other's directories: they have the same value, and their
+/// data directories are named like them and lie side by side.
+pub const MACHINE_LABEL: &str = "storage.kontiki.io/machine";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The state of a local-path volume's directory, as far as the control plane knows it.
@@ -60,7 +63,7 @@ pub enum LocalVolumeError {
     #[error("a directory cannot be a volume of mode Block")]
     Block,
     #[error(
-        "a directory of one node cannot be mounted {0}: ReadWriteOnce and ReadWriteOncePod are supported"
+        "a directory of one node cannot be mounted {0}: use ReadWriteOnce, or the StorageClass of a network file system"
     )]
     AccessMode(String),
 }
@@ -83,9 +86,12 @@ pub fn local_volume(
         return Err(LocalVolumeError::Block);
     }
     let shared = |mode: &&String| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod");
-    if let Some(mode) = spec.access_modes.iter().flatten().find(shared) {
-        return Err(LocalVolumeError::AccessMode(mode.clone()));
-    }
+    let machine = node.metadata.labels.as_ref().and_then(|it| it.get(MACHINE_LABEL));
+    let affinity = match (spec.access_modes.iter().flatten().find(shared), machine) {
+        (None, _) => node_affinity(HOSTNAME, host),
+        (Some(_), Some(machine)) => node_affinity(MACHINE_LABEL, machine),
+        (Some(mode), None) => return Err(LocalVolumeError::AccessMode(mode.clone())),
+    };
     let storage = spec.resources.and_then(|it| it.requests?.remove("storage"));
     let node = node.metadata.name.clone().unwrap_or_default();
     Ok(PersistentVolume {
@@ -109,7 +115,7 @@ pub fn local_volume(
                 volume_attributes: Some(BTreeMap::from([(NODE_ATTRIBUTE.into(), node)])),
                 ..CSIPersistentVolumeSource::default()
             }),
-            node_affinity: Some(node_affinity(host)),
+            node_affinity: Some(affinity),
             ..PersistentVolumeSpec::default()
         }),
         status: None,
@@ -128,14 +134,24 @@ pub fn claim_reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     }
 }
 
-fn node_affinity(host: &str) -> VolumeNodeAffinity {
+/// Whether a volume is meant for all nodes of its machine.
+pub fn is_shared_on_machine(volume: &PersistentVolume) -> bool {
+    let required = volume.spec.as_ref().and_then(|it| it.node_affinity.as_ref()?.required.as_ref());
+    required
+        .into_iter()
+        .flat_map(|it| &it.node_selector_terms)
+        .flat_map(|term| term.match_expressions.iter().flatten())
+        .any(|it| it.key == MACHINE_LABEL)
+}
+
+fn node_affinity(label: &str, value: &str) -> VolumeNodeAffinity {
     VolumeNodeAffinity {
         required: Some(NodeSelector {
             node_selector_terms: vec![NodeSelectorTerm {
                 match_expressions: Some(vec![NodeSelectorRequirement {
-                    key: HOSTNAME.into(),
+                    key: label.into(),
                     operator: "In".into(),
-                    values: Some(vec![host.into()]),
+                    values: Some(vec![value.into()]),
                 }]),
                 match_fields: None,
             }],

@@ -126,6 +126,33 @@ fn local_path_volume_is_provisioned_expanded_and_deleted() {
 }
 
 #[test]
+fn shared_local_volume_needs_a_node_that_names_its_machine() {
+    const MACHINE: &str = "storage.kontiki.io/machine";
+    for mode in ["ReadWriteMany", "ReadOnlyMany"] {
+        for (labels, expected) in [(json!({}), "Pending"), (json!({MACHINE: "m"}), "Bound")] {
+            let mut world = with_node();
+            crate::csi::fake_driver(&mut world, |_, _| Ok(json!({})));
+            world.edit_and_settle("nodes", "", "n1", |node| {
+                node["metadata"]["labels"] = labels.clone();
+                node["metadata"]["labels"]["kubernetes.io/hostname"] = json!("n1");
+            });
+            let mut shared = claim("local-path");
+            shared["spec"]["accessModes"] = json!([mode]);
+            shared["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
+            world.create_and_settle(CLAIMS, shared);
+            assert_eq!(phase(&world, CLAIMS, "data"), expected, "{mode}");
+            let claim = world.get(CLAIMS, "default", "data").unwrap();
+            if let Some(name) = claim["spec"]["volumeName"].as_str() {
+                let volume = world.get(VOLUMES, "", name).unwrap();
+                let term = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0];
+                let on_machine = json!([{"key": MACHINE, "operator": "In", "values": ["m"]}]);
+                assert_eq!(term["matchExpressions"], on_machine);
+            }
+        }
+    }
+}
+
+#[test]
 fn default_storage_class_keeps_changes_and_is_recreated() {
     let mut world = with_node();
     let default = "storageclass.kubernetes.io/is-default-class";
