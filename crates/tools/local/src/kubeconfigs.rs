@@ -3,9 +3,11 @@
 //! Under sudo, the caller cannot read the cluster's own file, so the caller gets a copy in
 //! `~/.kube`.
 
+mod file_list;
+
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use kontiki_client::kubeconfig::{self, shared};
 use kontiki_io::files;
 
@@ -25,60 +27,112 @@ pub struct Delivery {
     pub problem: Option<anyhow::Error>,
 }
 
-/// Adds the cluster to `~/.kube/config`, unless it has no name, or the user has set `KUBECONFIG`
-/// and so does not use that file.
+/// Makes the cluster the current context of the files in `KUBECONFIG`, or else of `~/.kube/config`.
+/// A cluster without a name gets no context.
 pub fn deliver(layout: &Layout) -> Delivery {
     let mut delivery = Delivery { own: layout.kubeconfig(), shared: None, problem: None };
-    let has_own_config = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
-    let context = clusters::context(layout);
-    if context.is_none() && has_own_config {
+    let (context, listed) = (clusters::context(layout), file_list::listed());
+    if context.is_none() && !listed.is_empty() {
         return delivery;
     }
-    let context = context.filter(|_| !has_own_config);
-    let mut result = delivery.add(&clusters::home(), context.as_deref());
-    if let Some(caller) = Caller::find() {
-        result = delivery.copy_for(&caller, layout, context.as_deref());
+    let (home, caller) = (clusters::home(), Caller::find());
+    // Under sudo, root only writes files in its own home. All others are written as the caller.
+    let (own_files, callers_files): (Vec<PathBuf>, Vec<PathBuf>) =
+        listed.into_iter().partition(|it| caller.is_none() || it.starts_with(&home));
+    let mut result = delivery.add(layout, &or_default(own_files, &home), context.as_deref());
+    if let Some(caller) = caller {
+        let files = or_default(callers_files, &caller.home);
+        result = delivery.copy_for(&caller, layout, files, context.as_deref());
     }
     delivery.problem = result.err();
     delivery
 }
 
 impl Delivery {
-    fn add(&mut self, home: &Path, context: Option<&str>) -> Result<()> {
+    fn add(&mut self, layout: &Layout, files: &[PathBuf], context: Option<&str>) -> Result<()> {
+        let added = self.add_context(files, context);
+        added.and(self.record(layout))
+    }
+
+    fn add_context(&mut self, files: &[PathBuf], context: Option<&str>) -> Result<()> {
         self.shared = None;
         let Some(context) = context else {
             return Ok(());
         };
-        let file = shared_file(home);
-        let not_added = || format!("the context {context} was not added to {}", file.display());
-        let is_added = shared::add_as(&file, &self.own, context).with_context(not_added)?;
-        ensure!(is_added, "{}: another cluster has that name", not_added());
-        self.shared = Some((context.to_owned(), file));
-        Ok(())
+        let Some(file) = file_list::add(files, &self.own, context)? else {
+            return Ok(());
+        };
+        self.shared = Some((context.to_owned(), file.clone()));
+        file_list::ensure_current(files, &file, &self.own, context)
     }
 
-    fn copy_for(&mut self, caller: &Caller, layout: &Layout, context: Option<&str>) -> Result<()> {
+    /// Remembers the file with the context, because `KUBECONFIG` may differ at the deletion.
+    fn record(&self, layout: &Layout) -> Result<()> {
+        let mut files = recorded_files(layout);
+        let Some((_, file)) = self.shared.as_ref().filter(|(_, file)| !files.contains(file)) else {
+            return Ok(());
+        };
+        files.push(file.clone());
+        files::write_private(&record_path(layout), &serde_json::to_vec(&files)?)
+    }
+
+    fn copy_for(
+        &mut self,
+        caller: &Caller,
+        layout: &Layout,
+        mut listed: Vec<PathBuf>,
+        context: Option<&str>,
+    ) -> Result<()> {
         let (content, copy) = (files::read(&layout.kubeconfig())?, copy_path(caller, layout)?);
         let copied = caller.act(|| {
             files::create_private_dir(&caller.home.join(".kube"))?;
             files::write_private(&copy, content.as_bytes())
         });
         copied.context("the user who called sudo did not get the kubeconfig")?;
+        // A later copy would be chosen if the files before it are missing, and then be overwritten.
+        if listed.iter().position(|it| *it == copy).is_some_and(|idx| idx > 0) {
+            listed.retain(|it| *it != copy);
+        }
         self.own = copy;
-        caller.act(|| self.add(&caller.home, context))
+        let added = caller.act(|| self.add_context(&listed, context));
+        added.and(self.record(layout))
     }
 }
 
-/// The cluster's context, if the user's `~/.kube/config` has it. Under sudo, that is the caller's
-/// file.
+fn or_default(files: Vec<PathBuf>, home: &Path) -> Vec<PathBuf> {
+    if files.is_empty() { vec![home.join(".kube/config")] } else { files }
+}
+
+fn record_path(layout: &Layout) -> PathBuf {
+    layout.configs().join("kubeconfigs.json")
+}
+
+/// Empty if the cluster has got no context, or got it from an earlier release.
+fn recorded_files(layout: &Layout) -> Vec<PathBuf> {
+    let json = std::fs::read(record_path(layout)).unwrap_or_default();
+    serde_json::from_slice(&json).unwrap_or_default()
+}
+
+/// All files that may have the cluster's context, for the user with this home directory.
+fn possible_files(layout: &Layout, home: &Path) -> Vec<PathBuf> {
+    [vec![home.join(".kube/config")], file_list::listed(), recorded_files(layout)].concat()
+}
+
+/// The cluster's context, if one of the user's kubeconfigs has it. Under sudo, those are the
+/// caller's files.
 pub fn added_context(layout: &Layout) -> Option<String> {
     let context = clusters::context(layout)?;
-    let is_in = |home: &Path, own: &Path| shared::contains(&shared_file(home), own, &context);
-    let is_added = match Caller::find() {
-        Some(caller) => caller.act(|| is_in(&caller.home, &copy_in(&caller.home, &context))),
-        None => is_in(&clusters::home(), &layout.kubeconfig()),
+    let is_in = |files: &[PathBuf], own: &Path| {
+        files.iter().any(|it| it.is_file() && shared::contains(it, own, &context).unwrap_or(false))
     };
-    is_added.unwrap_or(false).then_some(context)
+    let is_added = match Caller::find() {
+        Some(caller) => {
+            let files = possible_files(layout, &caller.home);
+            caller.act(|| Ok(is_in(&files, &copy_in(&caller.home, &context)))).ok()?
+        }
+        None => is_in(&possible_files(layout, &clusters::home()), &layout.kubeconfig()),
+    };
+    is_added.then_some(context)
 }
 
 /// The user's current context, if `kontiki status` would show another cluster than this one. Under
@@ -108,10 +162,16 @@ pub fn other_current_context(layout: &Layout) -> Option<String> {
 /// Undoes [`deliver`].
 pub fn withdraw(layout: &Layout) -> Result<()> {
     let context = clusters::context(layout);
+    let (home, caller) = (clusters::home(), Caller::find());
+    let mut files = possible_files(layout, &home);
+    files.retain(|it| caller.is_none() || it.starts_with(&home));
     let own = context
         .as_deref()
-        .map_or(Ok(()), |context| remove(&clusters::home(), &layout.kubeconfig(), context));
-    match Caller::find() {
+        .map_or(Ok(()), |context| file_list::remove(&files, &layout.kubeconfig(), context));
+    if context.is_some() {
+        remove_empty_dir(&home);
+    }
+    match caller {
         Some(caller) => withdraw_from(&caller, layout, context.as_deref()).and(own),
         None => own,
     }
@@ -122,31 +182,20 @@ fn withdraw_from(caller: &Caller, layout: &Layout, context: Option<&str>) -> Res
     let Ok(copy) = copy_path(caller, layout) else {
         return Ok(());
     };
+    let files = possible_files(layout, &caller.home);
     caller.act(|| {
         if !copy.exists() {
             return Ok(());
         }
-        let removed = context.map_or(Ok(()), |context| remove(&caller.home, &copy, context));
+        let removed = context.map_or(Ok(()), |context| file_list::remove(&files, &copy, context));
         std::fs::remove_file(&copy).with_context(|| format!("cannot remove {}", copy.display()))?;
         remove_empty_dir(&caller.home);
         removed
     })
 }
 
-fn remove(home: &Path, own: &Path, context: &str) -> Result<()> {
-    shared::remove_as(&home.join(".kube/config"), own, context)?;
-    remove_empty_dir(home);
-    Ok(())
-}
-
 fn remove_empty_dir(home: &Path) {
     let _ = std::fs::remove_dir(home.join(".kube"));
-}
-
-/// The file is replaced by a rename, so a symbolic link has to be resolved first.
-fn shared_file(home: &Path) -> PathBuf {
-    let path = home.join(".kube/config");
-    path.canonicalize().unwrap_or(path)
 }
 
 fn copy_path(caller: &Caller, layout: &Layout) -> Result<PathBuf> {
@@ -192,7 +241,12 @@ mod tests {
         chown(&caller.home, Some(USER), Some(USER)).unwrap();
         let deliver = || {
             let mut delivery = Delivery { own: layout.kubeconfig(), shared: None, problem: None };
-            let result = delivery.copy_for(&caller, &layout, Some("kontiki"));
+            let result = delivery.copy_for(
+                &caller,
+                &layout,
+                or_default(Vec::new(), &caller.home),
+                Some("kontiki"),
+            );
             result.map(|()| delivery)
         };
 
