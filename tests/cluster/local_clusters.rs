@@ -14,11 +14,15 @@ const NAMES: [&str; 2] = ["one", "two"];
 struct Home(TempDir);
 
 impl Home {
-    fn output(&self, line: &str) -> Output {
+    fn command(&self, line: &str) -> Command {
         let mut command = Command::new(kontiki_binary());
         command.args(line.split(' ')).env("HOME", self.0.path());
         command.env_remove("KUBECONFIG").env_remove("SUDO_UID");
-        command.output().unwrap()
+        command
+    }
+
+    fn output(&self, line: &str) -> Output {
+        self.command(line).output().unwrap()
     }
 
     fn run(&self, line: &str) -> String {
@@ -65,6 +69,57 @@ async fn named_clusters_run_side_by_side_and_leave_nothing() {
     }
     let left = ["kontiki-clusters", "kube/config"].map(|it| home.0.path().join(format!(".{it}")));
     assert!(!left.iter().any(|path| path.exists()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubectl_reaches_the_new_cluster_through_the_files_of_kubeconfig() {
+    let home = Home(tempfile::tempdir().unwrap());
+    let files = ["missing", "first", "work"].map(|name| home.0.path().join(name));
+    let work = "apiVersion: v1\nkind: Config\ncurrent-context: work\n\
+                clusters: [{name: work, cluster: {server: 'https://127.0.0.1:1'}}]\n\
+                contexts: [{name: work, context: {cluster: work}}]\n";
+    std::fs::write(&files[1], "").unwrap();
+    std::fs::write(&files[2], work).unwrap();
+    let list = std::env::join_paths(&files).unwrap();
+    let mut start = home.command("start --name one --servers 1 --nodes 0");
+    let started = start.env("KUBECONFIG", &list).output().unwrap();
+    assert!(started.status.success() && started.stderr.is_empty(), "{started:?}");
+    let kubectl = |args: &[&str]| {
+        let program = std::env::var_os("KUBECTL").unwrap_or_else(|| "kubectl".into());
+        let mut command = Command::new(program);
+        command.args(args).env("HOME", home.0.path()).env("KUBECONFIG", &list);
+        String::from_utf8(command.output().unwrap().stdout).unwrap()
+    };
+    assert!(kubectl(&["get", "namespaces"]).contains("kube-system"));
+
+    // The variable is not set for the deletion, as in another shell.
+    home.run("delete --name one");
+    assert_eq!(kubectl(&["config", "get-contexts", "-o", "name"]).trim(), "work");
+    assert_eq!(std::fs::read_to_string(&files[2]).unwrap(), work);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_file_is_checked_first_and_survives_restarts() {
+    let home = Home(tempfile::tempdir().unwrap());
+    let (given, dir) = (home.0.path().join("my.toml"), home.0.path().join(".kontiki"));
+    let start = format!("start --port 0 --servers 1 --nodes 0 --config {}", given.display());
+    std::fs::write(&given, "[server]\nevent-ttl = 'soon'").unwrap();
+    let refused = home.output(&start);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("event-ttl"), "{refused:?}");
+    assert!(!refused.status.success() && !dir.exists());
+
+    std::fs::write(&given, "[server]\nevent-ttl = '5m'").unwrap();
+    home.run(&start);
+    assert!(!home.run("start").contains("has changed"));
+    let generated = std::fs::read_to_string(dir.join("config/server-1.toml")).unwrap();
+    assert!(generated.starts_with("# Generated") && generated.contains("\"5m\""), "{generated}");
+
+    std::fs::write(dir.join("config.toml"), "[server]\nevent-ttl = '9m'").unwrap();
+    for _ in 0..2 {
+        assert!(home.run("start").contains("The config of server-1 has changed"));
+    }
+    home.run("stop");
+    assert!(!home.run("start").contains("has changed"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

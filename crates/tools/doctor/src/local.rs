@@ -39,7 +39,7 @@ pub fn settings(layout: &Layout) -> Option<Settings> {
     kontiki_config::load(&layout.settings()).ok()
 }
 
-/// Reports processes that have stopped or run another binary. Returns whether any process runs.
+/// Reports processes that have stopped or need a restart. Returns whether any process runs.
 pub fn check(report: &mut Report, layout: &Layout) -> bool {
     let (flag, dir) = (clusters::flag(layout), layout.dir().display());
     let up = format!("kontiki up{flag}");
@@ -52,9 +52,11 @@ pub fn check(report: &mut Report, layout: &Layout) -> bool {
     for failure in &failures {
         report.error(CHECK, format!("{failure:#}"), format!("`{up}` starts it again"));
     }
+    let remedy = format!("run `kontiki down{flag}`, which keeps the data, and `{up}`");
     if processes.iter().any(Process::runs_other_binary) {
-        let remedy = format!("run `kontiki down{flag}`, which keeps the data, and `{up}`");
         report.warn(CHECK, "some run another build of Kontiki", remedy);
+    } else if processes.iter().any(Process::has_outdated_config) {
+        report.warn(CHECK, "some run with a config that has changed since", remedy);
     } else if failures.is_empty() {
         report.ok(CHECK, format!("{} running, in {dir}", processes.len()));
     }

@@ -4,19 +4,84 @@
 //! The settings are written last, and nothing is started before. A directory without them contains
 //! no complete cluster.
 
+mod config_file;
+mod generated;
+mod keys;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use kontiki_apimachinery::volumes::MACHINE_LABEL;
 use kontiki_client::kubeconfig;
-use kontiki_config::{AgentConfig, MemberConfig, STORE, ServerConfig};
+use kontiki_config::identity::{IDENTITY, Identity};
+use kontiki_config::{AgentConfig, ImageGc, MemberConfig, STORE, ServerConfig};
 use kontiki_io::files;
 use kontiki_local_engine::docker;
 use kontiki_pki::{API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Subject};
 
+pub use self::config_file::ConfigFile;
+use self::config_file::Role;
+pub use self::generated::Generated;
 use super::clusters;
 use super::layout::Layout;
 use super::settings::{Settings, loopback};
+
+/// Free disk space below which pods are evicted. A percentage would stop all pods on a large disk
+/// that is full of the user's own files. Replicas refuse writes at half of this.
+const MIN_FREE_DISK: &str = "256Mi";
+const MIN_FREE_INODES: &str = "1000";
+/// Memory that pods leave to the replicas. The default of a quarter of the machine is meant for
+/// much larger clusters.
+const RESERVED_MEMORY: &str = "512Mi";
+/// The names of this machine for pods: ours, and those in manifests for minikube and Docker.
+const HOST_NAMES: [&str; 3] =
+    ["host.kontiki.internal", "host.minikube.internal", "host.docker.internal"];
+
+/// The configs of all processes, before they are written.
+#[derive(Debug)]
+pub struct Configs {
+    pub servers: Vec<Generated<ServerConfig>>,
+    pub agents: Vec<Generated<AgentConfig>>,
+}
+
+impl Configs {
+    /// Changes no file. `pod_api` is the address at which pods reach the API.
+    pub fn new(
+        layout: &Layout,
+        settings: &Settings,
+        file: &ConfigFile,
+        pod_api: Option<SocketAddr>,
+    ) -> Result<Self> {
+        file.check(settings).with_context(|| format!("cannot use {}", file.path.display()))?;
+        let server = |idx| {
+            let defaults = ServerConfig {
+                pod_listen: pod_api.filter(|_| settings.containers.is_none()),
+                pod_relay: pod_api.filter(|_| settings.containers.is_some()),
+                ..server_config(layout, settings, idx)
+            };
+            Generated::new(layout, file, Role::Server, &defaults.name, &defaults)
+        };
+        let agent = |idx| -> Result<Generated<AgentConfig>> {
+            let defaults = agent_config(layout, settings, idx);
+            let mut agent =
+                Generated::new(layout, file, Role::Agent, &defaults.node_name, &defaults)?;
+            complete_agent(&mut agent.config, settings);
+            complete_agent(&mut agent.unedited, settings);
+            Ok(agent)
+        };
+        Ok(Self {
+            servers: (1..=settings.servers).map(server).collect::<Result<_>>()?,
+            agents: (1..=settings.nodes).map(agent).collect::<Result<_>>()?,
+        })
+    }
+
+    /// What becomes of the user's edits of generated files.
+    pub fn notes(&self) -> impl Iterator<Item = &String> {
+        let of_agents = self.agents.iter().flat_map(|it| &it.notes);
+        self.servers.iter().flat_map(|it| &it.notes).chain(of_agents)
+    }
+}
 
 /// Deletes the files of a start that was interrupted before it wrote the settings. An incomplete
 /// key pair would block the next start.
@@ -47,6 +112,7 @@ pub fn write(
     settings: &Settings,
     pod_api: Option<SocketAddr>,
 ) -> Result<Authority> {
+    let configs = Configs::new(layout, settings, &ConfigFile::load(layout, None)?, pod_api)?;
     let pki = layout.pki();
     follow_rotation(layout, settings)?;
     let api = Authority::load_or_generate(&pki, "api-ca", API_CA_NAME)?;
@@ -60,21 +126,11 @@ pub fn write(
         files::write_private(&layout.admin_token(), kontiki_pki::random_hex(16).as_bytes())?;
     }
     let token = files::read(&layout.admin_token())?;
-    let tokens = layout.pki().join("tokens.csv");
     let line = format!("{token},admin,,system:masters\n");
-    files::write_private(&tokens, line.as_bytes())?;
+    files::write_private(&token_file(layout), line.as_bytes())?;
     files::create_private_dir(&layout.configs())?;
-    for idx in 1..=settings.servers {
-        let previous =
-            kontiki_config::load::<ServerConfig>(&layout.config(&Settings::server_name(idx)));
-        let config = ServerConfig {
-            // No flag sets this key, so keep the value that the user has written into the file.
-            store_quota: previous.ok().and_then(|it| it.store_quota),
-            pod_listen: pod_api.filter(|_| settings.containers.is_none()),
-            pod_relay: pod_api.filter(|_| settings.containers.is_some()),
-            ..server_config(layout, settings, idx, tokens.clone())
-        };
-        let pki = config.data_dir.join("pki");
+    for server in &configs.servers {
+        let pki = server.config.data_dir.join("pki");
         // A replica that already has keys maintains them itself.
         if !pki.join(kontiki_pki::TOKEN_KEY).exists() {
             api.pair().save(&pki, "api-ca")?;
@@ -82,14 +138,13 @@ pub fn write(
             front_proxy.pair().save(&pki, "front-proxy-ca")?;
             kontiki_pki::save_token_key(&pki, &token_key)?;
         }
-        kontiki_config::save(&layout.config(&config.name), &config)?;
+        server.write(layout)?;
     }
-    for idx in 1..=settings.nodes {
-        let config = agent_config(layout, settings, idx);
-        let pki = config.data_dir.join("pki");
-        api.ensure(&pki, "node", &Subject::node(&config.node_name))?;
+    for agent in &configs.agents {
+        let pki = agent.config.data_dir.join("pki");
+        api.ensure(&pki, "node", &Subject::node(&agent.name))?;
         files::write_private(&pki.join("ca.crt"), api.cert_pem().as_bytes())?;
-        kontiki_config::save(&layout.config(&config.node_name), &config)?;
+        agent.write(layout)?;
     }
     kontiki_config::save(&layout.settings(), settings)?;
     Ok(api)
@@ -99,6 +154,12 @@ pub fn write(
 pub fn pod_relay(layout: &Layout) -> Option<SocketAddr> {
     let path = layout.config(&Settings::server_name(1));
     kontiki_config::load::<ServerConfig>(&path).ok()?.pod_relay
+}
+
+/// The HTTP and the HTTPS port of Ingresses, which `config.toml` may have changed.
+pub fn ingress_ports(layout: &Layout, settings: &Settings) -> (u16, u16) {
+    kontiki_config::load::<AgentConfig>(&layout.config(&Settings::node_name(1)))
+        .map_or(settings.ingress_ports, |it| (it.ingress_http_port, it.ingress_https_port))
 }
 
 /// Gives a node a new key, and a certificate that no revocation before `revision` applies to.
@@ -140,7 +201,11 @@ fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
     }
 }
 
-fn server_config(layout: &Layout, settings: &Settings, idx: u32, tokens: PathBuf) -> ServerConfig {
+fn token_file(layout: &Layout) -> PathBuf {
+    layout.pki().join("tokens.csv")
+}
+
+fn server_config(layout: &Layout, settings: &Settings, idx: u32) -> ServerConfig {
     let (api_port, peer_port) = settings.server_ports[idx as usize - 1];
     let name = Settings::server_name(idx);
     let members = (1u64..).zip(&settings.server_ports).map(|(id, (api, peer))| MemberConfig {
@@ -149,15 +214,20 @@ fn server_config(layout: &Layout, settings: &Settings, idx: u32, tokens: PathBuf
         peer_endpoint: loopback(*peer).to_string(),
         api_endpoint: loopback(*api).to_string(),
     });
+    // After a new join or a restore, the stored id differs from the number in the replica's name,
+    // and the config must not claim the old id.
+    let is_founder = kontiki_config::load::<Identity>(&layout.data(&name).join(IDENTITY))
+        .ok()
+        .is_none_or(|stored| stored.replica_id == u64::from(idx));
     ServerConfig {
-        replica_id: u64::from(idx),
+        replica_id: if is_founder { u64::from(idx) } else { 0 },
         data_dir: layout.data(&name),
         listen: loopback(api_port),
         shared_listen: Some(loopback(settings.port)),
         peer_listen: loopback(peer_port),
         cluster_id: settings.cluster_id.clone(),
-        initial_members: members.collect(),
-        token_auth_file: Some(tokens),
+        initial_members: if is_founder { members.collect() } else { Vec::new() },
+        token_auth_file: Some(token_file(layout)),
         cluster_cidr: settings.cluster_cidr.clone(),
         service_cidr: settings.service_cidr.clone(),
         // Webhooks under development usually run on the same machine.
@@ -188,38 +258,36 @@ fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
         localhost_ports: true,
         ingress_http_port: settings.ingress_ports.0,
         ingress_https_port: settings.ingress_ports.1,
+        eviction_hard: [
+            ("nodefs.available", MIN_FREE_DISK),
+            ("nodefs.inodesFree", MIN_FREE_INODES),
+        ]
+        .into_iter()
+        .map(|(signal, amount)| (signal.to_owned(), amount.to_owned()))
+        .collect(),
+        system_reserved: [("memory".to_owned(), RESERVED_MEMORY.to_owned())].into(),
+        // Docker's images are the user's too, even those that a node has pulled. The built-in
+        // runtime's are not, but on a nearly full disk they would be pulled again and again.
+        image_gc: Some(if settings.runtime.is_some() {
+            ImageGc::DiskPressure
+        } else {
+            ImageGc::Off
+        }),
+        host_gateway_names: HOST_NAMES.map(String::from).into(),
         node_name,
         ..AgentConfig::default()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn interrupted_start_is_cleaned_up_unless_there_is_data() {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::new(dir.path());
-        let settings = Settings::choose("c".into(), 1, 0, 0).unwrap();
-        write(&layout, &settings, None).unwrap();
-        // Simulate a crash between writing a key and its certificate.
-        std::fs::remove_file(layout.settings()).unwrap();
-        std::fs::remove_dir_all(layout.data("")).unwrap();
-        std::fs::remove_file(layout.pki().join("peer-ca.crt")).unwrap();
-        assert!(layout.has_cluster_files() && write(&layout, &settings, None).is_err());
-        remove_unfinished(&layout).unwrap();
-        write(&layout, &settings, None).unwrap();
-
-        std::fs::remove_file(layout.settings()).unwrap();
-        std::fs::create_dir(layout.data("server-1").join(STORE)).unwrap();
-        let error = remove_unfinished(&layout).unwrap_err().to_string();
-        assert!(error.contains("cluster.toml is missing"), "{error}");
-        assert!(error.contains("--purge --data-dir "), "{error}");
-        assert!(layout.data("server-1").join(STORE).exists());
-
-        std::fs::remove_dir(layout.data("server-1").join(STORE)).unwrap();
-        std::fs::create_dir_all(layout.data("node-1").join("local-volumes")).unwrap();
-        assert!(remove_unfinished(&layout).is_err());
+/// Adds what a node needs whatever the user has set.
+fn complete_agent(config: &mut AgentConfig, settings: &Settings) {
+    let machine = format!("{MACHINE_LABEL}={}", settings.cluster_id);
+    if !config.labels.contains(&machine) {
+        config.labels.push(machine);
     }
+    // The relay only listens at 127.0.0.1, and its containers are outside the nodes' network.
+    config.lan_access |= settings.containers.is_some();
 }
+
+#[cfg(test)]
+mod tests;

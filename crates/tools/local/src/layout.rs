@@ -52,6 +52,7 @@ impl Layout {
     pub fn has_cluster_files(&self) -> bool {
         let all = [
             self.admin_token(),
+            self.config_file(),
             self.configs(),
             self.data(""),
             self.kubeconfig(),
@@ -84,6 +85,11 @@ impl Layout {
     /// The settings that the cluster was created with.
     pub fn settings(&self) -> PathBuf {
         self.dir.join("cluster.toml")
+    }
+
+    /// The user's changes to the configs of the processes.
+    pub fn config_file(&self) -> PathBuf {
+        self.dir.join("config.toml")
     }
 
     /// Authorities and the administrator's certificate.

@@ -150,6 +150,15 @@ impl Process {
         !is_upgraded && binary.is_some() && binary != file_identity("self", "exe")
     }
 
+    /// Whether the process runs, and its config has changed since it was started.
+    pub fn has_outdated_config(&self) -> bool {
+        let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+        // The relay reads the settings, which each start writes again.
+        self.name != RELAY
+            && self.pid().is_some()
+            && modified(&self.config) > modified(&self.pid_file)
+    }
+
     /// Starts the process unless it is running. Returns whether it was started.
     pub fn ensure(&self, subcommand: &str) -> Result<bool> {
         if self.pid().is_some() {

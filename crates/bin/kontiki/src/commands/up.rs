@@ -1,10 +1,13 @@
 //! `kontiki up`: starts a whole cluster on this machine, as separate processes.
 
+mod config;
 mod containers;
 mod host;
 mod start;
+mod storage_class;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -57,6 +60,10 @@ pub struct Args {
     /// containerd. Cannot be changed later [default: docker]
     #[arg(long, value_parser = [DOCKER, "builtin"])]
     runtime: Option<String>,
+    /// TOML file with keys for the replicas under `server`, and for the nodes under `agent`; it
+    /// becomes the cluster's config.toml [default: that file]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     #[command(flatten)]
     containers: ContainerArgs,
     #[command(flatten)]
@@ -96,9 +103,11 @@ pub async fn run(args: Args) -> Result<()> {
         ensure_down_if(has_changed, &layout)?;
         settings.containers = containers;
         settings.check_room()?;
-        host::check(&settings.host).map(|()| settings)
+        host::check(&settings.host)?;
+        let config = config::check(&layout, &settings, args.config.as_deref())?;
+        Ok((settings, config))
     });
-    let settings = settings.inspect_err(|_| {
+    let (settings, config) = settings.inspect_err(|_| {
         // The directories are only removed if they are empty, as they are after a new cluster has
         // been refused.
         if args.cluster.data_dir.is_none() && std::fs::remove_dir(layout.dir()).is_ok() {
@@ -114,6 +123,7 @@ pub async fn run(args: Args) -> Result<()> {
     {
         check_free(address)?;
     }
+    config.install(&layout)?;
     progress.begin("certificates");
     let authority = configs::write(&layout, &settings, pod_api)?;
     progress.end(&format!("authority {}", &authority.digest()?[..12]));
@@ -150,6 +160,7 @@ pub async fn run(args: Args) -> Result<()> {
             "Some processes run a different build. Run `kontiki down{flag}`, then `kontiki up{flag}`, to restart them."
         );
     }
+    config.print_notes(&layout, &settings);
     print_next_steps(&layout, &settings);
     if !args.detach {
         println!(
@@ -216,7 +227,7 @@ async fn pod_listen(settings: &Settings) -> Option<SocketAddr> {
             address = Some(kontiki_config::primary_address()).filter(|it| !it.is_loopback());
             match address {
                 Some(address) => println!(
-                    "Pods reach the API at {address}, as can other machines. Choose another address with --pod-api-address."
+                    "Pods reach the API at {address}, as can other machines unless `lan-access` is off. Choose another address with --pod-api-address."
                 ),
                 None => println!(
                     "This machine has no default route, so pods cannot reach the API. Choose an address with --pod-api-address."
@@ -343,7 +354,9 @@ fn ensure_down_if(has_changed: bool, layout: &Layout) -> Result<()> {
 
 /// `down --purge` deletes the whole directory, so it must not contain anything else.
 fn ensure_no_other_files(layout: &Layout) -> Result<()> {
-    let has_files = std::fs::read_dir(layout.dir()).is_ok_and(|mut files| files.next().is_some());
+    // Users may put `config.toml` there before the first start.
+    let has_files = std::fs::read_dir(layout.dir())
+        .is_ok_and(|files| files.flatten().any(|it| it.path() != layout.config_file()));
     if has_files && !layout.has_cluster_files() {
         bail!(
             "{} contains other files, which `kontiki down --purge` would delete; choose an empty directory",
@@ -366,8 +379,9 @@ fn print_next_steps(layout: &Layout, settings: &Settings) {
     if let Some(problem) = &delivery.problem {
         eprintln!("note: {problem:#}");
     }
-    if let (1.., (http, https)) = (settings.nodes, settings.ingress_ports)
-        && http != 80
+    if let (1.., (http, https)) = (settings.nodes, configs::ingress_ports(layout, settings))
+        && (http, https) != (80, 443)
+        && http.min(https) != 0
     {
         println!("Ingresses answer at http://localhost:{http} and https://localhost:{https}.");
     }
@@ -386,6 +400,8 @@ mod tests {
     fn a_directory_with_other_files_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
+        ensure_no_other_files(&layout).unwrap();
+        std::fs::write(layout.config_file(), "").unwrap();
         ensure_no_other_files(&layout).unwrap();
         std::fs::write(dir.path().join("main.rs"), "").unwrap();
         let error = ensure_no_other_files(&layout).unwrap_err().to_string();

@@ -17,8 +17,7 @@ use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::typed::{heartbeat_ms, is_node_ready};
 use kontiki_client::{grpc, kubeconfig};
-use kontiki_config::ServerConfig;
-use kontiki_io::output::Progress;
+use kontiki_io::output::{self, Progress};
 use kontiki_local::containers::Containers;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::{self, Process, RELAY};
@@ -29,6 +28,7 @@ use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
 use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse, ListRevocationsRequest};
 use tokio::time::{Instant, timeout};
 
+use super::storage_class;
 use crate::commands::down;
 use crate::commands::local::identity;
 
@@ -60,25 +60,6 @@ struct Replica {
     client: ClientConfig,
 }
 
-impl Replica {
-    /// Adopts the id in the replica's data directory. After a new join or a restore, it differs
-    /// from the number in the replica's name, and the config must not claim the old id.
-    fn follow_stored_id(&mut self, layout: &Layout) -> Result<()> {
-        let name = &self.process.name;
-        let Some(stored) = identity(layout, name).filter(|it| it.replica_id != self.id) else {
-            return Ok(());
-        };
-        self.id = stored.replica_id;
-        let path = layout.config(name);
-        let config = ServerConfig {
-            replica_id: 0,
-            initial_members: Vec::new(),
-            ..kontiki_config::load::<ServerConfig>(&path)?
-        };
-        kontiki_config::save(&path, &config)
-    }
-}
-
 impl Start<'_> {
     pub async fn run(&mut self) -> Result<()> {
         let has_nodes = self.settings.nodes > 0;
@@ -90,6 +71,10 @@ impl Start<'_> {
         processes.extend(self.control_plane(&client).await?);
         if has_nodes {
             self.nodes(&client, processes).await?;
+            // An admission webhook may not run yet, and must not keep the cluster from starting.
+            if let Err(error) = storage_class::create_once(self.layout, &client).await {
+                output::warn(&format!("{error:#}; the next start tries again"));
+            }
         }
         Ok(())
     }
@@ -148,7 +133,10 @@ impl Start<'_> {
         self.keep(&mut replicas, &current, "has the data from before a recovery or restore")
             .await?;
         for replica in &mut replicas {
-            replica.follow_stored_id(self.layout)?;
+            // After a new join or a restore, the id differs from the number in the replica's name.
+            if let Some(stored) = identity(self.layout, &replica.process.name) {
+                replica.id = stored.replica_id;
+            }
             self.ensure(&replica.process, "server")?;
         }
         let members = self.members(&replicas).await?;
