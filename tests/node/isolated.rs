@@ -6,6 +6,7 @@
 mod engine;
 mod idle;
 mod kube_proxy;
+mod laptop;
 mod machines;
 mod outages;
 mod own_containerd;

@@ -15,8 +15,8 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 pub use self::local_path::{
-    DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, LocalVolumeError, PROVISIONED_BY,
-    claim_reference, local_source, local_volume,
+    DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, LocalVolumeError, MACHINE_LABEL,
+    PROVISIONED_BY, claim_reference, is_shared_on_machine, local_source, local_volume,
 };
 use crate::meta::annotation;
 use crate::pod::resources;

@@ -128,6 +128,8 @@ pub fn config(
         static_pods: None,
         shutdown_grace_s: 0,
         thresholds: Thresholds::default(),
+        image_gc: crate::ImageGc::DiskUsage,
+        host_gateway_names: Vec::new(),
         unsafe_sysctls: Vec::new(),
         resolv_conf: None,
         credential_sources: crate::CredentialSources::default(),

@@ -50,7 +50,9 @@ mod volumes;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use config::{AgentConfig, Capacity, NetworkConfig, StaticPodConfig, Threshold, Thresholds};
+pub use config::{
+    AgentConfig, Capacity, ImageGc, NetworkConfig, StaticPodConfig, Threshold, Thresholds,
+};
 pub use error::Error;
 use futures::future::{BoxFuture, LocalBoxFuture};
 pub use images::credentials::machine::CredentialSources;

@@ -12,7 +12,7 @@ use kontiki_proto::node::Welcome;
 use kontiki_runtime::labels;
 use tokio::sync::watch;
 
-use crate::config::{Capacity, Thresholds};
+use crate::config::{Capacity, ImageGc, Thresholds};
 
 /// Settings of the cluster. They are unknown until the first session opens.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,6 +67,9 @@ pub struct NodeInfo {
     pub allocatable: Capacity,
     /// Hard eviction thresholds for memory and disk.
     pub thresholds: Thresholds,
+    pub image_gc: ImageGc,
+    /// DNS names by which pods reach this machine.
+    pub host_gateway_names: Vec<String>,
     pub unsafe_sysctls: Vec<String>,
     /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
     /// path means none.

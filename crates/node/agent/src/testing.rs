@@ -39,6 +39,8 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         capacity,
         allocatable: capacity,
         thresholds: Thresholds::default(),
+        image_gc: crate::ImageGc::DiskUsage,
+        host_gateway_names: Vec::new(),
         unsafe_sysctls: Vec::new(),
         resolv_conf: None,
         credential_sources: crate::CredentialSources::default(),

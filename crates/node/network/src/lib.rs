@@ -285,6 +285,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn warnings(&self) -> Vec<Warning> {
         Vec::new()
     }
+    /// Closes the ports that the node has opened meanwhile to other machines, if it keeps them out.
+    fn close_ports_to_lan(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Whether the machine's links, firewalls or listening ports have changed since the last
     /// configuration. It is cheap enough to be polled.
     fn is_outdated(&self) -> BoxFuture<'_, bool> {

@@ -24,8 +24,9 @@ mod streams;
 mod upstream;
 mod wire;
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -52,6 +53,9 @@ pub struct DnsConfig {
     pub domain: String,
     /// The pod and Service networks, whose reverse names are never forwarded.
     pub networks: Vec<IpNet>,
+    /// The node's own host entries. Those of the cluster's settings take precedence.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hosts: BTreeMap<String, IpAddr>,
 }
 
 /// A running server. When it is dropped, it takes no new queries, and its tasks finish the others.

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use kontiki_agent::{
-    Agent, AgentConfig as Node, Capacity, Grace, NetworkConfig, StaticPodConfig, Threshold,
-    Thresholds,
+    Agent, AgentConfig as Node, Capacity, Grace, ImageGc, NetworkConfig, StaticPodConfig,
+    Threshold, Thresholds,
 };
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
@@ -253,6 +253,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
             mtu: config.mtu,
             plugins: Some(pod_network::cni(config)),
             localhost: config.localhost_ports,
+            lan_access: config.lan_access,
         },
         data_dir: config.data_dir.clone(),
         node_ip: config.node_address,
@@ -270,6 +271,12 @@ fn node(config: &AgentConfig) -> Result<Node> {
         }),
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
+        image_gc: match config.image_gc {
+            None | Some(kontiki_config::ImageGc::DiskUsage) => ImageGc::DiskUsage,
+            Some(kontiki_config::ImageGc::DiskPressure) => ImageGc::DiskPressure,
+            Some(kontiki_config::ImageGc::Off) => ImageGc::Off,
+        },
+        host_gateway_names: host_gateway_names(config)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
         resolv_conf: config.resolv_conf.clone(),
         ingress: ingress::config(config)?,
@@ -277,6 +284,28 @@ fn node(config: &AgentConfig) -> Result<Node> {
         version: VERSION.to_owned(),
         host: None,
     })
+}
+
+/// Fails for the values that an agent would refuse after its preflight checks.
+pub fn check_values(config: &AgentConfig) -> Result<()> {
+    pod_network::check(config)?;
+    ingress::check(config)?;
+    kontiki_agent::external_addresses(&config.node_external_addresses)?;
+    kontiki_agent::parse_registration(&config.taints, &config.roles)?;
+    labels(&config.labels)?;
+    reserved(&config.system_reserved)?;
+    host_gateway_names(config)?;
+    thresholds(&config.eviction_hard).map(drop)
+}
+
+fn host_gateway_names(config: &AgentConfig) -> Result<Vec<String>> {
+    let names = &config.host_gateway_names;
+    let is_invalid =
+        |name: &&String| !kontiki_apimachinery::names::dns1123_subdomain(name).is_empty();
+    if let Some(name) = names.iter().find(is_invalid) {
+        bail!("host-gateway-names: invalid name {name:?}: expected a DNS name in lower case");
+    }
+    Ok(names.clone())
 }
 
 /// `system-reserved`. Unless that key sets memory, the memory of this machine's replicas is
@@ -329,8 +358,9 @@ fn thresholds(texts: &BTreeMap<String, String>) -> Result<Thresholds> {
         match signal.as_str() {
             "memory.available" => thresholds.memory = part,
             "nodefs.available" => thresholds.disk = part,
+            "nodefs.inodesFree" => thresholds.inodes = part,
             _ => bail!(
-                "eviction-hard: unknown signal {signal:?}: expected memory.available or nodefs.available"
+                "eviction-hard: unknown signal {signal:?}: expected memory.available, nodefs.available or nodefs.inodesFree"
             ),
         }
     }
@@ -362,8 +392,11 @@ mod tests {
         assert_eq!((found.cpu_milli, found.memory_bytes), (500, 1 << 30));
         assert!(reserved(&map(&[("pods", "1")])).is_err());
         let found = thresholds(&map(&[("memory.available", "200Mi"), ("nodefs.available", "10%")]));
-        let expected =
-            Thresholds { memory: Threshold::Bytes(200 << 20), disk: Threshold::Percent(10) };
+        let expected = Thresholds {
+            memory: Threshold::Bytes(200 << 20),
+            disk: Threshold::Percent(10),
+            ..Thresholds::default()
+        };
         assert_eq!(found.unwrap(), expected);
         for (signal, text) in
             [("memory.available", "x"), ("nodefs.available", "101%"), ("pid", "1")]

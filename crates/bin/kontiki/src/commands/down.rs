@@ -66,7 +66,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     if args.purge {
         kubeconfigs::withdraw(&layout).unwrap_or_else(|error| {
-            eprintln!("note: failed to remove the cluster from ~/.kube/config: {error:#}")
+            eprintln!("note: failed to remove the cluster from your kubeconfig: {error:#}")
         });
         remove(&layout)?;
         clusters::remove_empty_parent(&layout);
@@ -123,6 +123,7 @@ fn remove(layout: &Layout) -> Result<()> {
     // Removing a link does not touch its target, which is the user's and may hold other files.
     if dir.is_symlink() {
         all.extend([layout.kubeconfig(), layout.settings(), layout.admin_token(), layout.pki()]);
+        all.insert(0, layout.config_file());
         let real: Vec<PathBuf> = all.iter().filter_map(|path| path.canonicalize().ok()).collect();
         refuse_mounts(&real)?;
     } else if let Ok(entries) = dir.canonicalize().and_then(std::fs::read_dir) {

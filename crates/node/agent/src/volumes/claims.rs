@@ -64,6 +64,9 @@ pub fn host_path_of(
     if let Some(handle) = local_path::handle(node, &volume) {
         return Ok(local_path::path(node, handle));
     }
+    if let Some(path) = local_path::path_on_sibling(node, &volume) {
+        return Ok(path);
+    }
     let spec = volume.spec.unwrap_or_default();
     match (spec.host_path, spec.local) {
         (Some(host), _) => Ok(node_container::host_path(&host.path)),

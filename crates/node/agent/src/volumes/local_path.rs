@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kontiki_apimachinery::meta::annotation;
-use kontiki_apimachinery::volumes::{DirectoryState, local_source};
+use kontiki_apimachinery::volumes::{DirectoryState, is_shared_on_machine, local_source};
 use kontiki_volume_backup::api::MOVING_TO;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -31,6 +31,14 @@ const LAST_CLAIMS: &str = "volume-claims";
 pub fn handle<'a>(node: &NodeInfo, volume: &'a PersistentVolume) -> Option<&'a str> {
     let (owner, handle) = local_source(volume)?;
     (owner == node.name && is_plain(handle)).then_some(handle)
+}
+
+/// The directory of a shared volume that another node of this machine owns.
+pub fn path_on_sibling(node: &NodeInfo, volume: &PersistentVolume) -> Option<PathBuf> {
+    let (owner, handle) = local_source(volume)?;
+    let is_sibling = owner != node.name && is_plain(owner) && node.data_dir.ends_with(&node.name);
+    (is_sibling && is_plain(handle) && is_shared_on_machine(volume))
+        .then(|| node.data_dir.with_file_name(owner).join(VOLUMES).join(handle))
 }
 
 /// Whether a handle can be a directory's name. Names that begin with a dot are reserved for the
@@ -193,6 +201,25 @@ mod tests {
         let pod = serde_json::from_value(pod).unwrap();
         let volume = serde_json::from_value(volume).unwrap();
         ensure(volumes, &pod, "db-data", &volume, "data")
+    }
+
+    #[tokio::test]
+    async fn only_shared_volumes_are_found_on_the_nodes_beside_this_one() {
+        let dir = TempDir::new();
+        let find = |data_dir: &str, owner: &str, label: &str| {
+            let source = json!({"driver": LOCAL_PATH, "volumeHandle": "data",
+                "volumeAttributes": {"node": owner}});
+            let terms = json!([{"matchExpressions": [{"key": label, "operator": "Exists"}]}]);
+            let volume = json!({"spec": {"csi": source,
+                "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
+            let agent = agent_in(Some(dir.join(data_dir)));
+            path_on_sibling(&agent.node, &serde_json::from_value(volume).unwrap())
+        };
+        let machine = kontiki_apimachinery::volumes::MACHINE_LABEL;
+        assert_eq!(find("n1", "n2", machine), Some(dir.join("n2/local-volumes/data")));
+        assert_eq!(find("n1", "n2", "kubernetes.io/hostname"), None);
+        assert_eq!(find("n1", "..", machine), None);
+        assert_eq!(find("agent", "n2", machine), None);
     }
 
     #[tokio::test]

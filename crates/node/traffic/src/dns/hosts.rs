@@ -1,4 +1,4 @@
-//! The host entries of the setting `dns-hosts`. They take precedence over all other names.
+//! The host entries of the setting `dns-hosts` and of the node. They win over all other names.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -26,6 +26,16 @@ impl Hosts {
             }
         }
         Self(records)
+    }
+
+    /// Adds the names that have no entry yet. Their addresses get no reverse names.
+    pub fn or(mut self, defaults: &BTreeMap<String, IpAddr>) -> Self {
+        for (text, &ip) in defaults {
+            if let Some(name) = parse_name(text) {
+                self.0.entry(name).or_insert_with(|| vec![Data::Address(ip)]);
+            }
+        }
+        self
     }
 
     /// The records of one type; `None` if the name, in lower case, has no entry.

@@ -45,7 +45,7 @@ impl Responder {
         resolvers: Source,
     ) -> Result<Self, InvalidDomain> {
         Ok(Self {
-            hosts: Hosts::new(&settings.dns_hosts),
+            hosts: Hosts::new(&settings.dns_hosts).or(&config.hosts),
             zone: Zone::new(config, catalog)?,
             upstream: Upstream::new(resolvers, source::stubs(&settings.dns_stub_domains, config)),
         })

@@ -43,6 +43,9 @@ pub(super) fn config() -> DnsConfig {
         service_ip: Ipv4Addr::new(10, 96, 0, 10),
         domain: "cluster.local".into(),
         networks: networks.iter().map(|text| text.parse().unwrap()).collect(),
+        hosts: ["host.kontiki.internal", "nas.example.test"]
+            .map(|name| (name.to_owned(), IpAddr::from([192, 0, 2, 99])))
+            .into(),
     }
 }
 
@@ -329,6 +332,8 @@ async fn host_entries_have_addresses_and_reverse_names() {
         ("Nas.example.test", TYPE::A, "192.0.2.7"),
         ("nas.example.test", TYPE::AAAA, "2001:db8::7"),
         ("nas.example.test", TYPE::MX, "NoError"),
+        ("host.kontiki.internal", TYPE::A, "192.0.2.99"),
+        ("host.kontiki.internal", TYPE::AAAA, "NoError"),
         ("www.nas.example.test", TYPE::A, "ServerFailure"),
         ("7.2.0.192.in-addr.arpa", TYPE::PTR, "nas.example.test"),
         (&ipv6, TYPE::PTR, "nas.example.test"),
