@@ -73,6 +73,34 @@ async fn plan_predicts_changes_and_placement() {
     })
     .await;
 
+    // In a new namespace, the server cannot apply the default class, the LimitRange or the quota.
+    let in_shop = |kind: &str, spec: Value| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "data", "namespace": "shop"}, "spec": spec});
+    let mut store = deployment(2, "0");
+    store["metadata"]["namespace"] = json!("shop");
+    let spec = &mut store["spec"]["template"]["spec"];
+    spec["containers"][0]["resources"] = json!({});
+    spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let default = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+    let items = [
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}),
+        json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "a.io/b",
+            "metadata": {"name": "a", "annotations": default}}),
+        in_shop(
+            "LimitRange",
+            json!({"limits": [{"type": "Container", "defaultRequest": {"cpu": "2"}}]}),
+        ),
+        in_shop("ResourceQuota", json!({"hard": {"pods": "1"}})),
+        in_shop(
+            "PersistentVolumeClaim",
+            json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}),
+        ),
+        store,
+    ];
+    write_manifest(&cluster, &json!({"apiVersion": "v1", "kind": "List", "items": items}));
+    let (_, shop) = plan();
+    assert_eq!(shop["pods"][0]["nodes"], json!({"large": 1}), "{shop:#}");
+    assert!(shop["quota"][0].as_str().unwrap().starts_with("1 of 2 pods"), "{shop:#}");
+
     let output = cluster.kontiki(&["plan", "-f", "/nonexistent"]);
     assert_eq!(output.status.code(), Some(255));
 }

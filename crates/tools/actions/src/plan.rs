@@ -2,9 +2,10 @@
 //! preempt, and what a quota would refuse. It changes nothing.
 //!
 //! ```text
-//! manifests ─▶ dry run of each request of an apply ─▶ differences ─▶ new pods ─▶ quotas ─▶ scheduler
+//! manifests ─▶ dry runs ─▶ differences ─▶ new pods ─▶ admission ─▶ quotas ─▶ scheduler
 //! ```
 
+mod admission;
 mod changes;
 mod forecast;
 mod lines;

@@ -12,12 +12,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::json::from_value;
-use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS, ResourceId};
+use kontiki_base::resources::{
+    PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, REPLICA_SETS, RESOURCE_QUOTAS, ResourceId,
+};
 use kontiki_client::objects::ObjectClient;
 use kontiki_policy::quota::{Change as QuotaChange, OwnedSubject, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
 use serde_json::{Value, json};
 
+use super::admission::Admission;
 use super::changes::Change;
 use super::pods::Batch;
 use super::preceding::PrecedingChanges;
@@ -85,18 +88,32 @@ impl Forecast {
             return Ok(forecast);
         }
         let mut quotas = quotas(objects, notes).await;
-        let batches = forecast.batches(objects, changes, &mut quotas).await?;
+        let mut admission = Admission::read(objects, changes).await;
+        if admission.is_partial && changes.iter().any(|it| !it.is_checked) {
+            let note =
+                "some classes or LimitRanges cannot be listed, so their defaults are missing";
+            notes.push(note.to_owned());
+        }
+        let written = forecast.written(changes, &admission, &mut quotas);
+        let mut batches: Vec<Batch> = Vec::new();
+        for (change, new) in &written {
+            let plan = PrecedingChanges(changes);
+            batches.extend(Batch::from_change(objects, change, new, plan, &admission).await?);
+        }
         if batches.is_empty() {
             return Ok(forecast);
         }
         let mut scheduler = placement::scheduler(objects, notes).await?;
-        for change in changes.iter().filter(|change| change.is_write()) {
-            observe(&mut scheduler, change);
+        for (change, new) in written {
+            observe(&mut scheduler, &mut admission, change, new);
         }
         let mut pods = BTreeMap::new();
         for (idx, batch) in batches.iter().enumerate() {
             if let Some(selector) = &batch.replaces {
                 remove_replaced_pods(objects, &mut scheduler, &batch.pod, selector).await?;
+            }
+            for claim in &batch.pending_claims {
+                placement::observe(&mut scheduler, PERSISTENT_VOLUME_CLAIMS, claim);
             }
             forecast
                 .placements
@@ -119,22 +136,29 @@ impl Forecast {
         Ok(forecast)
     }
 
-    /// The pods that the changes would create. Objects that exceed a quota themselves create none.
-    async fn batches(
+    /// The changes that neither admission nor a quota refuses, each with its admitted object.
+    fn written<'a>(
         &mut self,
-        objects: &ObjectClient,
-        changes: &[Change],
+        changes: &'a [Change],
+        admission: &Admission,
         quotas: &mut Quotas,
-    ) -> Result<Vec<Batch>> {
-        let mut batches: Vec<Batch> = Vec::new();
+    ) -> Vec<(&'a Change, Value)> {
+        let mut written = Vec::new();
         for change in changes.iter().filter(|change| change.is_write()) {
-            match charge_quotas(quotas, &change.resource, &change.new, change.old.as_ref()) {
-                Ok(()) => batches
-                    .extend(Batch::from_change(objects, change, PrecedingChanges(changes)).await?),
+            let charged = admission.admit(change).map_err(|it| it.to_string()).and_then(|new| {
+                charge_quotas(quotas, &change.resource, &new, change.old.as_ref()).map(|()| new)
+            });
+            match charged {
+                Ok(new) => {
+                    if change.resource == RESOURCE_QUOTAS {
+                        add_quota(quotas, &new);
+                    }
+                    written.push((change, new));
+                }
                 Err(reason) => self.rejected.push(format!("{}: {reason}", change.title)),
             }
         }
-        Ok(batches)
+        written
     }
 
     /// The pods of a batch that no quota refuses.
@@ -257,11 +281,35 @@ async fn quotas(objects: &ObjectClient, notes: &mut Vec<String>) -> Quotas {
     quotas
 }
 
-/// Informs the scheduler of a changed object. A Deployment also gets a ReplicaSet, by which its
-/// pods are spread.
-fn observe(scheduler: &mut Scheduler, change: &Change) {
+/// Enforces a quota that the plan creates or changes. The usage of a resource that it did not limit
+/// before starts at zero, as in a new namespace.
+fn add_quota(quotas: &mut Quotas, quota: &Value) {
+    let Ok(mut quota) = from_value::<ResourceQuota>(quota) else {
+        return;
+    };
+    let hard = quota.spec.as_ref().and_then(|it| it.hard.clone()).unwrap_or_default();
+    let status = quota.status.get_or_insert_default();
+    let used = status.used.get_or_insert_default();
+    for name in hard.keys() {
+        used.entry(name.clone()).or_insert_with(|| Quantity("0".to_owned()));
+    }
+    status.hard = Some(hard);
+    let others = quotas.entry(quota.metadata.namespace.clone().unwrap_or_default()).or_default();
+    others.retain(|it| it.metadata.name != quota.metadata.name);
+    others.push(quota);
+}
+
+/// Informs the scheduler of a changed object. A new claim may get a volume, and a Deployment gets a
+/// ReplicaSet, by which its pods are spread.
+fn observe(scheduler: &mut Scheduler, admission: &mut Admission, change: &Change, mut new: Value) {
+    if change.resource == PERSISTENT_VOLUME_CLAIMS
+        && change.old.is_none()
+        && let Some(volume) = admission.bind(&mut new)
+    {
+        placement::observe(scheduler, PERSISTENT_VOLUMES, &volume);
+    }
     if change.resource != PODS {
-        placement::observe(scheduler, &change.resource, &change.new);
+        placement::observe(scheduler, &change.resource, &new);
     }
     if change.new["kind"] == "Deployment" {
         let replica_set = json!({

@@ -3,12 +3,14 @@
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use kontiki_apimachinery::messages::not_authorized;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
 use kontiki_base::json::from_value;
 use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
 use serde_json::{Value, json};
 
+use super::admission::Admission;
 use super::changes::Change;
 use super::preceding::{PrecedingChanges, Verdict};
 use crate::apply::messages::Rejection;
@@ -34,6 +36,8 @@ pub struct Batch {
     pub replaces: Option<Value>,
     /// The reason why the server would reject them.
     pub rejected: Option<String>,
+    /// The claims that would be created for them, and would get no volume.
+    pub pending_claims: Vec<Value>,
 }
 
 /// How many additional pods an object will have, and whether they replace existing ones.
@@ -62,17 +66,19 @@ fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
 
 impl Batch {
     /// `None` if the change creates no pods. A controller retries until it succeeds, so its pods
-    /// can rely on every object of `plan`, even on later ones.
+    /// can rely on every object of `plan`, even on later ones. `new` is the change's object after
+    /// admission.
     pub(super) async fn from_change(
         objects: &ObjectClient,
         change: &Change,
+        new: &Value,
         plan: PrecedingChanges<'_>,
+        admission: &Admission,
     ) -> Result<Option<Self>> {
         let Some((count, replaces)) = new_pods(change).filter(|(count, _)| *count != Some(0))
         else {
             return Ok(None);
         };
-        let new = &change.new;
         let mut batch = Self {
             title: change.title.clone(),
             is_bare_pod: new["kind"] == "Pod",
@@ -80,9 +86,9 @@ impl Batch {
             count: count.map(|count| count.min(MAX_PODS)),
             replaces: replaces.then(|| new["spec"]["selector"].clone()),
             rejected: None,
+            pending_claims: Vec::new(),
         };
         if batch.is_bare_pod {
-            set_new_priority(&mut batch.pod, plan);
             return Ok(Some(batch));
         }
         let mut pod = new["spec"]["template"].clone();
@@ -115,7 +121,9 @@ impl Batch {
             return Ok(None);
         };
         batch.pod = pod;
-        let admitted = match plan.dry_run(objects, &endpoint, &draft, None).await?.0 {
+        let verdict = plan.dry_run(objects, &endpoint, &draft, None).await?.0;
+        let is_checked = matches!(verdict, Verdict::Accepted(_));
+        let mut admitted = match verdict {
             Verdict::Accepted(admitted) => admitted,
             Verdict::Rejected(it) if is_about_the_pod(&it) => {
                 batch.rejected = Some(it.message);
@@ -123,6 +131,10 @@ impl Batch {
             }
             Verdict::Rejected(_) | Verdict::Unchecked => Request::new(&draft, None).estimate(),
         };
+        if batch.rejected.is_none() {
+            let admission = admission.admit_pod(&mut admitted, is_checked);
+            batch.rejected = admission.err().map(|error| error.to_string());
+        }
         batch.pod["spec"] = admitted["spec"].clone();
         // The claims of a StatefulSet are only created with its pods, and must not block them here.
         if let Some(Value::Array(volumes)) = batch.pod["spec"].get_mut("volumes") {
@@ -130,9 +142,43 @@ impl Batch {
                 .retain(|volume| claims.iter().all(|it| it["metadata"]["name"] != volume["name"]));
         }
         batch.pod["metadata"]["labels"] = admitted["metadata"]["labels"].clone();
-        set_new_priority(&mut batch.pod, plan);
+        if change.old.is_none() {
+            for template in claims {
+                batch.add_pending_claim(objects, template, plan, admission).await;
+            }
+        }
         batch.pod["metadata"]["ownerReferences"] = json!([owner]);
         Ok(Some(batch))
+    }
+
+    /// Gives a new StatefulSet's pod the claim of a template, if no volume can be found for it.
+    async fn add_pending_claim(
+        &mut self,
+        objects: &ObjectClient,
+        template: &Value,
+        plan: PrecedingChanges<'_>,
+        admission: &Admission,
+    ) {
+        let (pod, volume) = (Meta::new(&self.pod), Meta::new(template).name());
+        let (namespace, name) = (pod.namespace(), format!("{volume}-{}-0", pod.name()));
+        let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
+        let annotations = &template["metadata"]["annotations"];
+        let mut claim = json!({
+            "metadata": {"name": name, "namespace": namespace, "annotations": annotations},
+            "spec": template["spec"],
+        });
+        let is_planned = plan.created("PersistentVolumeClaim", &json!(name), &claim).is_some();
+        if is_planned || !matches!(objects.get(&path).await, Ok(None)) {
+            return;
+        }
+        if let Err(error) = admission.admit_claim(&mut claim) {
+            self.rejected.get_or_insert(format!("claim {name}: {error}"));
+        } else if !admission.can_provide(&claim) {
+            let mut volumes = items(&self.pod["spec"]["volumes"]).to_vec();
+            volumes.push(json!({"name": volume, "persistentVolumeClaim": {"claimName": name}}));
+            self.pod["spec"]["volumes"] = volumes.into();
+            self.pending_claims.push(claim);
+        }
     }
 }
 
@@ -152,15 +198,6 @@ fn is_about_the_pod(rejection: &Rejection) -> bool {
     rejection.code < 500
         && rejection.code != 409
         && !rejection.message.contains(&not_authorized("create"))
-}
-
-/// Sets a pod's priority from a PriorityClass that the plan creates, as admission does from an
-/// existing class.
-fn set_new_priority(pod: &mut Value, plan: PrecedingChanges<'_>) {
-    if let Some(class) = plan.created("PriorityClass", &pod["spec"]["priorityClassName"], pod) {
-        pod["spec"]["priority"] = class["value"].clone();
-        pod["spec"]["preemptionPolicy"] = class["preemptionPolicy"].clone();
-    }
 }
 
 #[cfg(test)]
