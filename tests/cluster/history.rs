@@ -58,3 +58,56 @@ async fn deleted_namespace_is_brought_back_after_a_restart() {
         assert_ne!(version["time"], "-");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whole_apply_is_taken_back_without_data_or_later_changes() {
+    let cluster = LocalCluster::up(1, 0);
+    eventually("the cluster keeps a history", || async {
+        cluster.kontiki(&["history"]).status.success().then_some(())
+    })
+    .await;
+    // Returns the revisions that the apply prints.
+    let apply = |items: Value| {
+        let path = cluster.scratch().join("app.json");
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+        std::fs::write(&path, list.to_string()).unwrap();
+        let output = cluster.kontiki(&["apply", "-f", path.to_str().unwrap()]);
+        let hint = String::from_utf8(output.stderr).unwrap();
+        hint.split_once("--apply ").expect(&hint).1.split('`').next().unwrap().to_owned()
+    };
+    let config = |namespace: &str, data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "app", "namespace": namespace}, "data": data});
+    apply(json!([config("default", json!({"a": "1"}))]));
+    let revisions = apply(json!([
+        config("default", json!({"a": "2", "b": "2"})),
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}},
+        config("shop", json!({})),
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "shop"},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}},
+    ]));
+    let patch = r#"{"data": {"b": "3", "c": "3"}}"#;
+    cluster.kubectl().run(&["patch", "configmap", "app", "-p", patch]).await.unwrap();
+    let client = cluster.client();
+    let (created, claim) =
+        (format!("{SHOP}/configmaps/app"), format!("{SHOP}/persistentvolumeclaims/data"));
+
+    let refused = cluster.kontiki(&["undo", "--apply", &revisions]);
+    let plan = String::from_utf8_lossy(&refused.stdout);
+    assert!(!refused.status.success() && plan.contains("conflict: data.b"), "{refused:?}");
+    cluster.run_ok(&["undo", "--apply", &revisions, "--force", "--dry-run"]);
+    assert!(get(&client, &created).await.is_some());
+
+    cluster.run_ok(&["undo", "--apply", &revisions, "--force"]);
+    let reverted = get(&client, "/api/v1/namespaces/default/configmaps/app").await.unwrap();
+    assert_eq!(reverted["data"], json!({"a": "1", "c": "3"}));
+    assert!(get(&client, &created).await.is_none());
+    for kept in [SHOP, claim.as_str()] {
+        assert!(get(&client, kept).await.unwrap()["metadata"]["deletionTimestamp"].is_null());
+    }
+
+    let again = cluster.run_ok(&["undo", "--apply", &revisions, "--delete-data"]);
+    assert_eq!(again.matches("already undone").count(), 2, "{again}");
+    eventually("the namespace is gone", || async {
+        get(&client, SHOP).await.is_none().then_some(())
+    })
+    .await;
+}

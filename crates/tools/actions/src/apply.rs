@@ -15,6 +15,7 @@ mod three_way;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::manifests::{Index, planned};
@@ -23,6 +24,7 @@ use serde_json::Value;
 
 use self::request::{Answer, Request};
 use self::target::Target;
+use crate::undo::Revisions;
 
 /// Attempts per object, where concurrent writes cause conflicts.
 const MAX_ATTEMPTS: usize = 20;
@@ -30,6 +32,7 @@ const MAX_ATTEMPTS: usize = 20;
 /// all.
 const MAX_POLLS: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const UNCHANGED: &str = "unchanged";
 
 /// What happened to one object.
 pub struct Applied {
@@ -48,6 +51,20 @@ pub async fn apply(
     manifests: &[Value],
     namespace: &str,
     plan_index: Option<&str>,
+    report: impl FnMut(Applied),
+) -> Result<()> {
+    let mut written = Revisions::default();
+    apply_recording(objects, manifests, namespace, plan_index, &mut written, report).await
+}
+
+/// Like [`apply`], and adds the revision of each write to `written`, even if the apply fails later.
+/// [`Rollback`](crate::undo::Rollback) takes these writes back.
+pub async fn apply_recording(
+    objects: &ObjectClient,
+    manifests: &[Value],
+    namespace: &str,
+    plan_index: Option<&str>,
+    written: &mut Revisions,
     mut report: impl FnMut(Applied),
 ) -> Result<()> {
     let targets = target::resolve(objects, manifests, namespace);
@@ -66,7 +83,7 @@ pub async fn apply(
             return Err(with_reason(Reason::Conflict, message));
         }
     }
-    let mut applier = Applier { objects, n_polls: 0 };
+    let mut applier = Applier { objects, written, n_polls: 0 };
     for (target, planned_state) in targets.iter().zip(planned_states) {
         report(applier.apply(target, planned_state).await?);
     }
@@ -75,6 +92,7 @@ pub async fn apply(
 
 struct Applier<'a> {
     objects: &'a ObjectClient,
+    written: &'a mut Revisions,
     n_polls: usize,
 }
 
@@ -116,7 +134,13 @@ impl Applier<'_> {
             }
             let Answer { result, warnings } = request.send(self.objects, endpoint, false).await?;
             match result {
-                Ok(new) => return Ok(applied(Ok(outcome(current.as_ref(), &new)), warnings)),
+                Ok(new) => {
+                    let outcome = outcome(current.as_ref(), &new);
+                    if outcome != UNCHANGED {
+                        self.written.0.extend(Meta::new(&new).resource_version().parse::<u64>());
+                    }
+                    return Ok(applied(Ok(outcome), warnings));
+                }
                 Err(it) if it.code == 404 && !endpoint.is_served && self.n_polls < MAX_POLLS => {
                     self.n_polls += 1;
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -132,7 +156,7 @@ impl Applier<'_> {
 fn outcome(old: Option<&Value>, new: &Value) -> &'static str {
     match old {
         None => "created",
-        Some(old) if content(old) == content(new) => "unchanged",
+        Some(old) if content(old) == content(new) => UNCHANGED,
         Some(_) => "configured",
     }
 }

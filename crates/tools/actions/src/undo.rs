@@ -1,9 +1,12 @@
 //! Restores an earlier version of an object, even of a deleted one. It is an ordinary write through
 //! the API: it needs the same rights, passes admission, fails if somebody else has changed the
-//! object in the meantime, and can itself be undone.
+//! object in the meantime, and can itself be undone. A [`Rollback`] takes back a whole apply.
 
 mod contents;
+mod data;
 mod recreate;
+mod revisions;
+mod rollback;
 
 use anyhow::{Context, Result, bail};
 use kontiki_apimachinery::meta::Meta;
@@ -15,6 +18,8 @@ use kontiki_client::secrets;
 use serde_json::Value;
 
 pub use self::contents::{Content, Contents, RestoreOutcome};
+pub use self::revisions::{ParseRevisionsError, Revisions};
+pub use self::rollback::{Rollback, RollbackOptions, RollbackOutcome, RollbackStep};
 
 /// The result of [`undo`].
 pub struct Undone {

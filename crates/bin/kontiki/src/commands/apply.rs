@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
-use kontiki_actions::apply::{Applied, apply};
+use kontiki_actions::apply::{Applied, apply_recording};
+use kontiki_actions::undo::Revisions;
 use kontiki_client::json::text;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::ManifestArgs;
@@ -48,7 +49,13 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
     };
-    apply(&objects, &manifests, &namespace, args.check.as_deref(), report).await?;
+    let (index, mut written) = (args.check.as_deref(), Revisions::default());
+    let applied =
+        apply_recording(&objects, &manifests, &namespace, index, &mut written, report).await;
+    if !written.is_empty() {
+        eprintln!("To take this back, run `kontiki undo --apply {written}` on the same cluster.");
+    }
+    applied?;
     if n_rejected > 0 {
         bail!("failed to apply {n_rejected} of {n_objects} objects");
     }

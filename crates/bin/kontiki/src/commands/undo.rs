@@ -1,16 +1,34 @@
 //! `kontiki undo KIND/NAME`: restores an earlier version of an object, even of a deleted one, and
-//! what was deleted with it.
+//! what was deleted with it. With `--apply`, it takes back a whole apply.
 
 use anyhow::{Result, bail};
-use kontiki_actions::undo::{Content, RestoreOutcome, undo};
+use kontiki_actions::undo::{
+    Content, RestoreOutcome, Revisions, Rollback, RollbackOptions, RollbackOutcome, RollbackStep,
+    undo,
+};
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::objects::ObjectClient;
 use kontiki_io::output;
 
 use super::history::ObjectArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    #[command(flatten)]
-    target: ObjectArgs,
+    /// The object, as deployment/web or deployment web
+    #[arg(value_name = "KIND/NAME", required_unless_present = "apply", num_args = 1..=2)]
+    object: Vec<String>,
+    /// Its namespace [default: the context's]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Take back a whole apply, by the revisions that it has printed
+    #[arg(long, value_name = "REVISIONS", conflicts_with_all = ["object", "namespace", "to"])]
+    apply: Option<Revisions>,
+    /// With --apply: also overwrite later changes, and go on if some objects cannot be undone
+    #[arg(long, conflicts_with = "object")]
+    force: bool,
+    /// With --apply: also delete claims, volumes, and namespaces and CRDs that have contents
+    #[arg(long, conflicts_with = "object")]
+    delete_data: bool,
     /// The revision to restore, from `kontiki history` [default: take back the last change by a
     /// user]
     #[arg(long, value_name = "REVISION")]
@@ -18,10 +36,17 @@ pub struct Args {
     /// Validate the change on the server without persisting it
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let (objects, object_ref, history) = args.target.read().await?;
+    if let Some(revisions) = &args.apply {
+        return undo_apply(&args, revisions).await;
+    }
+    let target =
+        ObjectArgs { object: args.object, namespace: args.namespace, kubeconfig: args.kubeconfig };
+    let (objects, object_ref, history) = target.read().await?;
     let undone = undo(&objects, &object_ref, &history, args.to, args.dry_run).await?;
     let (outcome, source_revision) = (undone.outcome, undone.from);
     let title = format!("{}/{}", object_ref.resource.plural, object_ref.name);
@@ -48,6 +73,68 @@ pub async fn run(args: Args) -> Result<()> {
         ),
         None => Ok(()),
     }
+}
+
+/// Shows the result of a dry run, and only then writes.
+async fn undo_apply(args: &Args, revisions: &Revisions) -> Result<()> {
+    let objects = ObjectClient::connect(&args.kubeconfig).await?;
+    let rollback = Rollback::find(&objects, revisions).await?;
+    let options = RollbackOptions { force: args.force, delete_data: args.delete_data };
+    let mut plan = Vec::new();
+    rollback.run(&objects, options, true, |step| plan.push(step)).await;
+    output::table(&["NAMESPACE", "OBJECT", "PLAN"], &Vec::from_iter(plan.iter().map(plan_row)));
+    if plan.iter().any(|it| matches!(it.outcome, RollbackOutcome::Kept(_))) {
+        eprintln!("note: objects with data are kept; --delete-data includes them");
+    }
+    let missing = &rollback.missing;
+    if !missing.is_empty() {
+        output::warn(&format!(
+            "the history has no change that you may see at these revisions: {missing}"
+        ));
+    }
+    let is_blocked = |step: &RollbackStep| {
+        matches!(step.outcome, RollbackOutcome::Conflict(_) | RollbackOutcome::Failed(_))
+    };
+    if !args.force && (plan.iter().any(is_blocked) || !missing.is_empty()) {
+        bail!("nothing was undone; --force overwrites later changes, and undoes all that it can");
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+    println!();
+    let mut n_failed = 0;
+    let report = |step: RollbackStep| {
+        let object = output::single_line(&step.object);
+        match step.outcome {
+            RollbackOutcome::Reverted(_) => println!("{object} reverted"),
+            RollbackOutcome::Deleted(_) => println!("{object} deleted"),
+            RollbackOutcome::AlreadyUndone => println!("{object} unchanged"),
+            RollbackOutcome::Kept(_) => println!("{object} kept"),
+            RollbackOutcome::Conflict(reason) | RollbackOutcome::Failed(reason) => {
+                n_failed += 1;
+                output::print_error(&anyhow::anyhow!(reason).context(object));
+            }
+        }
+    };
+    rollback.run(&objects, options, false, report).await;
+    if n_failed > 0 {
+        bail!("failed to undo {n_failed} of {} objects; the same command continues", plan.len());
+    }
+    Ok(())
+}
+
+fn plan_row(step: &RollbackStep) -> Vec<String> {
+    let plan = match &step.outcome {
+        RollbackOutcome::Reverted(fields) => format!("revert {fields}"),
+        RollbackOutcome::Deleted(None) => "delete".to_owned(),
+        RollbackOutcome::Deleted(Some(data)) => format!("delete, although {data}"),
+        RollbackOutcome::AlreadyUndone => "already undone".to_owned(),
+        RollbackOutcome::Kept(reason) => format!("keep: {reason}"),
+        RollbackOutcome::Conflict(reason) => format!("conflict: {reason}"),
+        RollbackOutcome::Failed(reason) => format!("cannot be undone: {reason}"),
+    };
+    let namespace = if step.namespace.is_empty() { "-" } else { &step.namespace };
+    vec![namespace.to_owned(), step.object.clone(), output::single_line(&plan)]
 }
 
 fn row(content: &Content, is_dry_run: bool) -> Vec<String> {

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::three_way::{item_key, merged_list};
 
-const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(crate) const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Room for the annotations that controllers add later.
 const RESERVED_BYTES: usize = 4096;
 

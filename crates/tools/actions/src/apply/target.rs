@@ -157,7 +157,7 @@ fn segment(field: &str, name: &Value) -> Result<String, Malformed> {
     Err(Malformed(format!("{field} {problem}")))
 }
 
-fn escape(name: &str) -> String {
+pub(crate) fn escape(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED).to_string()
 }
 

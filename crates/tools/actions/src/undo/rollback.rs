@@ -1,0 +1,340 @@
+//! Takes back a whole apply, newest write first: reverts the fields that it has changed, and
+//! deletes the objects that it has created.
+//!
+//! Each step is derived from the object's history and its current state, so a rollback that was
+//! interrupted can be run again.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, bail};
+use kontiki_apimachinery::meta::Meta;
+use kontiki_base::status::Reason;
+use kontiki_client::error::reason_of;
+use kontiki_client::history::persistent::{self, Change};
+use kontiki_client::history::{ChangeType, History, ObjectRef, Version};
+use kontiki_client::objects::ObjectClient;
+use serde_json::{Value, json};
+
+use super::revisions::{MAX_REVISIONS, Revisions};
+use super::{data, reverted, write};
+use crate::apply::last_applied;
+use crate::apply::target::escape;
+
+/// Attempts per object, where concurrent writes cause conflicts.
+const MAX_ATTEMPTS: usize = 10;
+/// The number of fields that a message names.
+const MAX_NAMED_FIELDS: usize = 3;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RollbackOptions {
+    /// Also overwrite or delete what has been changed since the apply.
+    pub force: bool,
+    /// Also delete claims, volumes, and namespaces and definitions that have contents.
+    pub delete_data: bool,
+}
+
+/// What a rollback does, or would do, with one object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RollbackOutcome {
+    /// With the fields that go back.
+    Reverted(String),
+    /// With the data that goes with it.
+    Deleted(Option<String>),
+    /// Nothing is left to do.
+    AlreadyUndone,
+    /// It is left alone, because data would be lost for this reason.
+    Kept(String),
+    /// It is left alone, because it has been changed since.
+    Conflict(String),
+    Failed(String),
+}
+
+pub struct RollbackStep {
+    pub namespace: String,
+    /// `RESOURCE/NAME`.
+    pub object: String,
+    pub outcome: RollbackOutcome,
+}
+
+/// The writes of one apply.
+pub struct Rollback {
+    /// Newest first, so that objects come before their namespace and their definition.
+    changes: Vec<Change>,
+    /// The revisions that the history does not have, or that the user may not see.
+    pub missing: Revisions,
+}
+
+impl Rollback {
+    pub async fn find(objects: &ObjectClient, revisions: &Revisions) -> Result<Self> {
+        let mut changes = persistent::recent(objects, None, MAX_REVISIONS).await?.changes;
+        changes.retain(|it| revisions.0.contains(&it.revision));
+        if changes.is_empty() {
+            bail!(
+                "the history has no change at these revisions that you may see; see `kontiki history`"
+            );
+        }
+        let mut missing = revisions.clone();
+        let mut seen = BTreeSet::new();
+        for change in &changes {
+            missing.0.remove(&change.revision);
+            if !seen.insert((&change.resource, &change.namespace, &change.name)) {
+                bail!(
+                    "these revisions change {} twice, so they are not one apply; undo the later ones first",
+                    change.title()
+                );
+            }
+        }
+        Ok(Self { changes, missing })
+    }
+
+    /// Takes back each write, and reports it. A failure does not stop the others.
+    pub async fn run(
+        &self,
+        objects: &ObjectClient,
+        options: RollbackOptions,
+        is_dry_run: bool,
+        mut report: impl FnMut(RollbackStep),
+    ) {
+        let mut undoer = Undoer { objects, options, is_dry_run, deleted: BTreeSet::new() };
+        let mut has_failed = false;
+        for change in &self.changes {
+            let is_container =
+                change.change == ChangeType::Created && data::is_container(&change.resource);
+            let outcome = if is_container && has_failed && !is_dry_run {
+                RollbackOutcome::Failed("it stays until the other objects are undone".to_owned())
+            } else {
+                undoer.undo(change).await
+            };
+            has_failed |=
+                matches!(outcome, RollbackOutcome::Conflict(_) | RollbackOutcome::Failed(_));
+            let (namespace, object) = (change.namespace.clone(), change.title());
+            report(RollbackStep { namespace, object, outcome });
+        }
+    }
+}
+
+struct Undoer<'a> {
+    objects: &'a ObjectClient,
+    options: RollbackOptions,
+    is_dry_run: bool,
+    /// The uids of the objects that have been deleted, or would be.
+    deleted: BTreeSet<String>,
+}
+
+impl Undoer<'_> {
+    async fn undo(&mut self, change: &Change) -> RollbackOutcome {
+        let mut n_attempts = 1;
+        loop {
+            match self.attempt(change).await {
+                Ok(outcome) => return outcome,
+                Err(it) if reason_of(&it) == Reason::Conflict && n_attempts < MAX_ATTEMPTS => {
+                    n_attempts += 1;
+                }
+                Err(error) => return RollbackOutcome::Failed(format!("{error:#}")),
+            }
+        }
+    }
+
+    async fn attempt(&mut self, change: &Change) -> Result<RollbackOutcome> {
+        let is_creation = change.change == ChangeType::Created;
+        if !is_creation && change.change != ChangeType::Changed {
+            bail!("an apply deletes nothing; `kontiki undo {}` restores it", change.title());
+        }
+        let plural = change.resource.split('.').next().unwrap_or_default();
+        let resource =
+            self.objects.resources().iter().find(|it| {
+                it.plural == plural && change.api_version.as_ref() == Some(&it.api_version)
+            });
+        let resource = match resource {
+            Some(resource) => resource.clone(),
+            None if is_creation && change.api_version.is_none() => {
+                return Ok(RollbackOutcome::AlreadyUndone);
+            }
+            None => bail!("its kind is not served"),
+        };
+        let path = resource.path(&change.namespace, &escape(&change.name));
+        let (namespace, name) = (change.namespace.clone(), change.name.clone());
+        let object_ref = ObjectRef { resource, namespace, name };
+        let history = object_ref.history(self.objects).await?;
+        let position = history.versions.iter().position(|it| it.revision == change.revision);
+        let Some(idx) = position else {
+            // The history merges a write that changes no content into the version before it.
+            if !is_creation
+                && history.is_kept
+                && history.n_omitted == 0
+                && has_older(&history, change)
+            {
+                return Ok(RollbackOutcome::AlreadyUndone);
+            }
+            bail!("the history no longer has this change");
+        };
+        let since = &history.versions[idx..];
+        let deletion = since.iter().find(|it| it.change == ChangeType::Deleted);
+        match (deletion, is_creation) {
+            (Some(_), true) => Ok(RollbackOutcome::AlreadyUndone),
+            (Some(it), false) => {
+                bail!("it was deleted at revision {}; see `kontiki history`", it.revision)
+            }
+            (None, true) => self.delete(&path, since).await,
+            (None, false) => {
+                let before = history.versions[..idx].last();
+                self.revert(&path, before.context("its earlier version is unknown")?, since).await
+            }
+        }
+    }
+
+    /// `since` has the version that the apply has created, and all later ones.
+    async fn delete(&mut self, path: &str, since: &[Version]) -> Result<RollbackOutcome> {
+        let current = &since[since.len() - 1];
+        let meta = Meta::new(&current.object);
+        if meta.is_deleting() {
+            return Ok(RollbackOutcome::AlreadyUndone);
+        }
+        let lost = data::lost_by_deletion(self.objects, &current.object, &self.deleted).await;
+        if let Some(reason) = lost.clone().filter(|_| !self.options.delete_data) {
+            return Ok(RollbackOutcome::Kept(reason));
+        }
+        let changed = changed_by_users(since);
+        if !changed.is_empty() && !self.options.force {
+            return Ok(conflict(&changed, since));
+        }
+        let mut options = json!({
+            "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
+            "preconditions": {"uid": meta.uid(), "resourceVersion": meta.resource_version()},
+        });
+        if self.is_dry_run {
+            options["dryRun"] = json!(["All"]);
+        }
+        let response = self.objects.send("DELETE", path, Some(&options)).await?;
+        if response.code != 404 {
+            response.check()?;
+        }
+        self.deleted.insert(meta.uid().to_owned());
+        Ok(RollbackOutcome::Deleted(lost))
+    }
+
+    /// `since` has the version that the apply has written, and all later ones.
+    async fn revert(
+        &self,
+        path: &str,
+        before: &Version,
+        since: &[Version],
+    ) -> Result<RollbackOutcome> {
+        let (after, current) = (&since[0], &since[since.len() - 1]);
+        let mut merge = Merge::default();
+        let mut content = without_record(current);
+        merge.take_back(&mut content, &without_record(before), &without_record(after), "");
+        if merge.reverted.is_empty() {
+            return Ok(RollbackOutcome::AlreadyUndone);
+        }
+        if !merge.conflicts.is_empty() && !self.options.force {
+            return Ok(conflict(&merge.conflicts, since));
+        }
+        if let Some(reason) = data::lost_by_update(&current.object, &content)
+            && !self.options.delete_data
+        {
+            return Ok(RollbackOutcome::Kept(reason));
+        }
+        // The record of the last applied manifest goes back too, unless a later apply owns it.
+        let is_last = last_applied::stored(&current.object) == last_applied::stored(&after.object);
+        let source = if is_last { before } else { current };
+        if let Some(record) = last_applied::stored(&source.object) {
+            content["metadata"]["annotations"][last_applied::ANNOTATION] = record.into();
+        }
+        write(self.objects, "PUT", path, &reverted(current, content), self.is_dry_run).await?;
+        Ok(RollbackOutcome::Reverted(list_fields(&merge.reverted)))
+    }
+}
+
+fn has_older(history: &History, change: &Change) -> bool {
+    history.versions.first().is_some_and(|it| it.revision < change.revision)
+}
+
+fn without_record(version: &Version) -> Value {
+    let mut content = version.content();
+    last_applied::remove(&mut content);
+    content
+}
+
+/// The fields that users have changed since the first version, and have not changed back.
+fn changed_by_users(since: &[Version]) -> Vec<String> {
+    let by_users = since.windows(2).filter(|pair| pair[1].user().is_some());
+    let touched: BTreeSet<String> =
+        by_users.flat_map(|pair| pair[1].differences(&pair[0])).map(|it| it.path).collect();
+    let overlaps = |path: &String| {
+        touched.iter().any(|it| it.starts_with(path.as_str()) || path.starts_with(it.as_str()))
+    };
+    let differences = since[since.len() - 1].differences(&since[0]);
+    differences.into_iter().map(|it| it.path).filter(overlaps).collect()
+}
+
+fn conflict(fields: &[String], since: &[Version]) -> RollbackOutcome {
+    let users =
+        BTreeSet::from_iter(since[1..].iter().map(|it| it.user().unwrap_or("a controller")));
+    let (fields, users) = (list_fields(fields), Vec::from_iter(users).join(", "));
+    RollbackOutcome::Conflict(format!("{fields} changed since; it was written by {users}"))
+}
+
+fn list_fields(fields: &[String]) -> String {
+    let named = fields[..fields.len().min(MAX_NAMED_FIELDS)].join(", ");
+    match fields.len().saturating_sub(MAX_NAMED_FIELDS) {
+        0 => named,
+        n_more => format!("{named} and {n_more} more"),
+    }
+}
+
+/// A three-way merge that takes one change out of an object. A list counts as one field.
+#[derive(Default)]
+struct Merge {
+    reverted: Vec<String>,
+    /// The reverted fields that had neither their value from before the change nor from after it.
+    conflicts: Vec<String>,
+}
+
+impl Merge {
+    fn take_back(&mut self, current: &mut Value, before: &Value, after: &Value, path: &str) {
+        if before == after || *current == *before {
+            return;
+        }
+        let is_map = |it: &Value| it.is_object() || it.is_null();
+        if let Some(fields) = current.as_object_mut().filter(|_| is_map(before) && is_map(after)) {
+            let maps = [before, after].into_iter().filter_map(Value::as_object);
+            for name in BTreeSet::from_iter(maps.flat_map(|it| it.keys())) {
+                let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+                let mut field = fields.remove(name).unwrap_or_default();
+                self.take_back(&mut field, &before[name], &after[name], &path);
+                let is_added = before.get(name).is_none() && after.get(name).is_some();
+                if !(field.is_null() || is_added && field == json!({})) {
+                    fields.insert(name.clone(), field);
+                }
+            }
+            return;
+        }
+        if *current != *after {
+            self.conflicts.push(path.to_owned());
+        }
+        self.reverted.push(path.to_owned());
+        current.clone_from(before);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merge_keeps_later_changes_and_reports_those_that_it_overwrites() {
+        let before = json!({"spec": {"image": "old", "replicas": 1, "removed": true}});
+        let after = json!({"labels": {"a": "1"}, "spec": {"image": "new", "replicas": 2}});
+        let mut current =
+            json!({"labels": {"a": "1", "b": "2"}, "spec": {"image": "new", "replicas": 5}});
+        let mut merge = Merge::default();
+        merge.take_back(&mut current, &before, &after, "");
+        assert_eq!(current, json!({"labels": {"b": "2"}, "spec": before["spec"]}));
+        assert_eq!(merge.conflicts, ["spec.replicas"]);
+
+        let mut again = Merge::default();
+        again.take_back(&mut current, &before, &after, "");
+        assert!(again.reverted.is_empty(), "{:?}", again.reverted);
+    }
+}
