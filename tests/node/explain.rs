@@ -1,5 +1,5 @@
 //! `kontiki explain` names the cause of common mistakes in its first line, from what a real agent
-//! reports.
+//! reports, and from trying the pods' ports.
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::{Value, json};
@@ -82,7 +82,19 @@ async fn first_line_names_the_cause() {
             "kubectl create serviceaccount -n default nobody",
         ),
     ];
-    let items = cases.iter().map(|it| deployment(it.0, &it.1, it.2));
+    // The name, where the program listens, the Service's target port, and a line of the output.
+    let servers = [
+        ("loopback", "127.0.0.1:8000", 8000, "listens on port 8000 only at 127.0.0.1."),
+        ("other-port", "8000", 80, "Set the Service's `targetPort` to 8000."),
+        ("open", "8000", 8000, "accepts connections on port 8000."),
+    ];
+    let exposed = servers.iter().flat_map(|(name, address, target, _)| {
+        let server = json!({"command": ["/bin/busybox", "httpd", "-f", "-p", address]});
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+            "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": target}]}});
+        [deployment(name, &server, &none), service]
+    });
+    let items = cases.iter().map(|it| deployment(it.0, &it.1, it.2)).chain(exposed);
     let list = json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(items)});
     cluster.kubectl().apply(&list.to_string()).await.unwrap();
     for (name, _, _, first, later) in &cases {
@@ -92,5 +104,24 @@ async fn first_line_names_the_cause() {
             (output.starts_with(first) && output.contains(later)).then_some(())
         })
         .await;
+    }
+    for (name, _, _, expected) in servers {
+        eventually(&format!("service {name} is explained"), || async {
+            cluster.run_ok(&["explain", "service", name]).contains(expected).then_some(())
+        })
+        .await;
+    }
+
+    let from = json!([{"podSelector": {"matchLabels": {"app": "loopback"}}}]);
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "only-loopback"},
+        "spec": {"podSelector": {"matchLabels": {"app": "open"}}, "ingress": [{"from": from}]}});
+    cluster.kubectl().apply(&policy.to_string()).await.unwrap();
+    for (app, is_blocked) in [("loopback", false), ("other-port", true)] {
+        let selector = format!("app={app}");
+        let pods = cluster.kubectl().json(&["get", "pods", "-l", &selector]).await.unwrap();
+        let client = format!("pod/{}", pods["items"][0]["metadata"]["name"].as_str().unwrap());
+        let output = cluster.run_ok(&["explain", "service/open", "--from", &client]);
+        assert_eq!(output.starts_with("No NetworkPolicy admits pod"), is_blocked, "{output}");
     }
 }

@@ -1,24 +1,35 @@
-//! Why an object does not work: a pod, a workload, a Service, an Ingress, a claim or a node. Each
-//! module finds the [`Cause`]s for one kind, and follows references to the others, so that the
-//! answer names what has to change.
+//! Why an object does not work: a pod, a workload, a CronJob, an autoscaler, a Service, an Ingress,
+//! a route, a claim or a node. Each module finds the [`Cause`]s for one kind, and follows
+//! references to the others, so that the answer names what has to change. For requests, a [`Trace`]
+//! shows the way to the pods, whose ports are really tried.
 
+mod autoscaler;
+mod backends;
 mod cause;
 mod certificates;
 mod claim;
+mod connection;
 mod container;
+mod cron_job;
 mod ingress;
+mod locate;
+mod network_policy;
 mod node;
 mod pod;
 mod reader;
+mod route;
 mod service;
 #[cfg(test)]
 mod tests;
+mod trace;
 mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_apimachinery::field_path::OrEmpty as _;
@@ -26,14 +37,17 @@ use kontiki_apimachinery::pod::node_name;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::history::ObjectRef;
-use kontiki_client::objects::ObjectClient;
+use kontiki_client::objects::{ObjectClient, Resource};
 use kontiki_client::pod_problems;
 use kontiki_client::typed::{Decode as _, is_pod_ready, name_of, namespace_of};
 pub use kontiki_scheduler::{NodeReport, Report};
 use serde_json::{Value, json};
 
 pub use self::cause::Cause;
+use self::network_policy::Client;
 use self::reader::Reader;
+use self::service::Inspected;
+pub use self::trace::{Step, StepOutcome, Trace};
 use crate::placement;
 
 /// The findings that need no list of the cluster's nodes and pods.
@@ -48,29 +62,91 @@ pub struct Explanation {
     pub pod: Option<Pod>,
     /// The symptoms of that pod on its node.
     pub problems: Vec<String>,
+    /// The ways of requests from an Ingress, a route or a Service to its pods.
+    pub traces: Vec<Trace>,
     /// The reads that failed, and may hide a cause.
     pub notes: Vec<String>,
 }
 
 impl Explanation {
     pub async fn new(objects: &ObjectClient, object_ref: &ObjectRef, now_ms: u64) -> Result<Self> {
-        let object = objects.get(&object_ref.path()).await?.ok_or_else(|| not_found(object_ref))?;
+        Self::for_client(objects, object_ref, None, now_ms).await
+    }
+
+    /// Like [`new`](Self::new), and evaluates NetworkPolicies for requests from the pod `from`.
+    pub async fn for_client(
+        objects: &ObjectClient,
+        object_ref: &ObjectRef,
+        from: Option<&ObjectRef>,
+        now_ms: u64,
+    ) -> Result<Self> {
+        let mut resource = object_ref.resource.clone();
+        if resource.api_version == "autoscaling/v1" {
+            resource.api_version = autoscaler::API_VERSION.to_owned();
+        }
+        let path = resource.path(&object_ref.namespace, &object_ref.name);
+        let object = objects.get(&path).await?.ok_or_else(|| not_found(object_ref))?;
+        Self::of_object(objects, &resource, &object, None, from, now_ms).await
+    }
+
+    /// Explains the rule of an Ingress or an HTTPRoute that a URL leads to. It is sought in one
+    /// namespace, or in all if `namespace` is empty.
+    pub async fn for_url(
+        objects: &ObjectClient,
+        url: &str,
+        namespace: &str,
+        from: Option<&ObjectRef>,
+        now_ms: u64,
+    ) -> Result<Self> {
+        let found = locate::locate(objects, url, namespace).await?;
+        Self::of_object(objects, &found.resource, &found.object, Some(found.rule), from, now_ms)
+            .await
+    }
+
+    async fn of_object(
+        objects: &ObjectClient,
+        resource: &Resource,
+        object: &Value,
+        only_rule: Option<usize>,
+        from: Option<&ObjectRef>,
+        now_ms: u64,
+    ) -> Result<Self> {
         let reader = Reader::new(objects, now_ms);
-        let resource = &object_ref.resource;
-        let mut explanation = match (resource.api_version.as_str(), resource.kind.as_str()) {
-            ("v1", "Pod") => {
-                let pod = Pod::decode(&object)?;
+        let client_pod = match from {
+            Some(from) => Some(client_pod(objects, from, resource).await?),
+            None => None,
+        };
+        let client = client_pod.as_ref().map_or(Client::Unknown, Client::Pod);
+        let group = resource.api_version.split_once('/').map_or("", |(group, _)| group);
+        // The futures are boxed, because together they would be large.
+        let mut explanation = match (group, resource.kind.as_str()) {
+            ("", "Pod") => {
+                let pod = Pod::decode(object)?;
                 Self { causes: pod::causes(&reader, &pod).await, pod: Some(pod), ..Self::default() }
             }
-            ("v1", "Service") => service::explain(&reader, &Service::decode(&object)?).await?,
-            ("v1", "PersistentVolumeClaim") => {
-                claim::explain(&reader, &PersistentVolumeClaim::decode(&object)?).await
+            ("", "Service") => {
+                let service = Service::decode(object)?;
+                Box::pin(service::explain(&reader, service, &client)).await?
             }
-            ("v1", "Node") => node::explain(&Node::decode(&object)?, now_ms),
-            ("networking.k8s.io/v1", "Ingress") => {
-                ingress::explain(&reader, &Ingress::decode(&object)?).await?
+            ("", "PersistentVolumeClaim") => {
+                claim::explain(&reader, &PersistentVolumeClaim::decode(object)?).await
             }
-            _ => workload::explain(&reader, resource, &object).await?,
+            ("", "Node") => node::explain(&Node::decode(object)?, now_ms),
+            ("networking.k8s.io", "Ingress") => {
+                let ingress = Ingress::decode(object)?;
+                Box::pin(ingress::explain(&reader, &ingress, only_rule, &client)).await?
+            }
+            (route::GROUP, "HTTPRoute" | "GRPCRoute") => {
+                Box::pin(route::explain(&reader, resource, object, only_rule, &client)).await?
+            }
+            ("batch", "CronJob") => {
+                let cron_job = CronJob::decode(object)?;
+                Box::pin(cron_job::explain(&reader, &cron_job)).await?
+            }
+            ("autoscaling", "HorizontalPodAutoscaler") => {
+                autoscaler::explain(&reader, &HorizontalPodAutoscaler::decode(object)?).await
+            }
+            _ => workload::explain(&reader, &resource.plural, object).await?,
         };
         if let Some(pod) = &explanation.pod {
             explanation.problems = pod_problems::describe(pod, &reader.events(&pod.metadata).await);
@@ -82,6 +158,23 @@ impl Explanation {
     /// The explanation of an object that has no pods.
     fn of_state(state: String, causes: Vec<Cause>) -> Self {
         Self { causes, workload: vec![state], ..Self::default() }
+    }
+
+    /// Adds traces, and the causes that their steps have found.
+    fn add_traces(&mut self, mut traces: Vec<Trace>) {
+        for cause in traces.iter_mut().flat_map(|trace| trace.causes.drain(..)) {
+            if !self.causes.contains(&cause) {
+                self.causes.push(cause);
+            }
+        }
+        self.traces.extend(traces);
+    }
+
+    /// Adds the causes of a Service that is a backend of an Ingress or a route.
+    fn add_backend_causes(&mut self, backend: &Inspected, owner: &str) {
+        let detail = format!("Service {} is a backend of the {owner}.", name_of(&backend.service));
+        let causes = backend.explanation.causes.iter().cloned();
+        self.causes.extend(causes.map(|cause| cause.detail(&detail)));
     }
 
     /// Whether there is a pod that has no node yet.
@@ -110,7 +203,7 @@ impl Explanation {
 
     pub fn to_json(&self, report: Option<&Report>) -> Value {
         let Some(pod) = &self.pod else {
-            return json!({"causes": self.causes, "troubles": [], "nodes": []});
+            return json!({"causes": self.causes, "traces": self.traces, "troubles": [], "nodes": []});
         };
         let everywhere = report.and_then(|report| report.pre_filter_failure.as_ref());
         let node = |node: &NodeReport| {
@@ -133,11 +226,22 @@ impl Explanation {
             "name": pod.metadata.name,
             "nodeName": pod.spec.as_ref().and_then(|it| it.node_name.as_ref()),
             "causes": self.causes,
+            "traces": self.traces,
             "troubles": self.problems,
             "everywhere": everywhere.map(|(plugin, reason)| json!({"plugin": plugin, "reason": reason})),
             "nodes": nodes.map(node).collect::<Vec<_>>(),
         })
     }
+}
+
+/// Reads the pod that sends requests to an object of the resource `to`.
+async fn client_pod(objects: &ObjectClient, from: &ObjectRef, to: &Resource) -> Result<Pod> {
+    ensure!(from.resource.kind == "Pod", "the client must be a pod, as in `--from pod/NAME`");
+    ensure!(
+        matches!(to.kind.as_str(), "Service" | "Ingress" | "HTTPRoute" | "GRPCRoute"),
+        "`--from` only applies to a Service, an Ingress, a route or a URL"
+    );
+    Pod::decode(&objects.get(&from.path()).await?.ok_or_else(|| not_found(from))?)
 }
 
 fn not_found(object_ref: &ObjectRef) -> anyhow::Error {

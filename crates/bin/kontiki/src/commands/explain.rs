@@ -1,12 +1,15 @@
 //! `kontiki explain KIND/NAME`: shows why an object does not work, the cause first. For a pod
-//! without a node, it also shows what each node lacks.
+//! without a node, it also shows what each node lacks, and for a Service, an Ingress, a route or
+//! a URL, the steps of a request.
 
 use std::cmp::Reverse;
 
 use anyhow::Result;
-use kontiki_actions::explain::{Cause, Explanation, NodeReport, Report};
+use kontiki_actions::explain::{Cause, Explanation, NodeReport, Report, StepOutcome, Trace};
 use kontiki_apimachinery::pod::node_name;
 use kontiki_base::clock::SystemClock;
+use kontiki_client::history::ObjectRef;
+use kontiki_client::objects::ObjectClient;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_io::style::{Style, write_stdout_line};
@@ -20,6 +23,9 @@ const MAX_NODES: usize = 20;
 pub struct Args {
     #[command(flatten)]
     target: ObjectArgs,
+    /// Evaluate NetworkPolicies for requests from this pod, as pod/NAME or NAMESPACE/pod/NAME
+    #[arg(long, value_name = "POD")]
+    from: Option<String>,
     /// List all nodes, with the scores that the scheduler would give them for the pod
     #[arg(long)]
     scores: bool,
@@ -28,9 +34,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let (objects, object_ref) = args.target.find().await?;
-    let now_ms = SystemClock::shared().unix_ms();
-    let explanation = Explanation::new(&objects, &object_ref, now_ms).await?;
+    let objects = ObjectClient::connect(&args.target.kubeconfig).await?;
+    let explanation = Box::pin(explain(&objects, &args)).await?;
     let is_document = args.format.is_document();
     if !is_document {
         print_explanation(&explanation);
@@ -65,13 +70,50 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
+async fn explain(objects: &ObjectClient, args: &Args) -> Result<Explanation> {
+    let (target, namespace) = (args.target.object.join("/"), args.target.namespace.as_deref());
+    let from = args.from.as_deref().map(|text| match text.split_once('/') {
+        Some((namespace, pod)) if pod.contains('/') => {
+            ObjectRef::parse(objects, pod, Some(namespace))
+        }
+        _ => ObjectRef::parse(objects, text, namespace),
+    });
+    let (from, now_ms) = (from.transpose()?, SystemClock::shared().unix_ms());
+    if target.contains("://") {
+        let namespace = namespace.unwrap_or_default();
+        return Explanation::for_url(objects, &target, namespace, from.as_ref(), now_ms).await;
+    }
+    let object_ref = ObjectRef::parse(objects, &target, namespace)?;
+    Explanation::for_client(objects, &object_ref, from.as_ref(), now_ms).await
+}
+
 fn print_explanation(explanation: &Explanation) {
     for cause in &explanation.causes {
         print_cause(cause);
         println!();
     }
+    for trace in &explanation.traces {
+        print_trace(trace);
+        println!();
+    }
     for line in explanation.workload.iter().chain(&explanation.summary()) {
         write_stdout_line(&[line.as_str().into()]);
+    }
+}
+
+fn print_trace(trace: &Trace) {
+    write_stdout_line(&[
+        "Requests for ".into(),
+        output::single_line(&trace.request).as_str().into(),
+    ]);
+    for step in &trace.steps {
+        let outcome = match step.outcome {
+            StepOutcome::Passed => Style::Good.of("  ok       "),
+            StepOutcome::Failed => Style::Bad.of("  failed   "),
+            StepOutcome::Unknown => Style::Warning.of("  unknown  "),
+        };
+        let line = format!("{:<15}{}", step.stage, output::single_line(&step.message));
+        write_stdout_line(&[outcome, line.into()]);
     }
 }
 

@@ -44,27 +44,21 @@ pub struct Args {
 pub(super) struct ObjectArgs {
     /// The object, as deployment/web or deployment web
     #[arg(value_name = "KIND/NAME", required = true, num_args = 1..=2)]
-    object: Vec<String>,
+    pub(super) object: Vec<String>,
     /// Its namespace [default: the context's]
     #[arg(short, long)]
-    namespace: Option<String>,
+    pub(super) namespace: Option<String>,
     #[command(flatten)]
-    kubeconfig: KubeconfigArgs,
+    pub(super) kubeconfig: KubeconfigArgs,
 }
 
 impl ObjectArgs {
-    /// Connects to the cluster, and resolves the object's kind.
-    pub(super) async fn find(&self) -> Result<(ObjectClient, ObjectRef)> {
+    /// Connects to the cluster, resolves the object's kind, and reads the object's history.
+    pub(super) async fn read(&self) -> Result<(ObjectClient, ObjectRef, History)> {
         let objects = ObjectClient::connect(&self.kubeconfig).await?;
         let object = self.object.join("/");
         let object_ref = ObjectRef::parse(&objects, &object, self.namespace.as_deref())?;
-        Ok((objects, object_ref))
-    }
-
-    /// Like `find`, and also reads the object's history.
-    pub(super) async fn read(&self) -> Result<(ObjectClient, ObjectRef, History)> {
-        let (objects, object_ref) = self.find().await?;
-        let history = history::read(&objects, &object_ref, &self.object.join("/")).await?;
+        let history = history::read(&objects, &object_ref, &object).await?;
         if !history.is_kept {
             output::warn("this server keeps no history; it only has recent versions, in memory");
         }

@@ -1,5 +1,5 @@
 //! Why an Ingress does not answer: no controller serves its class, its spec has a problem, or one
-//! of its Services has no endpoints.
+//! of its backends fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,15 +9,28 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::typed::{Decode, is_warning, name_of, namespace_of};
-use kontiki_routes::ingress::{self, Resolver};
-use kontiki_routes::{NODE_LABEL, ProblemKind, issuance};
+use kontiki_routes::ingress::{self, Claim, Resolver};
+use kontiki_routes::policy::Protocol as BackendProtocol;
+use kontiki_routes::{Host, NODE_LABEL, Port, ProblemKind, Rule, issuance};
 
+use super::backends::{self, Hop};
+use super::connection::Protocol;
+use super::network_policy::Client;
 use super::reader::{Lookup, Reader, core};
+use super::trace::Trace;
 use super::{Cause, Explanation, certificates, service};
 
-const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
+pub const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
+const STAGE: &str = "Ingress";
 
-pub async fn explain(reader: &Reader<'_>, ingress: &Ingress) -> Result<Explanation> {
+/// Follows the rule with the index `only_rule` among [`rules`], or else all rules. `controller` is
+/// the client of the pods if another controller serves the Ingress.
+pub async fn explain(
+    reader: &Reader<'_>,
+    ingress: &Ingress,
+    only_rule: Option<usize>,
+    controller: &Client<'_>,
+) -> Result<Explanation> {
     let name = name_of(ingress);
     let references = References::read(reader, namespace_of(ingress), ingress).await;
     let balancer = ingress.status.as_ref().and_then(|it| it.load_balancer.as_ref());
@@ -54,19 +67,94 @@ pub async fn explain(reader: &Reader<'_>, ingress: &Ingress) -> Result<Explanati
         let warnings = events.iter().filter(|it| is_warning(it));
         causes.extend(warnings.map(|it| Cause::new(it.message.or_empty())));
     }
-    for (backend, service) in &references.services {
-        let found = service::explain(reader, service).await?.causes;
-        let detail = format!("Service {backend} is a backend of the Ingress.");
-        causes.extend(found.into_iter().map(|cause| cause.detail(&detail)));
-    }
-    causes.extend(ignored);
     let state = match addresses.as_str() {
         "" => format!("ingresses/{name} has no address"),
         _ => format!("ingresses/{name} is served at {addresses}"),
     };
     let mut explanation = Explanation::of_state(state, causes);
     explanation.workload.extend(hosts);
+
+    let hops = backends::select(reader, hops(ingress, &references, &addresses, only_rule));
+    let is_own = references.has_classes && ingress::claim(ingress, &references).is_some();
+    let proxy = if is_own { Some(backends::proxy(reader, controller).await) } else { None };
+    let client = proxy.as_ref().unwrap_or(controller);
+    // The Services beyond those that are tried are still checked for their endpoints.
+    let mut others = references.services.clone();
+    others.retain(|name, _| only_rule.is_none() && hops.iter().all(|it| it.service != *name));
+    backends::follow(reader, hops, client, "Ingress", &mut explanation).await?;
+    for service in others.into_values() {
+        let inspected = service::inspect(reader, Arc::unwrap_or_clone(service)).await?;
+        explanation.add_backend_causes(&inspected, "Ingress");
+    }
+    explanation.causes.extend(ignored);
     Ok(explanation)
+}
+
+/// The rules of an Ingress, whichever controller serves it.
+pub fn rules(ingress: &Ingress) -> Vec<Rule> {
+    let references = References::default();
+    let claim = ingress::claim(ingress, &references).unwrap_or(Claim::Own);
+    ingress::translate(ingress, claim, &references).routes.effective_rules().to_vec()
+}
+
+/// The way from each rule to its Service, with the step of the Ingress itself.
+fn hops(
+    ingress: &Ingress,
+    references: &References,
+    addresses: &str,
+    only_rule: Option<usize>,
+) -> Vec<Hop> {
+    let claim = ingress::claim(ingress, references).filter(|_| references.has_classes);
+    let routes = ingress::translate(ingress, claim.unwrap_or(Claim::Own), references).routes;
+    // Another controller has other annotations, so what it sends to the pods is unknown.
+    let policy = routes.annotated.as_ref().map(|it| &it.policy).filter(|_| claim.is_some());
+    let protocol = match policy.and_then(|it| it.protocol) {
+        None | Some(BackendProtocol::Http) if claim.is_some() => Protocol::Http,
+        Some(BackendProtocol::Https | BackendProtocol::Grpcs) => Protocol::Tls,
+        _ => Protocol::Tcp,
+    };
+    let mut hops = Vec::new();
+    for (idx, rule) in rules(ingress).iter().enumerate() {
+        if only_rule.is_some_and(|only| only != idx) {
+            continue;
+        }
+        for backend in rule.backends.iter().filter(|it| !it.service.is_empty()) {
+            let port = match &backend.port {
+                Port::Number(number) => number.to_string(),
+                Port::Name(name) => name.clone(),
+            };
+            let mut trace = Trace::new(format!("{} to {}:{port}", describe(rule), backend.service));
+            match policy {
+                _ if addresses.is_empty() => trace.stop(STAGE, "The Ingress has no address."),
+                Some(policy) if policy.is_closed && references.is_complete => {
+                    trace.stop(STAGE, "The Ingress is closed, and answers 503.");
+                }
+                Some(policy) if policy.restricts_access() => trace.unknown(
+                    STAGE,
+                    format!("The Ingress is served at {addresses}, but only to some clients."),
+                ),
+                _ => trace.pass(STAGE, format!("The Ingress is served at {addresses}.")),
+            }
+            hops.push(Hop {
+                trace,
+                namespace: namespace_of(ingress).to_owned(),
+                service: backend.service.clone(),
+                port: backend.port.clone(),
+                protocol,
+            });
+        }
+    }
+    hops
+}
+
+/// A rule's host and path, such as `shop.example.com/api`.
+fn describe(rule: &Rule) -> String {
+    let host = match rule.listeners.first().map(|it| &it.host) {
+        None | Some(Host::Any) => "*".to_owned(),
+        Some(host) => host.text(),
+    };
+    let path = rule.matches.first().map_or("", |it| it.path.text());
+    format!("{host}{}", if path.is_empty() { "/" } else { path })
 }
 
 /// `None` if the Ingress has no valid class, which is among its problems.
@@ -92,12 +180,15 @@ struct References {
     services: BTreeMap<String, Arc<Service>>,
     /// Whether all of them could be read. Otherwise an object that is absent here may still exist.
     is_complete: bool,
+    /// Whether the classes could be read.
+    has_classes: bool,
 }
 
 impl References {
     async fn read(reader: &Reader<'_>, namespace: &str, ingress: &Ingress) -> Self {
         let classes = reader.list::<IngressClass>(CLASSES, "").await;
-        let mut references = Self { is_complete: classes.is_some(), ..Self::default() };
+        let has_classes = classes.is_some();
+        let mut references = Self { is_complete: has_classes, has_classes, ..Self::default() };
         for class in classes.unwrap_or_default() {
             references.classes.insert(name_of(&class).to_owned(), Arc::new(class));
         }

@@ -5,19 +5,23 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::port_check::{self, PortCheck};
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_client::objects::ObjectClient;
+use kontiki_client::objects::{ObjectClient, Resource};
 use kontiki_client::typed::{Decode, last_seen_ms, name_of, namespace_of};
+use serde_json::Value;
 
 const LOG_LINES: usize = 10;
 const MAX_LOG_BYTES: usize = 256 * 1024;
 const MAX_LOG_LINE_CHARS: usize = 300;
 /// Logs come from the pod's node, which may not respond.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
+/// The server ends the check of a port sooner, unless the server itself does not respond.
+const PORT_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of reading an object that another one refers to.
 pub enum Lookup<T> {
@@ -42,9 +46,53 @@ impl<'a> Reader<'a> {
         Vec::from_iter(self.notes.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 
+    pub fn add_note(&self, note: String) {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner).insert(note);
+    }
+
     fn note(&self, what: &str, error: &anyhow::Error) {
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
-        notes.insert(format!("failed to read {what}: {error:#}"));
+        self.add_note(format!("failed to read {what}: {error:#}"));
+    }
+
+    /// All resources that the server has.
+    pub fn resources(&self) -> &[Resource] {
+        self.objects.resources()
+    }
+
+    /// Like [`get`](Self::get), for an object of any kind.
+    pub async fn get_untyped(&self, collection: &str, name: &str) -> Lookup<Value> {
+        match self.objects.get(&format!("{collection}/{}", encode(name))).await {
+            Ok(object) => object.map_or(Lookup::Missing, Lookup::Found),
+            Err(error) => {
+                self.note(plural_of(collection), &error);
+                Lookup::Unknown
+            }
+        }
+    }
+
+    /// Like [`list`](Self::list), for objects of any kind. A kind that is not served has none.
+    pub async fn list_untyped(&self, collection: &str) -> Option<Vec<Value>> {
+        let list = self.objects.get(collection).await;
+        let list = list.inspect_err(|error| self.note(plural_of(collection), error)).ok()?;
+        Some(kontiki_client::json::items(&list.unwrap_or_default()["items"]).to_vec())
+    }
+
+    /// Has the server connect to a port of a pod. This needs the right to get `pods/proxy`.
+    pub async fn check_port(
+        &self,
+        pod: &Pod,
+        port: i32,
+        is_tls: bool,
+        mode: &str,
+    ) -> Result<PortCheck> {
+        let (pods, name) = (core(namespace_of(pod), "pods"), name_of(pod));
+        let scheme = if is_tls { "https:" } else { "" };
+        let path = format!("{pods}/{scheme}{name}:{port}/proxy?{}={mode}", port_check::PARAMETER);
+        let response = self.objects.send("GET", &path, None);
+        let response = tokio::time::timeout(PORT_CHECK_TIMEOUT, response).await;
+        let response = response.context("the API server did not respond")??;
+        ensure!(response.code != 301, "this server cannot check ports; upgrade it");
+        Ok(kontiki_base::json::from_value(&response.json()?)?)
     }
 
     /// Reads an object of a collection, such as `/api/v1/nodes`.

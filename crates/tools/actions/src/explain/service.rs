@@ -1,69 +1,247 @@
-//! Why a Service has no endpoints: its selector matches no pod, its pods are not ready, or they
-//! lack its target port.
+//! Why a Service does not answer. A request is followed through these steps:
+//!
+//! ```text
+//! a port of the Service ─▶ its ready pods ─▶ their NetworkPolicies ─▶ a connection to their port
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use k8s_openapi::api::core::v1::{ContainerPort, Pod, Probe, Service, ServicePort};
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::{Pod, Probe, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_path::OrEmpty as _;
-use kontiki_apimachinery::pod::sidecars::long_running_containers;
+use kontiki_apimachinery::pod::sidecars::{long_running_containers, long_running_ports};
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_client::typed::{
     external_address, is_pod_ready, is_warning, name_of, namespace_of, service_ports, service_type,
 };
 
+use super::connection::{self, Attempt, Protocol};
+use super::network_policy::{self, Client, Destination};
 use super::reader::{Reader, core, newest};
+use super::trace::Trace;
 use super::{Cause, Explanation, pod, workload};
 
 /// The number of pods among which a near miss of the selector is sought.
 const MAX_COMPARED_PODS: usize = 500;
+/// The number of ports that one explanation follows. They are tried at the same time.
+pub const MAX_TRACES: usize = 8;
+/// The number of pods that are tried for each port, at the same time.
+const MAX_TRIED_PODS: usize = 3;
+const TARGET_PORT_REMEDY: &str = "Set `targetPort` to the port on which the program listens.";
 
-pub async fn explain(reader: &Reader<'_>, service: &Service) -> Result<Explanation> {
-    let (namespace, name, spec) = (namespace_of(service), name_of(service), service.spec.as_ref());
-    if service_type(service) == "ExternalName" {
+/// A Service, with what can be found without a connection.
+pub struct Inspected {
+    pub service: Service,
+    pub explanation: Explanation,
+    endpoints: Endpoints,
+}
+
+enum Endpoints {
+    /// The pods that get requests, the newest first.
+    Pods(Vec<Pod>),
+    /// The number of ready addresses of a Service without a selector, if it can be read.
+    Addresses(Option<usize>),
+}
+
+pub async fn explain(
+    reader: &Reader<'_>,
+    service: Service,
+    client: &Client<'_>,
+) -> Result<Explanation> {
+    let inspected = inspect(reader, service).await?;
+    let service = &inspected.service;
+    let ports: &[ServicePort] =
+        if service_type(service) == "ExternalName" { &[] } else { service_ports(service) };
+    if ports.len() > MAX_TRACES {
+        reader.add_note(format!("only {MAX_TRACES} of {} ports were tried", ports.len()));
+    }
+    let mut traces = Vec::new();
+    for port in ports.iter().take(MAX_TRACES) {
+        let trace = Trace::new(format!("{}:{}", name_of(service), port.port));
+        // A port's name is only a convention, so it does not justify sending a request.
+        let protocol = match port.app_protocol.or_empty() {
+            "http" => Protocol::Http,
+            "https" => Protocol::Tls,
+            _ => Protocol::Tcp,
+        };
+        traces.push(inspected.follow(reader, port, protocol, client, trace));
+    }
+    let traces = join_all(traces).await;
+    let mut explanation = inspected.explanation;
+    explanation.add_traces(traces);
+    explanation.causes.extend(no_external_address(reader, &inspected.service).await);
+    Ok(explanation)
+}
+
+pub async fn inspect(reader: &Reader<'_>, service: Service) -> Result<Inspected> {
+    let (name, spec) = (name_of(&service), service.spec.as_ref());
+    let selector = spec.and_then(|it| it.selector.as_ref()).filter(|it| !it.is_empty());
+    let (explanation, endpoints) = if service_type(&service) == "ExternalName" {
         let target = spec.map_or("", |it| it.external_name.or_empty());
         let state = format!("services/{name} is a DNS alias of {target}");
-        return Ok(Explanation::of_state(state, Vec::new()));
-    }
-    let Some(labels) = spec.and_then(|it| it.selector.as_ref()).filter(|it| !it.is_empty()) else {
-        return Ok(without_selector(reader, service).await);
+        (Explanation::of_state(state, Vec::new()), Endpoints::Addresses(None))
+    } else if let Some(labels) = selector {
+        with_selector(reader, &service, labels).await?
+    } else {
+        without_selector(reader, &service).await
     };
-    let selector = LabelSelector::from_map(labels);
-    let pods = workload::active_pods(reader, namespace, &selector).await?;
+    Ok(Inspected { service, explanation, endpoints })
+}
+
+impl Inspected {
+    /// Continues a trace from one of the Service's ports.
+    pub async fn follow(
+        &self,
+        reader: &Reader<'_>,
+        port: &ServicePort,
+        protocol: Protocol,
+        client: &Client<'_>,
+        mut trace: Trace,
+    ) -> Trace {
+        let (name, number) = (name_of(&self.service), port.port);
+        let target = match &port.target_port {
+            Some(IntOrString::String(name)) => format!("the port named {name:?}"),
+            Some(IntOrString::Int(target)) => format!("port {target}"),
+            None => format!("port {number}"),
+        };
+        trace.pass("Service", format!("Port {number} of Service {name} leads to {target}."));
+        let destinations = self.destinations(port, &mut trace);
+        let Some(first) = destinations.first().copied() else {
+            return trace;
+        };
+        for destination in &destinations {
+            // Pods with the same labels have the same policies.
+            let is_first = std::ptr::eq(destination.pod, first.pod);
+            if is_first || destination.pod.metadata.labels != first.pod.metadata.labels {
+                network_policy::check(reader, client, *destination, &mut trace).await;
+            }
+        }
+        if first.protocol != "TCP" {
+            let message =
+                format!("A {} port cannot be tried without sending data.", first.protocol);
+            trace.unknown("Pod", message);
+            return trace;
+        }
+        // The pods are tried even behind a policy that blocks, because they may fail as well.
+        let mut attempts = Vec::new();
+        for destination in &destinations {
+            attempts.push(connection::attempt(reader, destination.pod, destination.port, protocol));
+        }
+        let mut is_tried = false;
+        for attempt in join_all(attempts).await {
+            is_tried |= !matches!(attempt, Attempt::NotMade(_));
+            match attempt {
+                Attempt::Succeeded(message) => trace.pass("Pod", message),
+                Attempt::Failed(cause) if trace.has_failed_at("Pod") => {
+                    trace.stop("Pod", cause.summary);
+                }
+                Attempt::Failed(cause) => trace.fail("Pod", cause),
+                Attempt::NotMade(message) => trace.unknown("Pod", message),
+            }
+        }
+        if !is_tried {
+            trace.causes.extend(undeclared_target_port(name, port, first.pod));
+        }
+        trace
+    }
+
+    /// Adds the step for the endpoints of a port, and returns those that are tried.
+    fn destinations<'a>(
+        &'a self,
+        port: &'a ServicePort,
+        trace: &mut Trace,
+    ) -> Vec<Destination<'a>> {
+        const STAGE: &str = "Endpoints";
+        let pods = match &self.endpoints {
+            Endpoints::Pods(pods) => pods,
+            Endpoints::Addresses(n_ready) => {
+                match n_ready {
+                    Some(0) => trace.stop(STAGE, "The Service has no ready endpoints."),
+                    Some(_) => trace.unknown(STAGE, "Endpoints without a selector are not tried."),
+                    None => trace.unknown(STAGE, "The endpoints cannot be read."),
+                }
+                return Vec::new();
+            }
+        };
+        let protocol = protocol_of(port);
+        let mut destinations =
+            Vec::from_iter(pods.iter().filter_map(|pod| {
+                Some(Destination { pod, port: target_port(port, pod)?, protocol })
+            }));
+        match destinations.len() {
+            0 if pods.is_empty() => trace.stop(STAGE, "No pod of the Service is ready."),
+            0 => trace.stop(STAGE, "No ready pod has a port with that name."),
+            1 => trace.pass(STAGE, "1 pod gets the requests."),
+            n @ ..=MAX_TRIED_PODS => trace.pass(STAGE, format!("{n} pods get the requests.")),
+            n => trace.pass(
+                STAGE,
+                format!("{n} pods get the requests; the newest {MAX_TRIED_PODS} are tried."),
+            ),
+        }
+        destinations.truncate(MAX_TRIED_PODS);
+        destinations
+    }
+}
+
+fn protocol_of(port: &ServicePort) -> &str {
+    port.protocol.as_deref().unwrap_or("TCP")
+}
+
+/// The port of a pod to which a port of a Service leads.
+fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
+    match &port.target_port {
+        None => Some(port.port),
+        Some(IntOrString::Int(number)) => Some(*number),
+        Some(IntOrString::String(name)) => named_port(pod, name, protocol_of(port)),
+    }
+}
+
+pub fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
+    let port = long_running_ports(pod.spec.as_ref()?).find(|it| {
+        it.name.or_empty() == name && it.protocol.as_deref().unwrap_or("TCP") == protocol
+    });
+    port.map(|it| it.container_port)
+}
+
+async fn with_selector(
+    reader: &Reader<'_>,
+    service: &Service,
+    labels: &BTreeMap<String, String>,
+) -> Result<(Explanation, Endpoints)> {
+    let (name, selector) = (name_of(service), LabelSelector::from_map(labels));
+    let pods = workload::active_pods(reader, namespace_of(service), &selector).await?;
     let (n_pods, n_ready) = (pods.len(), pods.iter().filter(|it| is_pod_ready(it)).count());
     let mut causes = Vec::new();
     if pods.is_empty() {
         causes.push(no_pods(reader, service, labels).await);
     } else {
         let ports = service_ports(service).iter();
-        causes.extend(ports.filter_map(|port| missing_target_port(name, port, &pods)));
+        causes.extend(ports.filter_map(|port| missing_named_port(name, port, &pods)));
     }
+    let publishes_all =
+        service.spec.as_ref().is_some_and(|it| it.publish_not_ready_addresses == Some(true));
+    let has_address = |pod: &Pod| pod.status.as_ref().is_some_and(|it| it.pod_ip.is_some());
+    let serving = pods.iter().filter(|pod| is_pod_ready(pod) || publishes_all && has_address(pod));
+    let mut serving = Vec::from_iter(serving.cloned());
+    serving.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
     let pod = workload::unhealthy_pod(pods, reader.now_ms);
     if let Some(pod) = &pod {
         causes.extend(pod::causes(reader, pod).await);
     }
-    if service_type(service) == "LoadBalancer" && external_address(service).is_none() {
-        let events = reader.events(&service.metadata).await;
-        let warning = newest(&events, is_warning);
-        let cause = Cause::new(format!("Service {name} has no external address yet."));
-        causes.push(cause.detail(warning.map_or("", |it| it.message.or_empty())));
-    }
-    Ok(Explanation {
-        causes,
-        workload: vec![format!("services/{name}: {n_ready} of {n_pods} pods ready")],
-        pod,
-        ..Explanation::default()
-    })
+    let state = format!("services/{name}: {n_ready} of {n_pods} pods ready");
+    Ok((Explanation { pod, ..Explanation::of_state(state, causes) }, Endpoints::Pods(serving)))
 }
 
-async fn without_selector(reader: &Reader<'_>, service: &Service) -> Explanation {
+async fn without_selector(reader: &Reader<'_>, service: &Service) -> (Explanation, Endpoints) {
     let (namespace, name) = (namespace_of(service), name_of(service));
     let slices = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
     let query = format!("?labelSelector=kubernetes.io%2Fservice-name%3D{name}");
     let Some(slices) = reader.list::<EndpointSlice>(&slices, &query).await else {
-        return Explanation::of_state(format!("services/{name} has no selector"), Vec::new());
+        let state = format!("services/{name} has no selector");
+        return (Explanation::of_state(state, Vec::new()), Endpoints::Addresses(None));
     };
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.or_empty());
     let n_ready = endpoints
@@ -74,7 +252,17 @@ async fn without_selector(reader: &Reader<'_>, service: &Service) -> Explanation
             .remedy("Add `spec.selector`, or create an EndpointSlice for it.")
     });
     let state = format!("services/{name} has no selector; ready endpoints: {n_ready}");
-    Explanation::of_state(state, Vec::from_iter(cause))
+    (Explanation::of_state(state, Vec::from_iter(cause)), Endpoints::Addresses(Some(n_ready)))
+}
+
+async fn no_external_address(reader: &Reader<'_>, service: &Service) -> Option<Cause> {
+    if service_type(service) != "LoadBalancer" || external_address(service).is_some() {
+        return None;
+    }
+    let events = reader.events(&service.metadata).await;
+    let warning = newest(&events, is_warning);
+    let cause = Cause::new(format!("Service {} has no external address yet.", name_of(service)));
+    Some(cause.detail(warning.map_or("", |it| it.message.or_empty())))
 }
 
 async fn no_pods(
@@ -112,39 +300,45 @@ fn near_miss(selector: &BTreeMap<String, String>, pods: &[Pod]) -> Option<String
     is_near.then(|| format!("Pod {pod} comes closest, but has {}.", differences.join(" and ")))
 }
 
-/// A port that is given by number need not be declared, so it is only suspect if the pods declare
-/// others and no probe uses it.
-fn missing_target_port(service: &str, port: &ServicePort, pods: &[Pod]) -> Option<Cause> {
-    let all = || pods.iter().filter_map(|pod| pod.spec.as_ref()).flat_map(long_running_containers);
-    let declared: Vec<&ContainerPort> = all().flat_map(|it| it.ports.or_empty()).collect();
-    let (number, target_port) = (port.port, port.target_port.as_ref()?);
-    let remedy = "Set `targetPort` to the port on which the program listens.";
-    let target = match target_port {
-        IntOrString::Int(target) => *target,
-        IntOrString::String(name) => {
-            let is_declared = declared.iter().any(|it| it.name.as_ref() == Some(name));
-            let summary = format!(
-                "Port {number} of Service {service} has no endpoints: no pod has a port named {name:?}."
-            );
-            return (!is_declared).then(|| Cause::new(summary).remedy(remedy));
-        }
+fn missing_named_port(service: &str, port: &ServicePort, pods: &[Pod]) -> Option<Cause> {
+    let Some(IntOrString::String(name)) = &port.target_port else {
+        return None;
     };
-    let numbers = BTreeSet::from_iter(declared.iter().map(|it| it.container_port));
-    if numbers.contains(&target) {
+    if pods.iter().any(|pod| target_port(port, pod).is_some()) {
         return None;
     }
-    let uses_target = |probe: &Probe| {
-        probe.http_get.as_ref().is_some_and(|it| it.port == *target_port)
-            || probe.tcp_socket.as_ref().is_some_and(|it| it.port == *target_port)
+    let declared = pods.iter().filter_map(|pod| pod.spec.as_ref()).flat_map(long_running_ports);
+    let names = BTreeSet::from_iter(declared.filter_map(|it| it.name.as_deref()));
+    let detail = match Vec::from_iter(names).join(", ").as_str() {
+        "" => String::new(),
+        names => format!("The pods' ports are named {names}."),
     };
-    let is_probed = all().filter_map(|it| it.readiness_probe.as_ref()).any(uses_target);
+    let number = port.port;
+    let summary = format!(
+        "Port {number} of Service {service} has no endpoints: no pod has a port named {name:?}."
+    );
+    Some(Cause::new(summary).detail(detail).remedy(TARGET_PORT_REMEDY))
+}
+
+/// A guess for a port that cannot be tried. A port that is given by number need not be declared, so
+/// it is only suspect if the pod declares others and no probe uses it.
+fn undeclared_target_port(service: &str, port: &ServicePort, pod: &Pod) -> Option<Cause> {
+    let (spec, number, target) = (pod.spec.as_ref()?, port.port, target_port(port, pod)?);
+    let numbers = BTreeSet::from_iter(long_running_ports(spec).map(|it| it.container_port));
+    let target_port = IntOrString::Int(target);
+    let uses_target = |probe: &Probe| {
+        probe.http_get.as_ref().is_some_and(|it| it.port == target_port)
+            || probe.tcp_socket.as_ref().is_some_and(|it| it.port == target_port)
+    };
+    let mut probes = long_running_containers(spec).filter_map(|it| it.readiness_probe.as_ref());
+    if numbers.is_empty() || numbers.contains(&target) || probes.any(uses_target) {
+        return None;
+    }
     let numbers = Vec::from_iter(numbers.iter().map(i32::to_string)).join(", ");
-    (!is_probed && !numbers.is_empty()).then(|| {
-        Cause::new(format!(
-            "Port {number} of Service {service} may lead nowhere: it targets port {target}, but the pods declare {numbers}."
-        ))
-        .remedy(remedy)
-    })
+    let summary = format!(
+        "Port {number} of Service {service} may lead nowhere: it targets port {target}, but the pods declare {numbers}."
+    );
+    Some(Cause::new(summary).remedy(TARGET_PORT_REMEDY))
 }
 
 #[cfg(test)]
@@ -164,7 +358,7 @@ mod tests {
         let is_missing = |name: &str| {
             let target_port = Some(IntOrString::String(name.to_owned()));
             let port = ServicePort { port: 80, target_port, ..ServicePort::default() };
-            missing_target_port("web", &port, &pods).is_some()
+            missing_named_port("web", &port, &pods).is_some()
         };
         assert!(is_missing("setup"));
         assert!(!is_missing("proxy"));

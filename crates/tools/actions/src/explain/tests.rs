@@ -1,5 +1,8 @@
 //! Explanations of each kind, against a server that answers with fixed objects.
 
+mod requests;
+mod schedules;
+
 use std::collections::BTreeMap;
 
 use anyhow::Result;
@@ -53,15 +56,20 @@ fn discovery(group: &str, kinds: &[(&str, &str)]) -> Value {
     json!({"metadata": {"name": group}, "versions": [version]})
 }
 
-/// Explains the first of `responses`.
-async fn explain(responses: &[(&'static str, Value)]) -> Explanation {
+async fn client(responses: &[(&'static str, Value)]) -> ObjectClient {
     let core = [
         ("pods", "Pod"),
         ("services", "Service"),
         ("persistentvolumeclaims", "PersistentVolumeClaim"),
         ("nodes", "Node"),
     ];
+    let mut autoscaling =
+        discovery("autoscaling", &[("horizontalpodautoscalers", "HorizontalPodAutoscaler")]);
+    autoscaling["versions"][0]["version"] = json!("v2");
     let groups = [
+        autoscaling,
+        discovery("batch", &[("cronjobs", "CronJob")]),
+        discovery("metrics.k8s.io", &[("pods", "PodMetrics")]),
         discovery("apps", &[("statefulsets", "StatefulSet")]),
         discovery("networking.k8s.io", &[("ingresses", "Ingress")]),
     ];
@@ -70,7 +78,12 @@ async fn explain(responses: &[(&'static str, Value)]) -> Explanation {
     server.0.insert("/apis", json!(groups));
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     server.0.entry("nodes/one").or_insert(ready);
-    let objects = ObjectClient::discover(Box::new(server), "shop".to_owned()).await.unwrap();
+    ObjectClient::discover(Box::new(server), "shop".to_owned()).await.unwrap()
+}
+
+/// Explains the first of `responses`.
+async fn explain(responses: &[(&'static str, Value)]) -> Explanation {
+    let objects = client(responses).await;
     let object_ref = ObjectRef::parse(&objects, responses[0].0, None).unwrap();
     Explanation::new(&objects, &object_ref, NOW_MS).await.unwrap()
 }

@@ -13,7 +13,6 @@ use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_client::json::{items, text, true_condition};
-use kontiki_client::objects::Resource;
 use kontiki_client::typed::{is_pod_ready, unix_ms};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -26,15 +25,10 @@ const FAILURE_CONDITIONS: [(&str, &str); 3] =
     [("ReplicaFailure", "True"), ("Progressing", "False"), ("Failed", "True")];
 const QUOTA_ERRORS: [&str; 3] = [EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS];
 
-pub async fn explain(
-    reader: &Reader<'_>,
-    resource: &Resource,
-    workload: &Value,
-) -> Result<Explanation> {
-    let plural = &resource.plural;
+pub async fn explain(reader: &Reader<'_>, plural: &str, workload: &Value) -> Result<Explanation> {
     let selector = selector(&workload["spec"]["selector"]).with_context(|| {
         format!(
-            "{plural} cannot be explained; name a pod, a workload that selects pods, a service, an ingress, a claim or a node"
+            "{plural} cannot be explained; name a pod, a workload that selects pods, a cronjob, an autoscaler, a service, an ingress, an httproute, a URL, a claim or a node"
         )
     })?;
     let pods = active_pods(reader, Meta::new(workload).namespace(), &selector).await?;

@@ -1,4 +1,4 @@
-// Why a pod does not run: the causes that the server has found, and what each node lacks.
+// Why an object does not work: its causes, the steps of a request, and what each node lacks.
 
 import { explain } from '../client/endpoints.js';
 import { h } from '../lib/dom.js';
@@ -7,12 +7,20 @@ import { nodeLink } from '../ui/links.js';
 import { badge, card, loading, note } from '../ui/parts.js';
 import { table } from '../ui/table.js';
 
-/** @import {Cause, Target, Verdict} from '../client/endpoints.js' */
+/** @import {Cause, Step, Target, Trace, Verdict} from '../client/endpoints.js' */
 
 const MAX_NODES = 50;
+/** The kinds whose explanation follows a request to the pods. */
+const TRACED_KINDS = /^(service|ingress|httproute|grpcroute)/i;
+/** @type {Record<Step['outcome'], import('../model/pods.js').State>} */
+const OUTCOMES = {
+  passed: { status: 'OK', tone: 'ok' },
+  failed: { status: 'Failed', tone: 'bad' },
+  unknown: { status: 'Unknown', tone: 'warn' },
+};
 
 /**
- * @param {Target} target A pod or a workload.
+ * @param {Target} target Any object that `kontiki explain` accepts.
  * @param {import('../model/pods.js').State} state Shown until the server has answered.
  */
 export function explanationCard(target, { tone, problem }) {
@@ -21,17 +29,21 @@ export function explanationCard(target, { tone, problem }) {
   const fallback = causes.length === 0 && (problem?.text ?? value?.summary);
   const nodes = value && !value.nodeName ? value.nodes : [];
   const notes = value && !value.nodeName ? value.notes : [];
+  const traces = value?.traces ?? [];
+  // The caller may take an object for healthy, and only the explanation finds that it is not.
+  const causeTone = tone === 'ok' || tone === 'idle' ? 'bad' : tone;
   return card(
-    'Why it does not run',
+    TRACED_KINDS.test(target.kind) ? 'The way of a request' : 'Why it does not run',
     null,
     h(
       'div.padded.stack',
-      causes.map((cause) => note(tone, causeContent(cause))),
+      causes.map((cause) => note(causeTone, causeContent(cause))),
       fallback && note(tone, fallback),
       notes.map((text) => h('p.muted', text)),
       error && h('p.muted', `No further explanation is available: ${error.message}`),
     ),
     !value && !error && loading(),
+    traces.map(traceTable),
     nodes.length > 0 && verdictTable(nodes),
   );
 }
@@ -44,6 +56,18 @@ function causeContent({ summary, details, log, remedy }) {
     log.length > 0 && h('pre', { 'aria-label': 'The end of its log' }, log.join('\n')),
     remedy && h('p', remedy),
   ];
+}
+
+/** @param {Trace} trace */
+function traceTable({ request, steps }) {
+  const numbered = steps.map((step, index) => ({ ...step, index }));
+  /** @type {import('../ui/table.js').Column<Step & {index: number}>[]} */
+  const columns = [
+    { title: 'Step', width: '9rem', cell: ({ stage }) => stage },
+    { title: 'Result', width: '7rem', cell: ({ outcome }) => badge(OUTCOMES[outcome]) },
+    { title: `Requests for ${request}`, class: 'prose', cell: ({ message }) => message },
+  ];
+  return table(columns, numbered, ({ index }) => String(index));
 }
 
 /**

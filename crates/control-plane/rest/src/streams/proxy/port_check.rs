@@ -1,0 +1,111 @@
+//! Checks a pod's port for `kontiki explain`. A proxied request would not do: it sends HTTP to
+//! programs that expect another protocol, and its errors look like the pod's own responses.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::header::{HOST, HeaderValue, USER_AGENT};
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use kontiki_apimachinery::port_check::{
+    CONNECT, HEAD, LISTENERS_PATH, Outcome, PARAMETER, PortCheck, TIMEOUT,
+};
+use kontiki_apiserver::{Context, NodeRequest, NodeStreamRequest, ProxyRoute, ProxyTarget};
+use kontiki_base::status::Status;
+use kontiki_base::task::TaskKind;
+use serde_json::json;
+use tokio::time::timeout;
+
+use crate::encoding::respond::{self, Response};
+use crate::reverse_proxy;
+use crate::state::AppState;
+
+/// How long the agent has to list a pod's listening sockets.
+const LISTENERS_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_LISTENERS_BYTES: usize = 64 * 1024;
+
+/// The caller must have authorized the request.
+pub(super) async fn serve(
+    state: &AppState,
+    context: &Context,
+    backend: &ProxyTarget,
+    mode: &str,
+) -> Result<Response, Status> {
+    let ProxyRoute::Node(NodeStreamRequest { node, request: NodeRequest::DialPod(pod) }) =
+        &backend.route
+    else {
+        return Err(Status::bad_request(format!("{PARAMETER}: only a pod can be checked")));
+    };
+    if ![CONNECT, HEAD].contains(&mode) {
+        return Err(Status::bad_request(format!("{PARAMETER}: expected {CONNECT} or {HEAD}")));
+    }
+    let outcome = timeout(TIMEOUT, check(state, context, backend, mode == HEAD)).await;
+    let outcome = outcome.unwrap_or(Outcome::TimedOut);
+    let listeners = if outcome == Outcome::Refused {
+        let listing = listeners(state, context, node, &pod.pod_uid);
+        timeout(LISTENERS_TIMEOUT, listing).await.ok().flatten()
+    } else {
+        None
+    };
+    let body = json!(PortCheck { outcome, listeners }).to_string();
+    Ok(respond::with_body(StatusCode::OK, "application/json", body.into()))
+}
+
+async fn check(
+    state: &AppState,
+    context: &Context,
+    backend: &ProxyTarget,
+    sends_request: bool,
+) -> Outcome {
+    let stream = match state.api.dial_proxy(&context.user.name, backend).await {
+        Ok(stream) => stream,
+        Err(status) => return dial_failure(status.message),
+    };
+    if !sends_request {
+        return Outcome::Connected;
+    }
+    match reverse_proxy::send_http1(stream, new_request(Method::HEAD), TaskKind::Connection).await {
+        Ok(response) => Outcome::Answered { status: response.status().as_u16() },
+        Err(error) => Outcome::ProtocolError { message: error.to_string() },
+    }
+}
+
+/// Agents report the error of a connection only as text.
+fn dial_failure(message: String) -> Outcome {
+    if message.contains("dial tcp ") && message.contains("Connection refused") {
+        Outcome::Refused
+    } else if message.contains("service: tls: ") {
+        Outcome::ProtocolError { message }
+    } else {
+        Outcome::Unreachable { message }
+    }
+}
+
+/// `None` if the node does not report them, like a stock kubelet or an older agent.
+async fn listeners(
+    state: &AppState,
+    context: &Context,
+    node: &str,
+    pod_uid: &str,
+) -> Option<Vec<SocketAddr>> {
+    let to_agent = NodeStreamRequest { node: node.to_owned(), request: NodeRequest::Http };
+    let agent = ProxyTarget { route: ProxyRoute::Node(to_agent), is_tls: false };
+    let mut request = new_request(Method::GET);
+    *request.uri_mut() = format!("{LISTENERS_PATH}{pod_uid}").parse().ok()?;
+    let response = super::send(state, context, &agent, request).await.ok()?;
+    if response.status() != StatusCode::OK {
+        return None;
+    }
+    let body = Limited::new(response.into_body(), MAX_LISTENERS_BYTES).collect().await.ok()?;
+    serde_json::from_slice(&body.to_bytes()).ok()
+}
+
+/// A request for `/`. It has none of the client's headers.
+fn new_request(method: Method) -> http::Request<Body> {
+    let mut request = http::Request::new(Body::empty());
+    *request.method_mut() = method;
+    request.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("kontiki-explain"));
+    request
+}

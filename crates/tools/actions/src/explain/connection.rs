@@ -1,0 +1,165 @@
+//! Tries a pod's port through the API server and the pod's node, and finds out why it does not
+//! answer. A port gets a request, `HEAD /`, only if it is known to be meant for plain HTTP.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::port_check::{CONNECT, HEAD, Outcome, TIMEOUT};
+use kontiki_client::typed::{name_of, namespace_of};
+
+use super::Cause;
+use super::reader::Reader;
+
+/// The number of listening sockets that a message names.
+const MAX_NAMED_LISTENERS: usize = 10;
+/// A TLS server often answers a plain request with this status.
+const BAD_REQUEST: u16 = 400;
+
+/// What clients speak on a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// Anything on top of TCP.
+    Tcp,
+    Http,
+    Tls,
+}
+
+pub enum Attempt {
+    Succeeded(String),
+    Failed(Cause),
+    /// The port could not be tried, for this reason.
+    NotMade(String),
+}
+
+/// Makes at most two checks.
+pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protocol) -> Attempt {
+    let name = name_of(pod);
+    let mode = if protocol == Protocol::Http { HEAD } else { CONNECT };
+    let check = match reader.check_port(pod, port, protocol == Protocol::Tls, mode).await {
+        Ok(check) => check,
+        Err(error) => return not_made(name, port, &format!("{error:#}")),
+    };
+    let outcome = check.outcome;
+    let may_be_other_protocol = matches!(
+        outcome,
+        Outcome::ProtocolError { .. } | Outcome::Answered { status: BAD_REQUEST }
+    );
+    if may_be_other_protocol && let Some(cause) = other_protocol(reader, pod, port, protocol).await
+    {
+        return Attempt::Failed(cause);
+    }
+    let see_log = format!("See `kubectl logs -n {} {name}`.", namespace_of(pod));
+    let failed = |summary: String, detail: &str| {
+        Attempt::Failed(Cause::new(summary).detail(detail).remedy(see_log.as_str()))
+    };
+    match outcome {
+        Outcome::Connected if protocol == Protocol::Tls => {
+            Attempt::Succeeded(format!("Pod {name} completes a TLS handshake on port {port}."))
+        }
+        Outcome::Connected => {
+            Attempt::Succeeded(format!("Pod {name} accepts connections on port {port}."))
+        }
+        Outcome::Answered { status } => {
+            let summary = format!("Pod {name} answers HEAD / on port {port} with {status}.");
+            if matches!(status, 500 | 502..=504) {
+                failed(summary, "")
+            } else {
+                Attempt::Succeeded(summary)
+            }
+        }
+        Outcome::Refused => Attempt::Failed(refusal(name, port, check.listeners.as_deref())),
+        Outcome::TimedOut => failed(
+            format!("Pod {name} does not answer on port {port} within {} s.", TIMEOUT.as_secs()),
+            "Its program may be stuck or overloaded, or its node may be unreachable.",
+        ),
+        Outcome::ProtocolError { message } if protocol == Protocol::Tls => {
+            // The check names no server and has no client certificate, and a pod may require both.
+            not_made(
+                name,
+                port,
+                &format!("it accepts connections, but the handshake failed: {message}"),
+            )
+        }
+        Outcome::ProtocolError { message } => failed(
+            format!("Pod {name} accepts connections on port {port}, but does not answer HTTP."),
+            &message,
+        ),
+        Outcome::Unreachable { message } => not_made(name, port, &message),
+    }
+}
+
+fn not_made(pod: &str, port: i32, reason: &str) -> Attempt {
+    Attempt::NotMade(format!("Port {port} of pod {pod} could not be tried: {reason}"))
+}
+
+/// The cause if a port speaks TLS where plain HTTP is expected, or the reverse.
+async fn other_protocol(
+    reader: &Reader<'_>,
+    pod: &Pod,
+    port: i32,
+    expected: Protocol,
+) -> Option<Cause> {
+    let is_tls = expected == Protocol::Http;
+    let check = reader.check_port(pod, port, is_tls, if is_tls { CONNECT } else { HEAD }).await;
+    let (actual, expected, remedy) = match check.ok()?.outcome {
+        Outcome::Connected => (
+            "TLS",
+            "plain HTTP",
+            "Target a port with plain HTTP, or ask for TLS: an Ingress by the annotation `nginx.ingress.kubernetes.io/backend-protocol: HTTPS`, a route by a BackendTLSPolicy.",
+        ),
+        Outcome::Answered { status } if status != BAD_REQUEST => (
+            "plain HTTP",
+            "TLS",
+            "Target the program's TLS port, or remove the `backend-protocol` annotation, BackendTLSPolicy or `appProtocol` that asks for TLS.",
+        ),
+        _ => return None,
+    };
+    let name = name_of(pod);
+    let summary = format!("Pod {name} speaks {actual} on port {port}, but {expected} is expected.");
+    Some(Cause::new(summary).remedy(remedy))
+}
+
+/// `listeners` is `None` if the pod's node does not report them.
+fn refusal(pod: &str, port: i32, listeners: Option<&[SocketAddr]>) -> Cause {
+    let Some(listeners) = listeners else {
+        return Cause::new(format!("Pod {pod} refuses connections to port {port}."))
+            .detail("Its program listens on another port, on 127.0.0.1 only, or not at all.")
+            .remedy("Make it listen on 0.0.0.0, and set `targetPort` to its port.");
+    };
+    let (same, others): (Vec<SocketAddr>, Vec<SocketAddr>) =
+        listeners.iter().copied().partition(|it| i32::from(it.port()) == port);
+    if same.iter().any(|it| it.ip().is_unspecified()) {
+        return Cause::new(format!("Pod {pod} refuses connections to port {port}."))
+            .detail(format!("It listens on {}.", describe(&same)))
+            .remedy("Make the program listen on the address family of the pod's address.");
+    }
+    if !same.is_empty() {
+        let addresses = Vec::from_iter(same.iter().map(|it| it.ip().to_string())).join(" and ");
+        return Cause::new(format!("Pod {pod} listens on port {port} only at {addresses}."))
+            .detail("Connections from outside the pod arrive at the pod's own address.")
+            .remedy("Make the program listen on 0.0.0.0.");
+    }
+    if others.is_empty() {
+        return Cause::new(format!(
+            "Nothing in pod {pod} listens on port {port}, or on any other."
+        ))
+        .remedy(
+            "Check that it starts its server; a readiness probe keeps requests away until then.",
+        );
+    }
+    let reachable = others.iter().filter(|it| !it.ip().is_loopback());
+    let remedy = match Vec::from_iter(BTreeSet::from_iter(reachable.map(SocketAddr::port)))[..] {
+        [] => "Make the program listen on 0.0.0.0, and set `targetPort` to its port.".to_owned(),
+        [only] => format!("Set the Service's `targetPort` to {only}."),
+        _ => "Set the Service's `targetPort` to one of these ports.".to_owned(),
+    };
+    let others = describe(&others);
+    Cause::new(format!("Pod {pod} does not listen on port {port}, but on {others}.")).remedy(remedy)
+}
+
+fn describe(listeners: &[SocketAddr]) -> String {
+    let named = listeners.iter().take(MAX_NAMED_LISTENERS).map(SocketAddr::to_string);
+    let more = if listeners.len() > MAX_NAMED_LISTENERS { " and more" } else { "" };
+    Vec::from_iter(named).join(", ") + more
+}

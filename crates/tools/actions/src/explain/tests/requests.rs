@@ -1,0 +1,100 @@
+//! The steps of a request: the check of a port, policies, and the rule that a URL leads to.
+
+use serde_json::{Value, json};
+
+use super::{FORBIDDEN, NOW_MS, client, explain, named, ready_pod, service, summaries};
+use crate::explain::{Explanation, StepOutcome};
+
+fn outcomes(explanation: &Explanation) -> Vec<(&'static str, StepOutcome)> {
+    explanation.traces[0].steps.iter().map(|it| (it.stage, it.outcome)).collect()
+}
+
+fn ingress() -> Value {
+    let path = |path: &str, service: &str| {
+        let backend = json!({"service": {"name": service, "port": {"number": 80}}});
+        json!({"path": path, "pathType": "Prefix", "backend": backend})
+    };
+    let paths = [path("/", "front"), path("/api", "web")];
+    let spec = json!({"ingressClassName": "nginx",
+        "rules": [{"host": "shop.test", "http": {"paths": paths}}]});
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}});
+    named("shop", json!({"spec": spec, "status": status}))
+}
+
+/// Explains a URL of [`ingress`] whose pod is ready.
+async fn explain_url(responses: &[(&'static str, Value)]) -> Explanation {
+    let mut all = vec![
+        ("/ingresses", json!([ingress()])),
+        service("web", &json!(8080)),
+        ("/pods", json!([ready_pod()])),
+    ];
+    all.extend_from_slice(responses);
+    let objects = client(&all).await;
+    assert!(Explanation::for_url(&objects, "http://other.test", "", None, NOW_MS).await.is_err());
+    let mut explanation =
+        Explanation::for_url(&objects, "http://shop.test/api/1", "", None, NOW_MS).await.unwrap();
+    assert_eq!(explanation.traces.len(), 1);
+    assert_eq!(explanation.traces[0].request, "shop.test/api to web:80");
+    // The other rule's Service is missing.
+    explanation.causes.retain(|it| !it.summary.contains("shop/front"));
+    explanation
+}
+
+#[tokio::test]
+async fn refused_port_is_explained_by_the_listening_sockets() {
+    let with = |check: Value| {
+        [service("web", &json!(8080)), ("/pods", json!([ready_pod()])), (":8080/proxy", check)]
+    };
+    for (listeners, expected) in [
+        (json!(["127.0.0.1:8080"]), "Pod web listens on port 8080 only at 127.0.0.1."),
+        (json!(["[::]:80"]), "Pod web does not listen on port 8080, but on [::]:80."),
+        (json!([]), "Nothing in pod web listens on port 8080, or on any other."),
+        (json!(null), "Pod web refuses connections to port 8080."),
+    ] {
+        let check = json!({"outcome": "refused", "listeners": listeners});
+        assert_eq!(summaries(&with(check)).await, [expected]);
+    }
+    for (check, expected) in [
+        (json!({"outcome": "connected"}), StepOutcome::Passed),
+        (json!({"outcome": "timedOut"}), StepOutcome::Failed),
+        (json!({"outcome": "unreachable", "message": "no session"}), StepOutcome::Unknown),
+        (FORBIDDEN, StepOutcome::Unknown),
+    ] {
+        assert_eq!(outcomes(&explain(&with(check)).await).last(), Some(&("Pod", expected)));
+    }
+}
+
+#[tokio::test]
+async fn tls_port_behind_a_plain_rule_is_found() {
+    let explanation = explain_url(&[
+        ("pods/web:8080/proxy", json!({"outcome": "answered", "status": 400})),
+        ("pods/https:web:8080/proxy", json!({"outcome": "connected"})),
+    ])
+    .await;
+    let expected = "Pod web speaks TLS on port 8080, but plain HTTP is expected.";
+    assert_eq!(explanation.causes[0].summary, expected);
+}
+
+#[tokio::test]
+async fn policies_are_evaluated_for_the_proxies_of_other_nodes() {
+    let node = |name: &str| {
+        let address = json!({"type": "InternalIP", "address": "10.0.0.2"});
+        named(name, json!({"status": {"addresses": [address]}}))
+    };
+    let nginx = json!({"namespaceSelector": {"matchLabels": {"name": "ingress-nginx"}}});
+    for (nodes, rule, expected) in [
+        (2, json!({"from": [{"podSelector": {}}]}), StepOutcome::Failed),
+        (1, json!({"from": [{"podSelector": {}}]}), StepOutcome::Passed),
+        (2, json!({"from": [nginx], "ports": [{"port": "http"}]}), StepOutcome::Passed),
+        (2, json!({"from": [nginx], "ports": [{"port": 80}]}), StepOutcome::Failed),
+        (2, json!({"from": [{"ipBlock": {"cidr": "10.0.0.0/24"}}]}), StepOutcome::Passed),
+    ] {
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [rule]});
+        let explanation = explain_url(&[
+            ("/networkpolicies", json!([named("closed", json!({"spec": spec}))])),
+            ("/nodes", Value::from(&[node("one"), node("two")][..nodes])),
+        ])
+        .await;
+        assert_eq!(outcomes(&explanation)[3], ("NetworkPolicy", expected), "{rule}");
+    }
+}
