@@ -29,6 +29,7 @@ pub mod network_policy;
 pub mod pattern;
 pub mod pem_blocks;
 pub mod pod;
+pub mod port_check;
 pub mod protobuf;
 pub mod quantity;
 pub mod request_info;

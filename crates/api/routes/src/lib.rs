@@ -23,6 +23,7 @@ mod old_agents;
 mod path;
 pub mod policy;
 mod problem;
+pub mod proxy_roles;
 pub mod reachability;
 mod reserved_hosts;
 mod rule;
@@ -34,6 +35,7 @@ pub use listener::{
     BackendTls, CaBundle, ClientValidation, DeclaredListener, Frontend, HTTP_PORT, HTTPS_PORT,
     Listener, ListenerProtocol, PortProtocol, SubjectAltName, Transport,
 };
+pub use path::{Case, Pattern, normalize};
 pub use problem::{Problem, ProblemKind};
 pub use reserved_hosts::{ReservedHosts, WildcardUsers};
 pub use rule::{

@@ -80,7 +80,7 @@ enum Command {
     /// The process that serves a node's DNS and proxy
     #[command(hide = true)]
     Traffic(traffic::Args),
-    /// Explain why a workload, pod, Service, Ingress, claim or node does not work
+    /// Explain why a workload, pod, Service, Ingress, URL, claim or node does not work
     Explain(explain::Args),
     /// Show what applying manifests would change, and where new pods would be scheduled
     ///

@@ -4,6 +4,7 @@
 mod container_logs;
 mod drivers;
 mod images;
+mod listeners;
 mod logs;
 mod monitoring;
 mod volume_backups;
@@ -17,6 +18,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
+use kontiki_apimachinery::port_check::LISTENERS_PATH;
 use kontiki_base::metrics::PROBES;
 use kontiki_runtime::Runtime;
 use serde_json::json;
@@ -74,6 +76,9 @@ impl HttpApi {
         let query = request.uri().query().unwrap_or_default().to_owned();
         if let Some(path) = path.strip_prefix("/containerLogs") {
             return container_logs::serve(self, path, &query).await;
+        }
+        if let Some(pod_uid) = path.strip_prefix(LISTENERS_PATH) {
+            return listeners::serve(self, pod_uid).await;
         }
         let (content_type, body) = match path.as_str() {
             "/healthz" | "/healthz/ping" => (TEXT, "ok".to_owned()),

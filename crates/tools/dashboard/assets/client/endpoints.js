@@ -37,6 +37,8 @@ import { poll } from './poll.js';
  */
 
 /** @typedef {{summary: string, details: string[], log: string[], remedy: string | null}} Cause */
+/** @typedef {{stage: string, outcome: 'passed' | 'failed' | 'unknown', message: string}} Step */
+/** @typedef {{request: string, steps: Step[]}} Trace */
 /** @typedef {{plugin: string, reasons: string[], remedy: string}} Refusal */
 /** @typedef {{node: string, fits: boolean, total: number, refusals: Refusal[]}} Verdict */
 
@@ -46,6 +48,7 @@ import { poll } from './poll.js';
  * @property {string | null} summary
  * @property {string | null} nodeName
  * @property {Cause[]} causes
+ * @property {Trace[]} traces
  * @property {Verdict[]} nodes
  * @property {string[]} notes
  */

@@ -12,42 +12,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{INGRESS_CLASSES, NAMESPACES};
 use kontiki_routes::ingress::CONTROLLER;
+use kontiki_routes::proxy_roles::{ROLES, Role};
 use kontiki_state::Snapshot;
 
-const SYSTEM: &str = "kube-system";
-const NAME: &str = "app.kubernetes.io/name";
-const INSTANCE: &str = "app.kubernetes.io/instance";
-const COMPONENT: &str = "app.kubernetes.io/component";
-
 type Labels = BTreeMap<String, String>;
-
-/// A pod that the proxy poses as.
-struct Role {
-    /// The class that the proxy must be serving.
-    class: Option<&'static str>,
-    namespace: &'static str,
-    labels: &'static [(&'static str, &'static str)],
-}
-
-/// The controllers' pods are those of their Helm charts. k3s installs Traefik in `kube-system`.
-const ROLES: [Role; 4] = [
-    Role { class: None, namespace: SYSTEM, labels: &[(NAME, "kontiki-proxy")] },
-    Role {
-        class: Some("nginx"),
-        namespace: "ingress-nginx",
-        labels: &[(NAME, "ingress-nginx"), (INSTANCE, "ingress-nginx"), (COMPONENT, "controller")],
-    },
-    Role {
-        class: Some("traefik"),
-        namespace: "traefik",
-        labels: &[(NAME, "traefik"), (INSTANCE, "traefik-traefik")],
-    },
-    Role {
-        class: Some("traefik"),
-        namespace: SYSTEM,
-        labels: &[(NAME, "traefik"), (INSTANCE, "traefik-kube-system")],
-    },
-];
 
 #[derive(PartialEq)]
 struct VirtualPod {
@@ -68,8 +36,8 @@ impl Proxy {
         let is_active = |role: &&Role| role.class.is_none_or(|class| is_served(snapshot, class));
         let pod = |role: &Role| VirtualPod {
             namespace: role.namespace,
-            namespace_labels: namespace_labels(snapshot, role.namespace),
-            labels: role.labels.iter().map(|&(key, value)| (key.into(), value.into())).collect(),
+            namespace_labels: namespace_labels(snapshot, role),
+            labels: role.labels(),
         };
         Self(ROLES.iter().filter(is_active).map(pod).collect())
     }
@@ -106,13 +74,10 @@ fn is_served(snapshot: &Snapshot, class: &str) -> bool {
     })
 }
 
-/// The labels of a namespace, which need not exist. A controller's namespace also has those that
-/// its manifests or its users usually give it.
-fn namespace_labels(snapshot: &Snapshot, name: &str) -> Labels {
-    let usual: &[&str] = if name == SYSTEM { &[] } else { &["name", NAME, INSTANCE] };
-    let keys = usual.iter().chain(&["kubernetes.io/metadata.name"]);
-    let mut labels: Labels = keys.map(|&key| (key.to_owned(), name.to_owned())).collect();
-    if let Some(namespace) = snapshot.find(NAMESPACES, "", name) {
+/// The labels of a role's namespace, which need not exist.
+fn namespace_labels(snapshot: &Snapshot, role: &Role) -> Labels {
+    let mut labels = role.namespace_labels();
+    if let Some(namespace) = snapshot.find(NAMESPACES, "", role.namespace) {
         let actual = namespace.header.labels.iter();
         labels.extend(actual.map(|(key, value)| (key.to_string(), value.to_string())));
     }
