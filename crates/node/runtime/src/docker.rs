@@ -5,6 +5,7 @@
 //! timeout, pulls a long one, and streams practically none, so that a slow stream never starves a
 //! kill. Event streams are not resumed: when one ends, the caller lists containers again.
 
+mod connection;
 mod convert;
 mod create;
 mod fill;
@@ -22,7 +23,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bollard::API_DEFAULT_VERSION;
 use bollard::models::ContainerSummaryStateEnum;
 use bollard::query_parameters::{
     CreateContainerOptions, CreateImageOptions, EventsOptions, ImportImageOptions,
@@ -35,8 +35,9 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 
+pub use self::connection::TCP_SCHEME;
 pub use self::pull::DEFAULT_PROGRESS_TIMEOUT;
-pub use self::system::{SystemContainer, SystemMount};
+pub use self::system::{SystemContainer, SystemDetails, SystemMount};
 use crate::defaults::Defaults;
 use crate::process_tree::KillOrder;
 use crate::types::{
@@ -55,7 +56,9 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub struct Docker {
+    /// The path of a Unix socket, or a `tcp://` URL.
     socket: String,
+    cert_dir: Option<PathBuf>,
     defaults: Defaults,
     client: Mutex<Option<bollard::Docker>>,
     progress_timeout: Duration,
@@ -63,11 +66,12 @@ pub struct Docker {
 }
 
 impl Docker {
-    /// An engine at `host`, the path or URL of a Unix socket. It is not contacted before the first
-    /// call.
+    /// An engine at `host`, the path or URL of a Unix socket, or a `tcp://` URL. It is not
+    /// contacted before the first call.
     pub fn new(host: &str) -> Self {
         Self {
             socket: host.trim_start_matches("unix://").to_owned(),
+            cert_dir: None,
             defaults: Defaults::detect(None),
             client: Mutex::new(None),
             progress_timeout: DEFAULT_PROGRESS_TIMEOUT,
@@ -93,16 +97,7 @@ impl Docker {
         let existing = self.client.lock().clone();
         let client = match existing {
             Some(client) => client,
-            None => {
-                let unreachable =
-                    |error: bollard::errors::Error| Error::Unreachable(error.to_string());
-                let seconds = CALL_TIMEOUT.as_secs();
-                bollard::Docker::connect_with_unix(&self.socket, seconds, API_DEFAULT_VERSION)
-                    .map_err(unreachable)?
-                    .negotiate_version()
-                    .await
-                    .map_err(unreachable)?
-            }
+            None => self.connect().await?,
         };
         *self.client.lock() = Some(client.clone());
         Ok(client.with_timeout(timeout))

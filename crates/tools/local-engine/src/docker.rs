@@ -1,7 +1,8 @@
 //! Checks whether a Docker Engine is available before anything is started, so that the user gets
 //! one clear message if not.
 //!
-//! It makes only a few requests, so it does not use the runtime's Docker client.
+//! A socket is asked without the runtime's Docker client, whose errors lack the cause that the
+//! advice depends on.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_io::files::{self, DEFAULT_DOCKER_HOST};
+use kontiki_runtime::Runtime as _;
+use kontiki_runtime::docker::Docker;
+pub use kontiki_runtime::docker::TCP_SCHEME;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -16,6 +20,8 @@ use tokio::net::UnixStream;
 /// How to keep containers running while the engine restarts.
 pub const LIVE_RESTORE_ADVICE: &str = "set \"live-restore\": true in /etc/docker/daemon.json, then run `sudo systemctl reload docker`";
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// An engine behind a TCP port may be far away, and is asked for more than a ping.
+const TCP_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 /// The engine that the `docker` command uses: that of `DOCKER_HOST`, or else of the current
@@ -24,6 +30,15 @@ pub fn host() -> String {
     variable("DOCKER_HOST")
         .or_else(|| context_host(&config_dir(), variable("DOCKER_CONTEXT")))
         .unwrap_or_else(|| DEFAULT_DOCKER_HOST.into())
+}
+
+/// The directory with the TLS files for an engine at a `tcp://` address, if the `docker` command
+/// would use TLS. Unlike that command, Kontiki always verifies the engine's certificate.
+pub fn cert_dir(host: &str) -> Option<PathBuf> {
+    let wants_tls = variable("DOCKER_TLS_VERIFY").or_else(|| variable("DOCKER_TLS")).is_some();
+    let dir = variable("DOCKER_CERT_PATH").map_or_else(config_dir, PathBuf::from);
+    // A cluster remembers the path, and later commands may run in another directory.
+    (wants_tls && host.starts_with(TCP_SCHEME)).then(|| std::path::absolute(&dir).unwrap_or(dir))
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -42,7 +57,7 @@ pub fn read_json(path: &Path) -> Option<Value> {
 }
 
 /// The socket of a context, by default the current one. Contexts for other machines do not count:
-/// they cannot run a local cluster.
+/// a local cluster only goes there if `DOCKER_HOST` says so.
 fn context_host(dir: &Path, name: Option<String>) -> Option<String> {
     let name = match name {
         Some(name) => Value::from(name),
@@ -55,7 +70,30 @@ fn context_host(dir: &Path, name: Option<String>) -> Option<String> {
     host.starts_with("unix://").then(|| host.to_owned())
 }
 
-/// Fails with advice when no Docker Engine answers at `host`.
+/// Connects to an engine at a socket or at a `tcp://` address. Fails with advice if it does not
+/// respond.
+pub async fn connect(host: &str, cert_dir: Option<&Path>) -> Result<Docker> {
+    let engine = Docker::new(host).with_cert_dir(cert_dir);
+    if host.starts_with(TCP_SCHEME) {
+        let ask = async { anyhow::Ok(tokio::time::timeout(TCP_TIMEOUT, engine.info()).await??) };
+        ask.await.with_context(|| match cert_dir {
+            Some(dir) => format!(
+                "no Docker Engine responds at {host} with the TLS files in {}; check DOCKER_HOST and DOCKER_CERT_PATH",
+                dir.display()
+            ),
+            None => format!(
+                "no Docker Engine responds at {host} without TLS; check DOCKER_HOST, or set DOCKER_TLS_VERIFY and DOCKER_CERT_PATH"
+            ),
+        })?;
+    } else if host.contains("://") && !host.starts_with("unix://") {
+        bail!("the Docker Engine at {host} is not supported: only unix://... and tcp://... are");
+    } else {
+        check(host).await?;
+    }
+    Ok(engine)
+}
+
+/// Fails with advice unless a Docker Engine answers at the socket `host`. Agents need a socket.
 pub async fn check(host: &str) -> Result<()> {
     if host.contains("://") && !host.starts_with("unix://") {
         bail!("the Docker Engine at {host} is not supported: only a local socket (unix://...) is");
@@ -89,12 +127,17 @@ fn is_denied(error: &anyhow::Error) -> bool {
 /// this one reach it. `None` where that bridge is switched off or is in another network namespace
 /// (rootless engines).
 pub async fn bridge_address(host: &str) -> Option<Ipv4Addr> {
-    let network = get_json(host, "/networks/bridge").await?;
-    let bridge = network["Options"]["com.docker.network.bridge.name"].as_str()?;
+    let bridge = bridge_name(host).await?;
     nix::ifaddrs::getifaddrs()
         .ok()?
         .filter(|interface| interface.interface_name == bridge)
         .find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
+}
+
+/// The interface of Docker's default bridge; `None` if that bridge is switched off.
+pub(crate) async fn bridge_name(host: &str) -> Option<String> {
+    let network = get_json(host, "/networks/bridge").await?;
+    network["Options"]["com.docker.network.bridge.name"].as_str().map(String::from)
 }
 
 /// Whether containers keep running while the engine restarts; `None` if the engine does not say.
@@ -102,7 +145,7 @@ pub async fn has_live_restore(host: &str) -> Option<bool> {
     get_json(host, "/info").await?["LiveRestoreEnabled"].as_bool()
 }
 
-async fn get_json(host: &str, path: &str) -> Option<Value> {
+pub(crate) async fn get_json(host: &str, path: &str) -> Option<Value> {
     let response = get(host, path).await.ok()?;
     serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
 }
@@ -145,5 +188,22 @@ mod tests {
         assert!(error.contains("apt-get install docker.io"), "{error}");
         let error = super::check("tcp://127.0.0.1:1").await.unwrap_err();
         assert!(error.to_string().contains("is not supported"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn errors_of_remote_engines_name_the_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        // A port that is bound without listening refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let closed = format!("tcp://{}", socket.local_addr().unwrap());
+        for (host, cert_dir, cause) in [
+            (closed.as_str(), None, "refused"),
+            (closed.as_str(), Some(dir.path()), "key.pem"),
+            ("ssh://far", None, "is not supported"),
+        ] {
+            let error = format!("{:#}", super::connect(host, cert_dir).await.err().unwrap());
+            assert!(error.contains(cause), "{error}");
+        }
     }
 }

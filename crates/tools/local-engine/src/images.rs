@@ -19,8 +19,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// Connects to the local Docker Engine.
 pub async fn engine() -> Result<Docker> {
     let host = docker::host();
-    docker::check(&host).await?;
-    Ok(Docker::new(&host))
+    docker::connect(&host, docker::cert_dir(&host).as_deref()).await
 }
 
 /// Copies a file or an image to nodes, several at a time, and returns the result for each.

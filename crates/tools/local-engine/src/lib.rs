@@ -4,3 +4,4 @@
 pub mod containerd;
 pub mod docker;
 pub mod images;
+pub mod location;

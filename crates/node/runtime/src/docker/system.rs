@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use bollard::errors::Error as Bollard;
 use bollard::models::{
@@ -36,6 +37,8 @@ pub struct SystemContainer {
     /// The name of a network, `container:NAME` or `none`.
     pub network: String,
     pub sysctls: HashMap<String, String>,
+    /// Further entries of `/etc/hosts`, as `NAME:ADDRESS`.
+    pub extra_hosts: Vec<String>,
     pub mounts: Vec<SystemMount>,
     /// Whether the container sees the machine's processes and cgroups, with the rights of an agent.
     pub is_agent: bool,
@@ -48,6 +51,18 @@ pub struct SystemMount {
     /// The name of a volume, or an absolute path.
     pub source: String,
     pub target: String,
+}
+
+/// What the engine reports about an existing container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SystemDetails {
+    pub image_id: String,
+    pub env: Vec<String>,
+    /// Their sources are paths of the engine.
+    pub mounts: Vec<SystemMount>,
+    pub is_on_host_network: bool,
+    /// How long `docker stop` waits; `None` for the engine's default.
+    pub stop_timeout: Option<Duration>,
 }
 
 impl SystemContainer {
@@ -68,6 +83,7 @@ impl SystemContainer {
         let mut host_config = HostConfig {
             network_mode: Some(self.network.clone()),
             sysctls: Some(self.sysctls.clone()),
+            extra_hosts: Some(self.extra_hosts.clone()),
             mounts: Some(self.mounts.iter().map(mount).collect()),
             port_bindings: Some(published.iter().cloned().collect()),
             // Without these values, the engine's configuration would decide.
@@ -138,15 +154,28 @@ impl Docker {
         Ok(networks.find_map(|it| it.ip_address?.parse().ok()))
     }
 
-    /// The mounts of a container, with their sources as paths of the engine.
-    pub async fn mounts(&self, container: &str) -> Result<Vec<SystemMount>> {
+    /// `None` if the engine has no such container.
+    pub async fn details(&self, container: &str) -> Result<Option<SystemDetails>> {
         let client = self.client(CALL_TIMEOUT).await?;
-        let found = client.inspect_container(container, None).await?;
+        let Some(found) = if_found(client.inspect_container(container, None).await)? else {
+            return Ok(None);
+        };
         let mounts = found.mounts.into_iter().flatten().map(|it| SystemMount {
             source: it.source.unwrap_or_default(),
             target: it.destination.unwrap_or_default(),
         });
-        Ok(mounts.collect())
+        let config = found.config.unwrap_or_default();
+        let network = found.host_config.and_then(|it| it.network_mode);
+        // With a negative timeout, the engine waits without a limit.
+        let timeout =
+            |seconds: i64| u64::try_from(seconds).map_or(STREAM_TIMEOUT, Duration::from_secs);
+        Ok(Some(SystemDetails {
+            image_id: found.image.unwrap_or_default(),
+            env: config.env.unwrap_or_default(),
+            mounts: mounts.collect(),
+            is_on_host_network: network.as_deref() == Some("host"),
+            stop_timeout: config.stop_timeout.map(timeout),
+        }))
     }
 
     /// Makes an image of a tar archive of its files.
