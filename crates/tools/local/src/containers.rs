@@ -1,4 +1,4 @@
-//! Nodes in containers, for users who may use Docker but are not root.
+//! Nodes in containers, for users who are not root, and for engines on another machine.
 //!
 //! Pods run next to their node's container on the same engine, so they see its images. One idle
 //! container holds a network namespace that all nodes of the cluster share, just as nodes without
@@ -10,6 +10,7 @@ pub mod image;
 pub mod inside;
 mod listeners;
 mod node;
+pub mod own;
 mod relay;
 mod tunnel;
 
@@ -17,6 +18,8 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result};
+use kontiki_local_engine::docker;
+use kontiki_runtime::compose::HOST_GATEWAY;
 use kontiki_runtime::docker::{Docker, SystemContainer};
 use kontiki_runtime::{Runtime as _, labels};
 
@@ -38,11 +41,13 @@ impl Containers {
     /// `None` if the cluster's nodes do not run in containers.
     pub fn of(settings: &Settings) -> Option<Self> {
         let own = settings.containers.clone()?;
-        Some(Self { engine: Docker::new(&own.docker_host), settings: settings.clone(), own })
+        let engine = Docker::new(&own.docker_host).with_cert_dir(own.docker_cert_dir.as_deref());
+        Some(Self { engine, settings: settings.clone(), own })
     }
 
-    pub fn docker_host(&self) -> &str {
-        &self.own.docker_host
+    /// Fails with advice if the cluster's engine does not respond.
+    pub async fn check_engine(&self) -> Result<()> {
+        docker::connect(&self.own.docker_host, self.own.docker_cert_dir.as_deref()).await.map(drop)
     }
 
     /// The name of the network and of the volume, and the prefix of the containers' names.
@@ -62,6 +67,10 @@ impl Containers {
 
     /// Builds the image for this binary unless the engine has it, and returns its reference.
     pub async fn ensure_image(&self) -> Result<String> {
+        // The release's image has the same files at the same paths.
+        if let Some(id) = own::release_image(&self.engine).await? {
+            return Ok(id);
+        }
         let image = NodeImage::find(&self.settings.cluster_id).await?;
         let reference = image.reference();
         if self.engine.image(&reference).await?.is_none() {
@@ -105,19 +114,38 @@ impl Containers {
         let network = self.engine.ensure_network(&self.name(), self.labels()).await;
         network.context("failed to create a Docker network")?;
         let mut holder = self.container(self.network_container(), image, &["idle"]);
-        // While a container uses the volume, `docker volume prune` leaves it alone.
+        // The volume has the socket for published ports. Also, while a container uses the volume,
+        // `docker volume prune` leaves it alone.
         holder.mounts.push(self.data_mount());
         if self.settings.cluster_cidr.contains(',') {
             let setting = "net.ipv6.conf.all.disable_ipv6";
             holder.sysctls.insert(setting.into(), "0".into());
         }
         self.engine.ensure_volume(&self.name(), self.labels()).await?;
-        self.replace(&holder)
-            .await
-            .context("failed to start the container of the nodes' network")?;
-        self.address()
-            .await?
-            .with_context(|| format!("the container has ended; see `docker logs {}`", holder.name))
+        // The nodes share this container's `/etc/hosts`, and read the address there.
+        holder.extra_hosts.push(format!("{}:{HOST_GATEWAY}", inside::HOST_GATEWAY_NAME));
+        let mut started = self.replace(&holder).await;
+        // An engine without a default bridge has no such address.
+        if started.is_err() {
+            holder.extra_hosts.clear();
+            started = self.replace(&holder).await;
+        }
+        started.context("failed to start the container of the nodes' network")?;
+        let ended = || format!("the container has ended; see `docker logs {}`", holder.name);
+        let address = self.address().await?.with_context(ended)?;
+        if self.own.publishes_ports
+            && let Err(error) = self.publish_api(address).await
+        {
+            // The next start would otherwise find the network, and take it for complete.
+            self.engine.remove(&holder.name).await?;
+            return Err(error);
+        }
+        Ok(address)
+    }
+
+    /// Waits until the container of the nodes' network has ended, or the connection to the engine.
+    pub async fn wait_for_interruption(&self) {
+        let _ = self.engine.wait(&self.network_container()).await;
     }
 
     /// Starts a container, after removing any existing one with the same name.

@@ -1,5 +1,5 @@
 //! The image of node containers. Nothing is pulled: it is made of this program and this machine's
-//! `nft`, with their libraries.
+//! `nft`, with their libraries. `scripts/lib/package.sh` gives the release's image the same layout.
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,6 +13,8 @@ use kontiki_network::container::NFT_DIR;
 use kontiki_runtime::docker::Docker;
 use tokio::process::Command;
 use tokio::sync::mpsc;
+
+use super::own;
 
 const REPOSITORY: &str = "kontiki-node";
 const PROGRAM_DIR: &str = "kontiki";
@@ -38,6 +40,9 @@ pub(super) fn prefix(cluster_id: &str) -> String {
 
 /// The path of `nft` on this machine.
 pub fn find_nft() -> Result<PathBuf> {
+    if own::is_in_release_image() {
+        return Ok(Path::new("/").join(NFT_DIR).join("nft"));
+    }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(SYSTEM_DIRS.map(PathBuf::from));
     let found = dirs.map(|dir| dir.join("nft")).find(|it| it.is_file());
@@ -146,6 +151,10 @@ impl Libraries {
     async fn of(program: &Path) -> Result<Self> {
         let mut command = Command::new(program);
         command.arg("--version").env("LD_TRACE_LOADED_OBJECTS", "1");
+        let nft_dir = Path::new("/").join(NFT_DIR);
+        if program.starts_with(&nft_dir) {
+            command.env("LD_LIBRARY_PATH", nft_dir);
+        }
         let output = command.env_remove("LD_PRELOAD").output().await;
         let failed = || format!("cannot list the libraries of {}", program.display());
         let output = output.with_context(failed)?;

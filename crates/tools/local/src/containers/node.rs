@@ -16,12 +16,10 @@ use kontiki_runtime::docker::SystemMount;
 use kontiki_runtime::{LogOptions, Runtime as _};
 use serde_json::json;
 
-use super::inside::{self, Placement};
-use super::{Containers, image};
+use super::inside::{self, DATA, Placement};
+use super::{Containers, image, own};
 use crate::process::halt_signal;
 
-/// The mount point of the data volume in a container.
-const DATA: &str = "/data";
 /// How long an agent may take to end. It is shorter than the time that `kontiki down` gives this
 /// process to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
@@ -87,16 +85,23 @@ impl Containers {
             if is_run { format!("container:{}", self.network_container()) } else { "none".into() };
         container.env.push(format!("DOCKER_CONFIG={}", dir.join("docker").display()));
         container.mounts.push(self.data_mount());
-        let folders = folders.iter().enumerate().map(|(idx, it)| SystemMount {
-            source: it.source.clone(),
-            target: inside::folder_mount(idx),
-        });
-        container.mounts.extend(folders);
+        for (idx, folder) in folders.iter().enumerate() {
+            let source = self.engine_path(&folder.source).await?;
+            container.mounts.push(SystemMount { source, target: inside::folder_mount(idx) });
+        }
         let files = node_files(config, &dir, is_run)?;
         self.engine.remove(name).await?;
         let created = self.engine.create_system(&container).await;
         created.context("failed to create the node's container")?;
         Ok(self.engine.upload(name, DATA, files).await?)
+    }
+
+    /// The path by which the engine knows a folder. It differs if this process runs in a container.
+    async fn engine_path(&self, folder: &str) -> Result<String> {
+        let Some(container) = own::find(&self.engine).await? else {
+            return Ok(folder.to_owned());
+        };
+        Ok(own::engine_path(&container.mounts, Path::new(folder))?.display().to_string())
     }
 
     async fn follow(&self, name: &str, stop: impl Future<Output = ()>) -> Result<i64> {

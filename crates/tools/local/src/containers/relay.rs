@@ -1,16 +1,20 @@
 //! Connects this machine with the nodes' network, through commands that run in a container there.
 //!
 //! One tunnel brings the replicas' ports to agents and pods. The other makes each port that the
-//! nodes open at 127.0.0.1 available on this machine too. Docker's published ports cannot do that,
-//! because they are fixed when a container is created.
+//! nodes open at 127.0.0.1 available on this machine too.
+//!
+//! Ports that the relay cannot open itself are published by the engine: privileged ones, and all of
+//! them if the relay runs in the release's image, where 127.0.0.1 is not the user's. Published
+//! ports are fixed when a container is created, so each gets a small container.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::TryStreamExt as _;
+use kontiki_runtime::docker::TCP_SCHEME;
 use kontiki_runtime::{ExecSpec, Output, Runtime as _};
 use tokio::time::Instant;
 use tokio_util::io::StreamReader;
@@ -23,8 +27,10 @@ use crate::settings::loopback;
 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
-/// The maximum number of privileged ports that are open at a time. Each needs a container.
-const MAX_PUBLISHED_PORTS: usize = 32;
+/// The maximum number of published ports. Each needs a container.
+const MAX_PUBLISHED_PORTS: usize = 128;
+/// The agents' port for monitoring tools. These run in the cluster, so it is not published.
+const KUBELET_PORT: u16 = 10250;
 /// How long to wait after the engine has failed to publish a port.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The label of the containers that publish ports. Its value is the cluster's id.
@@ -35,8 +41,7 @@ enum Port {
     Forwarded {
         _task: AbortOnDropHandle<()>,
     },
-    /// Only root may open the port, so the engine has opened it, for a container that forwards to
-    /// the nodes.
+    /// The engine has opened the port, for a container that forwards to the nodes.
     Published,
     Closed {
         retry_at: Instant,
@@ -51,10 +56,7 @@ impl Containers {
             let result = self.connect().await;
             let error = result.map_or_else(|it| format!("{it:#}"), |()| "the tunnel ended".into());
             if error != last_error {
-                tracing::warn!(
-                    error,
-                    "lost the nodes' network; retrying, and `kontiki up` restores it"
-                );
+                tracing::warn!(error, "lost the nodes' network; retrying");
                 last_error = error;
             }
             tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -126,7 +128,10 @@ impl Containers {
             let in_order = listed
                 .range(FIRST_UNPRIVILEGED_PORT..)
                 .chain(listed.range(..FIRST_UNPRIVILEGED_PORT));
-            for &port in in_order.filter(|it| !api_ports.contains(it)) {
+            let is_left_out = |port: u16| {
+                api_ports.contains(&port) || (self.own.publishes_ports && port == KUBELET_PORT)
+            };
+            for &port in in_order.filter(|it| !is_left_out(**it)) {
                 match ports.get(&port) {
                     None => {}
                     Some(Port::Closed { retry_at }) if *retry_at <= Instant::now() => {}
@@ -155,18 +160,33 @@ impl Containers {
         let port = to.port();
         let closed =
             |pause, error| (Port::Closed { retry_at: Instant::now() + pause }, Some(error));
-        match tunnel::listen(loopback(port)) {
-            Ok(listener) => (Port::Forwarded { _task: tunnel.forward(listener, port) }, None),
-            Err(error) if error.kind() != ErrorKind::PermissionDenied => {
-                closed(Duration::ZERO, error.into())
+        if !self.own.publishes_ports {
+            match tunnel::listen(loopback(port)) {
+                Ok(listener) => {
+                    return (Port::Forwarded { _task: tunnel.forward(listener, port) }, None);
+                }
+                Err(error) if error.kind() != ErrorKind::PermissionDenied => {
+                    return closed(Duration::ZERO, error.into());
+                }
+                // Such an engine would open the port on its own machine.
+                Err(error) if self.own.docker_host.starts_with(TCP_SCHEME) => {
+                    return closed(PUBLISH_RETRY_INTERVAL, error.into());
+                }
+                Err(_) if listeners::read().contains(&port) => {
+                    return closed(Duration::ZERO, io::Error::from(ErrorKind::AddrInUse).into());
+                }
+                Err(_) => {}
             }
-            Err(_) if listeners::read().contains(&port) => {
-                closed(Duration::ZERO, io::Error::from(ErrorKind::AddrInUse).into())
-            }
-            Err(_) => match self.publish(to, n_published).await {
-                Ok(()) => (Port::Published, None),
-                Err(error) => closed(PUBLISH_RETRY_INTERVAL, error),
-            },
+        }
+        if n_published >= MAX_PUBLISHED_PORTS {
+            let error = anyhow!("at most {MAX_PUBLISHED_PORTS} ports can be published");
+            return closed(PUBLISH_RETRY_INTERVAL, error);
+        }
+        let mut labels = self.labels();
+        labels.insert(PUBLISHER.into(), self.settings.cluster_id.clone());
+        match self.publish(to, labels).await {
+            Ok(()) => (Port::Published, None),
+            Err(error) => closed(PUBLISH_RETRY_INTERVAL, error),
         }
     }
 
@@ -174,16 +194,23 @@ impl Containers {
         format!("{}-port-{port}", self.name())
     }
 
-    async fn publish(&self, to: SocketAddr, n_published: usize) -> Result<()> {
-        if n_published >= MAX_PUBLISHED_PORTS {
-            bail!(
-                "at most {MAX_PUBLISHED_PORTS} privileged ports can be open; use a port from 1024 upward"
-            );
-        }
+    /// Publishes the API's port for as long as the nodes' network exists.
+    pub(super) async fn publish_api(&self, nodes: Ipv4Addr) -> Result<()> {
+        let port = self.settings.port;
+        self.publish((nodes, port).into(), self.labels()).await.with_context(|| {
+            format!(
+                "cannot open the API's port {port}; stop the program that has it, or create a cluster in another volume with --port"
+            )
+        })
+    }
+
+    async fn publish(&self, to: SocketAddr, labels: HashMap<String, String>) -> Result<()> {
+        // The network's container may be of an older version, so its own image is used.
         let image = self.engine.inspect(&self.network_container()).await?.image_id;
         let name = self.publisher(to.port());
         let mut container = self.container(name, &image, &["forward", &to.to_string()]);
-        container.labels.insert(PUBLISHER.into(), self.settings.cluster_id.clone());
+        container.labels = labels;
+        container.mounts.push(self.data_mount());
         container.published_port = Some(to.port());
         let started = self.replace(&container).await;
         if started.is_err() {

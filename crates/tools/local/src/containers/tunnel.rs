@@ -38,7 +38,7 @@ const BUFFER_BYTES: usize = 32 * 1024;
 const MAX_LIST_BYTES: usize = 512 * 1024;
 /// Pause after an accept error such as running out of file descriptors, so that the loop does not
 /// spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
@@ -141,7 +141,7 @@ pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Joins each connection of a listener with one that `dial` opens.
-pub(super) async fn accept<F, T>(listener: TcpListener, dial: impl Fn() -> F)
+async fn accept<F, T>(listener: TcpListener, dial: impl Fn() -> F)
 where
     F: Future<Output = Result<T>> + Send + 'static,
     T: Io,
