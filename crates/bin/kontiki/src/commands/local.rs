@@ -17,7 +17,7 @@ use kontiki_local::containers::{Containers, NodeTask};
 use kontiki_local::layout::Layout;
 use kontiki_local::process::{KILL_PODS, Process};
 
-use super::{agent, block_on};
+use super::{agent, block_on, up};
 
 /// The flags that select a local cluster.
 #[derive(Debug, Default, clap::Args)]
@@ -40,8 +40,9 @@ impl ClusterArgs {
 }
 
 /// Fails if the cluster is another user's, who could not use the files that this process would
-/// write.
+/// write, or another container's.
 pub fn check_owner(layout: &Layout) -> Result<()> {
+    up::check_volume_is_free()?;
     let owner = layout.settings().metadata().ok().map(|it| it.uid());
     if let Some(owner) = owner.filter(|it| *it != 0 && *it != nix::unistd::geteuid().as_raw()) {
         let dir = layout.dir().display();
@@ -83,7 +84,7 @@ pub enum Helper {
         #[arg(long, env = KILL_PODS)]
         now: bool,
     },
-    /// On this machine: connect it with the nodes' network
+    /// On this machine: connect it with the nodes' network, and restore that after interruptions
     Relay {
         /// The cluster's settings
         #[arg(long)]
@@ -114,10 +115,11 @@ pub fn run(helper: Helper) -> Result<()> {
             let _files = inside::enter_engine_file_system()?;
             block_on(run_agent(placement))
         }
-        Helper::Idle => until_stopped(std::future::pending()),
+        Helper::Idle => until_stopped(inside::hold_network()),
         Helper::OfferApi { pod_api, ports } => until_stopped(inside::offer_api(pod_api, &ports)),
         Helper::ServePorts => until_stopped(inside::serve_ports()),
-        Helper::Forward { to } => until_stopped(inside::forward(to)),
+        // Only older versions use the address, but a relay does not know the version of the image.
+        Helper::Forward { to } => until_stopped(inside::forward(to.port())),
     }
 }
 
@@ -135,16 +137,18 @@ fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
     })
 }
 
-/// The containers of the cluster in a directory.
-fn containers(dir: Option<&Path>) -> Result<Containers> {
-    let layout = Layout::new(dir.context("the config file is not that of a local cluster")?);
+fn layout_in(dir: Option<&Path>) -> Result<Layout> {
+    dir.map(Layout::new).context("the config file is not that of a local cluster")
+}
+
+fn containers(layout: &Layout) -> Result<Containers> {
     let settings = kontiki_config::load(&layout.settings())?;
     Containers::of(&settings).context("the nodes of this cluster do not run in containers")
 }
 
 async fn node(config: &Path, task: NodeTask) -> Result<()> {
     daemon::init()?;
-    let containers = containers(config.ancestors().nth(2))?;
+    let containers = containers(&layout_in(config.ancestors().nth(2))?)?;
     let (config, stop) = (kontiki_config::load(config)?, shutdown_signal()?);
     match containers.run_node(config, task, stop).await? {
         0 => Ok(()),
@@ -157,7 +161,10 @@ async fn node(config: &Path, task: NodeTask) -> Result<()> {
 async fn relay(settings: &Path) -> Result<()> {
     let writer = || kontiki_io::output::LogWriter;
     kontiki_telemetry::start("kontiki-relay", &kontiki_config::host_name(), "info", writer)?;
-    containers(settings.parent())?.relay().await;
+    let layout = layout_in(settings.parent())?;
+    let containers = containers(&layout)?;
+    // A restore waits for the nodes, which reach the API through the relay.
+    tokio::join!(containers.relay(), up::restore_after_interruptions(&layout, &containers));
     Ok(())
 }
 
@@ -168,6 +175,7 @@ async fn run_agent(placement: Placement) -> Result<()> {
         args: agent::Args,
     }
     let docker_host = placement.apply().await?;
+    placement.adopt_host_gateway()?;
     let config = placement.config.to_string_lossy();
     let words = ["agent", "--config", &config, "--docker-host", &docker_host];
     let words = words.into_iter().chain(placement.flags.iter().map(String::as_str));

@@ -17,9 +17,8 @@ use kontiki_io::signal::shutdown_signal;
 use kontiki_local::clusters;
 use kontiki_local::containers::Containers;
 use kontiki_local::layout::Layout;
-use kontiki_local::process::{KILL_PODS, Process, RELAY};
+use kontiki_local::process::{DETACHED, KILL_PODS, Process, RELAY};
 use kontiki_local::settings::Settings;
-use kontiki_local_engine::docker;
 use tokio::process::Command;
 use tokio::time::sleep;
 
@@ -122,8 +121,12 @@ pub async fn remove_containers(layout: &Layout, cleanup: Cleanup) -> Result<()> 
     let Some(containers) = containers else {
         return clean_nodes(layout, &["agent"], cleanup).await;
     };
-    Process::new(layout, RELAY).stop().await?;
-    docker::check(containers.docker_host()).await?;
+    // The relay itself calls this when it restores the nodes.
+    let relay = Process::new(layout, RELAY);
+    if relay.pid() != Some(nix::unistd::getpid()) {
+        relay.stop().await?;
+    }
+    containers.check_engine().await?;
     if containers.has_data().await? {
         clean_nodes(layout, &["local", "node"], cleanup).await?;
     }
@@ -162,6 +165,8 @@ async fn clean_node(config: &Path, subcommand: &[&str], cleanup: Cleanup) -> Res
         command.arg("--purge");
     }
     command.env(KILL_PODS, cleanup.kills.to_string());
+    // The relay has this variable, but the leader of a process group cannot start a session.
+    command.env_remove(DETACHED);
     // In a process group of its own, the cleanup does not get the terminal's Ctrl-C.
     command.process_group(0).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await?;

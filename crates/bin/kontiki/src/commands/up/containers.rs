@@ -1,20 +1,24 @@
 //! Decides whether the nodes of a local cluster run in containers, and which folders they get.
 
+pub mod restore;
+pub mod supervisor;
+
 use std::path::{Component, Path};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_containerd::Archive;
 use kontiki_local::clusters;
-use kontiki_local::containers::image;
+use kontiki_local::containers::{image, own};
 use kontiki_local::layout::Layout;
 use kontiki_local::settings::{ContainerSettings, Folder, Settings};
-use kontiki_local_engine::docker;
+use kontiki_local_engine::{docker, location};
 
 use crate::commands::agent::check_root;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct ContainerArgs {
-    /// Run the nodes in containers, as for users other than root; cannot be changed later
+    /// Run the nodes in containers, as for users other than root and for a Docker Engine on
+    /// another machine; cannot be changed later
     #[arg(long)]
     containers: bool,
     /// Offer a folder to pods as the hostPath PATH, by default its own path; repeatable, and
@@ -35,22 +39,41 @@ impl ContainerArgs {
             Ok(false) => None,
             found => found.and_then(|_| kontiki_config::load(&layout.settings()).map(Some))?,
         };
-        let is_root = nix::unistd::geteuid().is_root();
+        let is_in_image = own::is_in_release_image();
+        let is_first_node = has_nodes && old.as_ref().is_none_or(|it| it.nodes == 0);
+        let needs_containers = is_in_image
+            || !nix::unistd::geteuid().is_root()
+            || (is_first_node && location::is_separate(&docker::host()).await);
         let chosen = self
-            .settings(old.as_ref(), has_nodes, is_root)
+            .settings(old.as_ref(), has_nodes, needs_containers)
             .with_context(|| format!("cannot start the cluster in {}", layout.dir().display()))?;
         if !has_nodes {
             return Ok(chosen);
         }
         let advice = "cannot start nodes (--nodes 0 starts only the control plane)";
-        let Some(containers) = chosen else {
+        let Some(mut containers) = chosen else {
             check_root().context(advice)?;
             docker::check(&docker::host()).await?;
             return Ok(None);
         };
-        docker::check(&containers.docker_host).await.context(advice)?;
+        let (host, cert_dir) = (&containers.docker_host, containers.docker_cert_dir.as_deref());
+        let engine = docker::connect(host, cert_dir).await.context(if is_in_image {
+            "cannot start nodes; add `-v /var/run/docker.sock:/var/run/docker.sock` to `docker run`"
+        } else {
+            advice
+        })?;
+        let own_container = own::find(&engine).await?;
+        containers.publishes_ports =
+            is_in_image && own_container.as_ref().is_none_or(|it| !it.is_on_host_network);
         image::find_nft().context(advice)?;
         check_folders(layout, &containers.mounts)?;
+        if let Some(own_container) = &own_container {
+            for folder in &containers.mounts {
+                own::engine_path(&own_container.mounts, Path::new(&folder.source))
+                    .context("pods cannot use the folder of --mount")?;
+            }
+        }
+        restore::wait_for_restore(layout).await;
         Ok(Some(containers))
     }
 
@@ -76,7 +99,7 @@ impl ContainerArgs {
         &self,
         old: Option<&Settings>,
         has_nodes: bool,
-        is_root: bool,
+        needs_containers: bool,
     ) -> Result<Option<ContainerSettings>> {
         let mounts = self.folders()?;
         let is_asked_for = self.containers || mounts.as_ref().is_some_and(|it| !it.is_empty());
@@ -91,8 +114,10 @@ impl ContainerArgs {
                 );
                 return Ok(None);
             }
-            None if is_asked_for || (has_nodes && !is_root) => {
-                ContainerSettings { docker_host: docker::host(), mounts: Vec::new() }
+            None if is_asked_for || (has_nodes && needs_containers) => {
+                let docker_host = docker::host();
+                let docker_cert_dir = docker::cert_dir(&docker_host);
+                ContainerSettings { docker_host, docker_cert_dir, ..ContainerSettings::default() }
             }
             None => return Ok(None),
         };
@@ -164,8 +189,8 @@ mod tests {
 
     #[test]
     fn users_get_containers_and_a_cluster_keeps_its_kind_of_nodes() {
-        let is_chosen = |args: ContainerArgs, old: Option<&Settings>, is_root| {
-            let chosen = args.settings(old, true, is_root);
+        let is_chosen = |args: ContainerArgs, old: Option<&Settings>, is_root: bool| {
+            let chosen = args.settings(old, true, !is_root);
             chosen.ok().map(|it| it.is_some())
         };
         assert_eq!(is_chosen(args(false, &[]), None, false), Some(true));
@@ -177,7 +202,7 @@ mod tests {
         assert_eq!(is_chosen(args(false, &[]), Some(&old), false), Some(true));
 
         let with = |mounts: &[&str], old: &Settings| {
-            args(false, mounts).settings(Some(old), true, true).unwrap()
+            args(false, mounts).settings(Some(old), true, false).unwrap()
         };
         old.containers = with(&["/usr:/src"], &old);
         assert_eq!(with(&[], &old).unwrap().mounts[0].target, "/src");
