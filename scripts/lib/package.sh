@@ -91,19 +91,63 @@ make_rpm() {
     mv "$top/RPMS/$MACHINE"/*.rpm "$WORK/out/kontiki-$VERSION-1.$MACHINE.rpm"
 }
 
-# An archive as `docker save` writes it, with one layer: the binary, this machine's C library, and the public CAs.
-make_image() {
-    local root=$WORK/layer image=$WORK/image binary=$WORK/usr/bin/kontiki library loader layer config
-    need_packages ca-certificates
-    mkdir -p "$image" "$root"/{etc/ssl/certs,root,usr/bin,usr/share/doc/kontiki,var/lib/kontiki}
+# Prints a folder with Debian 12's nft for ARCH, the libraries that it needs beyond the C library, and their licences.
+nft_folder() {
+    local folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/nft-bookworm-$ARCH package
+    if [ ! -e "$folder/complete" ]; then
+        rm -rf "$folder"
+        download_from_debian bookworm "$ARCH" "$folder/apt" nftables libnftables1 libnftnl11 libmnl0 libxtables12 libjansson4 \
+            libgmp10 libedit2 libbsd0 libmd0 libtinfo6 >&2
+        for package in "$folder"/apt/*.deb; do
+            dpkg-deb -x "$package" "$folder"
+            dpkg-deb --show "$package"
+        done >"$folder/packages.txt"
+        rm -r "$folder/apt"
+        touch "$folder/complete"
+    fi
+    echo "$folder"
+}
+
+# copy_libraries PROGRAM FOLDER [PACKAGES]: copies all libraries that a program needs, from unpacked packages or the compiler's.
+copy_libraries() {
+    local library found
+    for library in $(needed_libraries "$1" | grep -v '^ld-linux'); do
+        [ ! -e "$2/$library" ] || continue
+        found=$([ -z "${3:-}" ] || find "$3" -name "$library" -print -quit)
+        install -D "${found:-$("${PREFIX}gcc" -print-file-name="$library")}" "$2/$library"
+        copy_libraries "$2/$library" "${@:2}"
+    done
+}
+
+# stage_image_programs ROOT BINARY: puts the binary and nft into an image's root. The image is also that of nodes in containers, so
+# /kontiki and /nft are laid out as crates/tools/local/src/containers/image.rs expects.
+stage_image_programs() {
+    local root=$1 binary=$2 loader nft licence
+    nft=$(nft_folder)
+    mkdir -p "$root"/{kontiki,root,usr/bin}
     mkdir -m 1777 "$root/tmp"
-    ln "$binary" "$root/usr/bin/"
-    cp "$WORK"/usr/share/doc/kontiki/*LICENSE* "$root/usr/share/doc/kontiki/"
+    ln "$binary" "$root/usr/bin/kontiki"
+    ln -s ../usr/bin/kontiki "$root/kontiki/kontiki"
     loader=$(LC_ALL=C readelf --program-headers "$binary" | sed -n 's/.*program interpreter: \(.*\)\]$/\1/p')
     install -D "$("${PREFIX}gcc" -print-file-name="${loader##*/}")" "$root$loader"
-    for library in $(needed_libraries "$binary" | grep -v '^ld-linux'); do
-        install -D "$("${PREFIX}gcc" -print-file-name="$library")" "$root/lib/$MACHINE-linux-gnu/$library"
+    copy_libraries "$binary" "$root/lib/$MACHINE-linux-gnu"
+    install -D "$nft/usr/sbin/nft" "$root/nft/nft"
+    ln "$root$loader" "$root/nft/ld.so"
+    ln "$root/lib/$MACHINE-linux-gnu/libc.so.6" "$root/nft/"
+    copy_libraries "$root/nft/nft" "$root/nft" "$nft"
+    install -D -m 644 -t "$root/usr/share/doc/nftables" "$nft/packages.txt"
+    for licence in "$nft"/usr/share/doc/*/copyright; do
+        install -D -m 644 "$licence" "$root${licence#"$nft"}"
     done
+}
+
+# An archive as `docker save` writes it, with one layer: the binary, nft, their libraries, and the public CAs.
+make_image() {
+    local root=$WORK/layer image=$WORK/image layer config
+    need_packages ca-certificates
+    mkdir -p "$image" "$root"/{etc/ssl/certs,usr/share/doc/kontiki,var/lib/kontiki}
+    stage_image_programs "$root" "$WORK/usr/bin/kontiki"
+    cp "$WORK"/usr/share/doc/kontiki/*LICENSE* "$root/usr/share/doc/kontiki/"
     # Containers of Debian may leave it out.
     [ ! -e /usr/share/doc/libc6/copyright ] || install -D -m 644 -t "$root/usr/share/doc/libc6" /usr/share/doc/libc6/copyright
     # Not the machine's bundle, which may hold private CAs.
@@ -115,7 +159,7 @@ make_image() {
     layer=$(sha256sum <"$image/layer.tar" | cut -d ' ' -f 1)
     cat >"$image/config" <<END
 {"architecture": "$ARCH", "os": "linux", "created": "$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)",
- "config": {"Entrypoint": ["/usr/bin/kontiki"], "Cmd": ["--help"], "Env": ["PATH=/usr/bin", "HOME=/root"],
+ "config": {"Entrypoint": ["/usr/bin/kontiki"], "Cmd": ["--help"], "Env": ["PATH=/usr/bin", "HOME=/root", "KONTIKI_IMAGE=1"],
   "Labels": {"org.opencontainers.image.title": "Kontiki", "org.opencontainers.image.version": "$VERSION",
    "org.opencontainers.image.description": "$SUMMARY"}},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$layer"]}}
