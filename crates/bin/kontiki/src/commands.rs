@@ -21,6 +21,7 @@ pub mod explain;
 pub mod gateway;
 pub mod history;
 pub mod image;
+pub mod kubeconfig;
 pub mod list;
 pub mod local;
 pub mod logs;
@@ -66,6 +67,8 @@ enum Command {
     Delete(down::Args),
     /// List the clusters on this machine
     List(list::Args),
+    /// Print the administrator's kubeconfig of a cluster on this machine
+    Kubeconfig(kubeconfig::Args),
     /// Show the logs of the replicas and nodes of a cluster on this machine
     Logs(logs::Args),
     /// The helper processes of nodes in containers
@@ -157,6 +160,7 @@ impl Cli {
             Command::Start(args) => block_on(up::run(args.detached())),
             Command::Delete(args) => block_on(down::run(args.purging())),
             Command::List(args) => list::run(&args),
+            Command::Kubeconfig(args) => block_on(kubeconfig::run(args)),
             Command::Logs(args) => block_on(logs::run(args)),
             Command::Local(helper) => local::run(helper),
             Command::Server(args) => block_on(server::run(args)),

@@ -18,7 +18,10 @@ const LITERAL: Style = Style::new().bold();
 /// The commands, in the order in which a newcomer needs them. Those that are not named here are
 /// listed under `OTHER`.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("A cluster on this machine", &["up", "down", "start", "stop", "delete", "list", "logs"]),
+    (
+        "A cluster on this machine",
+        &["up", "down", "start", "stop", "delete", "list", "kubeconfig", "logs"],
+    ),
     ("Look around", &["status", "dashboard", "doctor", "explain"]),
     (
         "Applications",
@@ -61,6 +64,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("down", "stop the cluster and keep its data"),
     ("down --now", "the same, without waiting for pods"),
     ("down --purge", "delete it"),
+    ("kubeconfig --name test", "print the kubeconfig of that cluster"),
     ("logs node-1 -f", "follow a node's log; for pods, use `kubectl logs`"),
     ("dashboard --no-browser --port 8001", "print a link, for example to use it through SSH"),
     ("install server", "as root: create a cluster with this machine as replica and node"),

@@ -40,6 +40,8 @@ pub struct AgentConfig {
     /// The interface whose addresses the node uses and follows; that of the default route by
     /// default.
     pub node_interface: Option<String>,
+    /// The address that pods get for `host-gateway`; defaults to the node's address.
+    pub host_gateway: Option<IpAddr>,
     /// Labels of the node, `key=value`.
     pub labels: Vec<String>,
     /// Taints of the node at its registration, `key=value:Effect`.
@@ -147,6 +149,7 @@ impl Default for AgentConfig {
             node_address: None,
             node_ipv6_address: None,
             node_interface: None,
+            host_gateway: None,
             labels: Vec::new(),
             taints: Vec::new(),
             roles: Vec::new(),

@@ -227,6 +227,7 @@ pub async fn node_info(
         image_gc: config.image_gc,
         host_gateway_names: config.host_gateway_names.clone(),
         unsafe_sysctls: config.unsafe_sysctls.clone(),
+        host_gateway: config.host_gateway,
         resolv_conf: config.resolv_conf.clone(),
         credential_sources: config.credential_sources.clone(),
         clock,

@@ -52,6 +52,8 @@ pub struct AgentConfig {
     pub host_gateway_names: Vec<String>,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
+    /// The address that pods get for `host-gateway`, if it is not the node's.
+    pub host_gateway: Option<IpAddr>,
     /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
     /// path means none.
     pub resolv_conf: Option<PathBuf>,

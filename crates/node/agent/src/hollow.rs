@@ -131,6 +131,7 @@ pub fn config(
         image_gc: crate::ImageGc::DiskUsage,
         host_gateway_names: Vec::new(),
         unsafe_sysctls: Vec::new(),
+        host_gateway: None,
         resolv_conf: None,
         credential_sources: crate::CredentialSources::default(),
         version,

@@ -42,6 +42,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         image_gc: crate::ImageGc::DiskUsage,
         host_gateway_names: Vec::new(),
         unsafe_sysctls: Vec::new(),
+        host_gateway: None,
         resolv_conf: None,
         credential_sources: crate::CredentialSources::default(),
         clock,

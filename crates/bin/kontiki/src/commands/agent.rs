@@ -259,6 +259,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         node_ip: config.node_address,
         node_ipv6: config.node_ipv6_address,
         node_interface: config.node_interface.clone(),
+        host_gateway: config.host_gateway,
         external_addresses: kontiki_agent::external_addresses(&config.node_external_addresses)?,
         labels: labels(&config.labels)?,
         registration: kontiki_agent::parse_registration(&config.taints, &config.roles)?,

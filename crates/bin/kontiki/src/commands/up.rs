@@ -24,6 +24,9 @@ use kontiki_local::{clusters, configs, kubeconfigs};
 use kontiki_local_engine::docker;
 
 use self::containers::ContainerArgs;
+pub use self::containers::restore::restore_after_interruptions;
+use self::containers::supervisor::Supervisor;
+pub use self::containers::supervisor::{check_volume_is_free, wait_for_main_process};
 use self::host::HostArgs;
 use self::start::Start;
 use super::down;
@@ -93,6 +96,7 @@ pub async fn run(args: Args) -> Result<()> {
     check_owner(&layout)?;
     // Checked before anything is created, so that nothing is left behind if nodes are not possible.
     let containers = check_nodes(&args, &layout).await?;
+    let supervisor = Supervisor::claim(&layout, containers.as_ref()).await?;
     let lock = layout.lock()?;
     let mut progress = Progress::default();
     let is_new = !layout.has_cluster()?;
@@ -154,6 +158,9 @@ pub async fn run(args: Args) -> Result<()> {
     // Release the lock, so that another `up` can add nodes while this one stays in the foreground.
     drop(lock);
     println!("\nKontiki is up after {}.", progress.total());
+    if let Some(supervisor) = supervisor {
+        return supervisor.run(&layout, &settings, end).await;
+    }
     if Process::all(&layout).iter().any(Process::runs_other_binary) {
         let flag = clusters::flag(&layout);
         println!(

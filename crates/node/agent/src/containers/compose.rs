@@ -197,16 +197,15 @@ pub fn is_device(pod: &Pod, volume: &str) -> bool {
 }
 
 /// Further lines of the pod's `/etc/hosts`.
-pub fn hosts(pod: &Pod, addresses: &PodAddresses) -> String {
+pub fn hosts(pod: &Pod, addresses: &PodAddresses, host_gateway: IpAddr) -> String {
     let options = pod_options(pod).unwrap_or_default();
     let mut text = String::new();
     for name in &options.own_names {
         text.extend(addresses.pod_ips().map(|ip| format!("{ip}\t{name}\n")));
     }
-    let node = addresses.host_ip.to_string();
+    let gateway = host_gateway.to_string();
     for (name, address) in &options.hosts {
-        let is_node = address == HOST_GATEWAY;
-        let address = if is_node { &node } else { address };
+        let address = if address == HOST_GATEWAY { &gateway } else { address };
         text.push_str(&format!("{address}\t{name}\n"));
     }
     text
@@ -387,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_name_the_pod_and_its_node() {
+    fn hosts_name_the_pod_and_the_host_gateway() {
         let addresses = PodAddresses {
             pod_ip: Some([10, 1, 1, 1].into()),
             pod_ipv6: None,
@@ -397,8 +396,8 @@ mod tests {
         let options =
             json!({"ownNames": ["my_db"], "hosts": [["host.docker.internal", HOST_GATEWAY]]});
         assert_eq!(
-            hosts(&pod(&options, &json!({})), &addresses),
-            "10.1.1.1\tmy_db\n192.0.2.1\thost.docker.internal\n"
+            hosts(&pod(&options, &json!({})), &addresses, [172, 17, 0, 1].into()),
+            "10.1.1.1\tmy_db\n172.17.0.1\thost.docker.internal\n"
         );
         assert!(parse(&pod(&json!({"ownNames": ["a\nb"]}), &json!({}))).is_err());
     }

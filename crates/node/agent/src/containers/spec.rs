@@ -251,7 +251,8 @@ pub fn write_etc(
     std::fs::create_dir_all(&etc)?;
     let host_file = std::fs::read("/etc/hosts").unwrap_or_default();
     let host_file = String::from_utf8_lossy(&host_file);
-    let hosts = etc_files::hosts(pod, addresses, &settings.domain, &host_file);
+    let gateway = network.node.host_gateway();
+    let hosts = etc_files::hosts(pod, addresses, gateway, &settings.domain, &host_file);
     std::fs::write(etc.join("hosts"), hosts)?;
     let configured = network.node.resolv_conf.as_deref();
     let (resolv, omitted) = etc_files::dns::resolv_conf(pod, &settings, configured)?;

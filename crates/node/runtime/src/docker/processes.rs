@@ -7,7 +7,6 @@ use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::{ResizeContainerTTYOptions, ResizeExecOptions};
 use futures::{FutureExt as _, TryStreamExt as _};
 use kontiki_base::task::{TaskKind, spawn};
-use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::{CALL_TIMEOUT, Docker, STREAM_TIMEOUT, convert, hijack};
@@ -155,9 +154,7 @@ impl Docker {
         };
         let client = self.client(CALL_TIMEOUT).await?;
         let exec = client.create_exec(id, config).await?.id;
-        let body = json!({"Detach": false, "Tty": spec.tty}).to_string();
-        let path = format!("/exec/{exec}/start");
-        let streams = hijack::open(&self.socket, &path, body, spec.tty).await?;
+        let streams = self.start_exec(&exec, spec.tty).await?;
         let exit_code = wait_for_exit(client.clone(), exec.clone()).boxed();
         let resize: Resize = Box::new(move |Size { width, height }| {
             let (client, exec) = (client.clone(), exec.clone());
