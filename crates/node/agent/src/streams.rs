@@ -4,6 +4,7 @@
 //! Each tunnel has its own connection to the server. So if a client stops reading, only its own
 //! tunnel has to wait, and no heartbeat.
 
+mod compose;
 mod containers;
 mod http;
 mod inbound;
@@ -12,6 +13,7 @@ mod logs;
 mod outbound;
 mod ports;
 mod remote_command;
+mod start_gates;
 
 use std::sync::Arc;
 
@@ -28,6 +30,7 @@ use tonic::transport::Channel;
 
 use self::inbound::Inbound;
 use self::outbound::Outbound;
+pub(crate) use self::start_gates::StartGates;
 use crate::cache::ObjectCache;
 use crate::config::AgentConfig;
 use crate::http_api::HttpApi;

@@ -25,16 +25,27 @@ pub(super) async fn attempts(
     Ok(found.into_iter().map(|line| line.id).collect())
 }
 
+fn refuse(message: String) -> Failure {
+    Failure::new(Reason::InternalError, message)
+}
+
+pub(super) async fn newest(
+    server: &StreamServer,
+    pod_uid: &str,
+    container: &str,
+) -> Result<Container, Failure> {
+    let attempts = attempts(server, pod_uid, container).await?;
+    let newest =
+        attempts.first().ok_or_else(|| refuse(format!("container not found (\"{container}\")")))?;
+    Ok(server.runtime.inspect(newest).await?)
+}
+
 pub(super) async fn running(
     server: &StreamServer,
     pod_uid: &str,
     container: &str,
 ) -> Result<Container, Failure> {
-    let refuse = |reason: String| Failure::new(Reason::InternalError, reason);
-    let attempts = attempts(server, pod_uid, container).await?;
-    let newest =
-        attempts.first().ok_or_else(|| refuse(format!("container not found (\"{container}\")")))?;
-    let found = server.runtime.inspect(newest).await?;
+    let found = newest(server, pod_uid, container).await?;
     let state = match found.state {
         ContainerState::Running { .. } => return Ok(found),
         ContainerState::Created => "CONTAINER_CREATED",

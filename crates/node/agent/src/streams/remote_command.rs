@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use kontiki_apimachinery::compose_exec::Request;
 use kontiki_base::limits::TUNNEL_CHUNKS;
 use kontiki_base::status::Reason;
 use kontiki_proto::node::tunnel_response::Message;
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
 use super::outbound::{Outbound, TunnelClosed};
-use super::{Failure, Inbound, StreamServer, containers, input};
+use super::{Failure, Inbound, StreamServer, compose, containers, input};
 
 const STDIN: u32 = 0;
 const STDOUT: u8 = 1;
@@ -35,16 +36,32 @@ pub(super) async fn exec(
     outbound: &Outbound,
 ) -> Result<(), Failure> {
     let container = containers::running(server, &request.pod_uid, &request.container).await?;
+    let (user, argv) = match Request::parse(&request.command) {
+        None => (None, &request.command[..]),
+        Some(Request::RunAs { user, command }) => (Some(user), command),
+        Some(Request::Signal(signal)) => {
+            compose::signal(server, &request.pod_uid, &container, signal).await?;
+            if outbound.ready().await.is_ok() {
+                send_status(outbound, &success()).await;
+            }
+            return Ok(());
+        }
+    };
     let spec = ExecSpec {
-        argv: request.command,
+        argv: argv.to_vec(),
         stdin: request.stdin,
         stdout: request.stdout,
         // A terminal has one output.
         stderr: request.stderr && !request.tty,
         tty: request.tty,
     };
-    let Session { streams, resize, exit_code } =
-        server.runtime.exec_session(&container.id, &spec).await?;
+    let Session { streams, resize, exit_code } = match user {
+        Some(user) => {
+            let named = (request.container.as_str(), &container);
+            compose::exec_as(server, &request.pod_uid, named, user, &spec).await?
+        }
+        None => server.runtime.exec_session(&container.id, &spec).await?,
+    };
     if outbound.ready().await.is_err() {
         return Ok(());
     }
@@ -70,16 +87,22 @@ pub(super) async fn attach(
     inbound: &mut Inbound,
     outbound: &Outbound,
 ) -> Result<(), Failure> {
-    let container = containers::running(server, &request.pod_uid, &request.container).await?;
+    let (pod_uid, name) = (&request.pod_uid, &request.container);
     // Whether a container has a terminal is decided when it is created.
-    let tty = server.cache.has_tty(&request.pod_uid, &request.container);
+    let tty = server.cache.has_tty(pod_uid, name);
     let spec = AttachSpec {
         stdin: request.stdin,
         stdout: request.stdout,
         stderr: request.stderr && !tty,
         tty,
     };
-    let Session { streams, resize, .. } = server.runtime.attach(&container.id, &spec).await?;
+    let Session { streams, resize, .. } = if compose::awaits_attach(server, pod_uid, name) {
+        let container = containers::newest(server, pod_uid, name).await?;
+        compose::attach_from_start(server, &container, &spec).await?
+    } else {
+        let container = containers::running(server, pod_uid, name).await?;
+        server.runtime.attach(&container.id, &spec).await?
+    };
     if outbound.ready().await.is_err() {
         return Ok(());
     }

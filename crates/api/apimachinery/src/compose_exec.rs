@@ -1,0 +1,73 @@
+//! What `kontiki compose` asks of an agent through `pods/exec`, beyond the options of that API.
+//!
+//! A request is a command whose program is [`PROGRAM`], so authorization, admission and the audit
+//! log see all of it. No container can have that program. A kubelet or an older agent, which tries
+//! to start it, therefore fails and runs nothing.
+
+/// The first word of a request.
+pub const PROGRAM: &str = "/proc/kontiki-agent/compose";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Request<'a> {
+    /// Runs a command as `USER[:GROUP]`, each a name or a number.
+    RunAs { user: &'a str, command: &'a [String] },
+    /// Sends a signal, such as `SIGINT`, to the container's main process.
+    Signal(&'a str),
+}
+
+impl<'a> Request<'a> {
+    /// The request in a command; `None` for an ordinary command, or for an unknown request, which
+    /// then fails like a missing program.
+    pub fn parse(words: &'a [String]) -> Option<Self> {
+        let [program, verb, argument, command @ ..] = words else {
+            return None;
+        };
+        match (program.as_str(), verb.as_str(), command) {
+            (PROGRAM, "run-as", [_, ..]) => Some(Self::RunAs { user: argument, command }),
+            (PROGRAM, "signal", []) => Some(Self::Signal(argument)),
+            _ => None,
+        }
+    }
+
+    pub fn to_words(self) -> Vec<String> {
+        let (verb, argument, command) = match self {
+            Self::RunAs { user, command } => ("run-as", user, command),
+            Self::Signal(signal) => ("signal", signal, &[][..]),
+        };
+        [&[PROGRAM, verb, argument].map(String::from)[..], command].concat()
+    }
+}
+
+/// Whether `USER[:GROUP]` cannot be root. An image's `/etc/passwd` may map any name to root, and
+/// runtimes truncate large numbers.
+pub fn is_non_root(user: &str) -> bool {
+    let user = user.split_once(':').map_or(user, |(user, _)| user);
+    user.bytes().all(|byte| byte.is_ascii_digit()) && user.parse::<i32>().is_ok_and(|uid| uid > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_read_back_and_other_commands_are_left_alone() {
+        let command = ["id".to_owned(), "-u".to_owned()];
+        for request in
+            [Request::RunAs { user: "7:7", command: &command }, Request::Signal("SIGINT")]
+        {
+            assert_eq!(Request::parse(&request.to_words()), Some(request));
+        }
+        for words in [["sh", "signal", "SIGINT"], [PROGRAM, "run-as", "7"], [PROGRAM, "later", "7"]]
+        {
+            assert_eq!(Request::parse(&words.map(String::from)), None, "{words:?}");
+        }
+    }
+
+    #[test]
+    fn only_small_positive_numbers_are_not_root() {
+        assert!(is_non_root("1000") && is_non_root("1000:0"));
+        for user in ["", ":7", "0", "00:7", "+7", "-7", "www", "4294967296"] {
+            assert!(!is_non_root(user), "{user}");
+        }
+    }
+}
