@@ -4,22 +4,54 @@
 //! Pods are annotated with the id of the image, so that a new image with the same name causes a
 //! rollout.
 
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::json::{items, text};
+use kontiki_io::output;
 use kontiki_local_engine::images::{self, LocalImage};
 use serde_json::Value;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
 
-use crate::mapping::Mapping;
+use crate::cluster::Existing;
+use crate::load::Loaded;
+use crate::mapping::{Mapping, Warnings};
 use crate::project::Project;
+use crate::pull;
 
 /// Annotation of pods with the id of the image that was built for them.
 const IMAGE_ID_ANNOTATION: &str = "kontiki.io/built-image";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct BuildArgs {
+    /// Services to build [default: all]
+    pub services: Vec<String>,
+    /// Also build the services that they depend on
+    #[arg(long)]
+    with_dependencies: bool,
+    /// Set a build argument; repeatable
+    #[arg(long, value_name = "NAME=VALUE")]
+    build_arg: Vec<String>,
+    /// Do not use the cache of earlier builds
+    #[arg(long)]
+    no_cache: bool,
+    /// Pull newer versions of the base images
+    #[arg(long)]
+    pull: bool,
+    /// Push the images of services that have an `image`
+    #[arg(long)]
+    push: bool,
+    /// SSH agent or keys for the build; `default` is your agent
+    #[arg(long, value_name = "ID[=PATH]")]
+    ssh: Option<String>,
+    /// Do not print the output of builds
+    #[arg(short, long)]
+    quiet: bool,
+}
 
 /// The `build` section of a service.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +64,8 @@ pub struct Build {
     /// The text of `dockerfile_inline`.
     dockerfile: Option<String>,
     /// Whether an existing image is rebuilt too.
-    is_always: bool,
+    pub(crate) is_always: bool,
+    pub(crate) is_quiet: bool,
 }
 
 /// Reads the `build` section of a service, if there is one. `secrets` is the top-level section.
@@ -98,23 +131,100 @@ pub(crate) fn take(
     let path_in_file = build.path_in_file.clone();
     build.finish();
     args.extend(["--".to_owned(), context]);
-    Ok(Some(Build { path_in_file, image: image.to_owned(), args, dockerfile, is_always }))
+    Ok(Some(Build {
+        path_in_file,
+        image: image.to_owned(),
+        args,
+        dockerfile,
+        is_always,
+        is_quiet: false,
+    }))
 }
 
 impl Build {
-    fn run(&self) -> Result<()> {
+    pub(crate) fn is_of(&self, service: &str) -> bool {
+        self.path_in_file == format!("services.{service}.build")
+    }
+
+    /// Runs `docker build`. Its `flags` override those from the file.
+    async fn run(&self, flags: &[String]) -> Result<()> {
         let (path_in_file, image) = (&self.path_in_file, &self.image);
-        let docker = Command::new("docker").args(&self.args).stdin(Stdio::piped()).spawn();
-        let mut docker = docker.with_context(|| {
+        // The last two arguments are `--` and the context.
+        let (own, context) = self.args.split_at(self.args.len() - 2);
+        let mut command = Command::new("docker");
+        command.args(own).args(flags).stdin(Stdio::piped()).kill_on_drop(true);
+        if self.is_quiet {
+            command.arg("--quiet").stdout(Stdio::null());
+        }
+        let mut docker = command.args(context).spawn().with_context(|| {
             format!("{path_in_file}: failed to run docker; install it, or build the image {image} yourself")
         })?;
         if let (Some(mut stdin), Some(dockerfile)) = (docker.stdin.take(), &self.dockerfile) {
             // If the write fails, Docker has exited and printed its own error.
-            let _ = stdin.write_all(dockerfile.as_bytes());
+            let _ = stdin.write_all(dockerfile.as_bytes()).await;
         }
-        ensure!(docker.wait()?.success(), "{path_in_file}: failed to build the image {image}");
+        ensure!(
+            docker.wait().await?.success(),
+            "{path_in_file}: failed to build the image {image}"
+        );
         Ok(())
     }
+}
+
+/// `kontiki compose build`. It needs no cluster, because `up` and `run` copy the images.
+pub(crate) async fn run_locally(loaded: &Loaded, args: &BuildArgs) -> Result<()> {
+    let mut flags = Vec::new();
+    for entry in &args.build_arg {
+        // A name alone passes on the project's value.
+        flags.push(match loaded.variables.get(entry) {
+            Some(value) => format!("--build-arg={entry}={value}"),
+            None => format!("--build-arg={entry}"),
+        });
+    }
+    flags.extend(args.no_cache.then(|| "--no-cache".to_owned()));
+    flags.extend(args.pull.then(|| "--pull".to_owned()));
+    flags.extend(args.ssh.iter().map(|ssh| format!("--ssh={ssh}")));
+    let names = loaded.names(&args.services, args.with_dependencies);
+    let empty = Existing::new(&loaded.name, &loaded.former_name, Vec::new());
+    let warnings = Warnings::default();
+    let project = crate::convert(loaded.clone(), &empty, &warnings)?;
+    let notes = warnings.into_vec();
+    let mut has_built = false;
+    for mut build in project.services.into_iter().flat_map(|it| it.builds) {
+        let Some(name) = names.iter().find(|name| build.is_of(name)) else {
+            continue;
+        };
+        for note in notes.iter().filter(|it| it.starts_with(&build.path_in_file)) {
+            eprintln!("note: {note}");
+        }
+        build.is_quiet = args.quiet;
+        build.run(&flags).await?;
+        if args.push && loaded.document["services"][name]["image"].is_string() {
+            pull::docker("push", &build.image, args.quiet).await?;
+        }
+        has_built = true;
+    }
+    if !has_built {
+        output::warn("no selected service has a `build` section");
+    }
+    Ok(())
+}
+
+/// Copies a local image to the nodes, and returns its id.
+pub(crate) async fn copy_to_nodes(
+    client: &ApiClient,
+    nodes: &[String],
+    image: &str,
+) -> Result<String> {
+    let local = LocalImage::find(image).await?;
+    let mut results = images::copy_to_nodes(client, nodes, image, Some(&local));
+    while let Some(outcome) = results.next().await {
+        // A node that cannot be reached gets no pods either, or pulls the image later.
+        if let Err(error) = outcome {
+            eprintln!("note: {error:#}");
+        }
+    }
+    Ok(local.id.clone())
 }
 
 /// Builds missing images, or all of them if `rebuild` is set, and copies them to the nodes.
@@ -133,17 +243,9 @@ pub async fn run(project: &mut Project, rebuild: bool, client: &ApiClient) -> Re
     let mut built = Vec::new();
     for build in project.services.iter().flat_map(|it| &it.builds) {
         if rebuild || build.is_always || LocalImage::find(&build.image).await.is_err() {
-            build.run()?;
+            build.run(&[]).await?;
         }
-        let local = LocalImage::find(&build.image).await?;
-        let mut results = images::copy_to_nodes(client, &nodes, &build.image, Some(&local));
-        while let Some(outcome) = results.next().await {
-            // A node that cannot be reached gets no pods either, or pulls the image later.
-            if let Err(error) = outcome {
-                eprintln!("note: {error:#}");
-            }
-        }
-        built.push((build.image.clone(), local.id.clone()));
+        built.push((build.image.clone(), copy_to_nodes(client, &nodes, &build.image).await?));
     }
     for service in &mut project.services {
         let template = &mut service.workload["spec"]["template"];

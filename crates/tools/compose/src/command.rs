@@ -3,23 +3,33 @@
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures::future::LocalBoxFuture;
+use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 
+use crate::build::{self, BuildArgs};
 use crate::cluster::{Cluster, Existing};
-use crate::{Loaded, NoFile, Options, Warnings, apply, build, exec, logs, ps};
+use crate::config::{self, ConfigArgs};
+use crate::lifecycle::{self, RestartArgs, StartArgs, StopArgs};
+use crate::pull::{self, PullArgs};
+use crate::run::{self, RunArgs};
+use crate::up::{self, UpArgs};
+use crate::watch::{self, WatchArgs};
+use crate::{Loaded, NoFile, Options, Warnings, apply, exec, logs, ps};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     files: Files,
+    /// Short for --project-name
+    #[arg(short = 'p', value_name = "NAME")]
+    short_project_name: Option<String>,
     #[command(flatten)]
     project: ProjectArgs,
     #[command(subcommand)]
@@ -28,16 +38,27 @@ pub struct Args {
 
 // This flag is not global, because `-f` after `logs` means `--follow`.
 #[derive(Debug, clap::Args)]
-struct Files {
+pub(crate) struct Files {
     /// Compose file; repeatable, with later files overriding earlier ones [default: compose.yaml]
     #[arg(short, long, value_name = "FILE")]
     file: Vec<PathBuf>,
 }
 
+// The flags of a subcommand that takes `-p` too. That flag is not global, because after `run` it
+// means `--publish`.
 #[derive(Debug, clap::Args)]
-struct ProjectArgs {
+struct Named<T: clap::Args> {
+    /// Short for --project-name
+    #[arg(short = 'p', value_name = "NAME")]
+    short_project_name: Option<String>,
+    #[command(flatten)]
+    args: T,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ProjectArgs {
     /// Project name [default: the name in the file, or the directory's name]
-    #[arg(short, long, global = true)]
+    #[arg(long, global = true, value_name = "NAME")]
     project_name: Option<String>,
     /// Directory that relative paths start from [default: that of the first file]
     #[arg(long, global = true, value_name = "DIR")]
@@ -58,72 +79,75 @@ struct ProjectArgs {
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     /// Create or update the services, in dependency order, and remove those that left the file
-    Up(UpArgs),
+    Up(Named<UpArgs>),
     /// Stop the services and delete the project's objects
-    Down {
-        #[command(flatten)]
-        files: Files,
-        /// Delete its named volumes too
-        #[arg(short, long)]
-        volumes: bool,
-        /// Accepted for compatibility: services that left the file are always removed
-        #[arg(long)]
-        remove_orphans: bool,
-    },
+    Down(Named<DownArgs>),
     /// List the containers
-    Ps(PsArgs),
+    Ps(Named<PsArgs>),
     /// Print the output of containers
-    Logs(LogsArgs),
+    Logs(Named<LogsArgs>),
     /// Run a command in a container
-    Exec(ExecArgs),
-    /// Replace the containers of services, without applying changes of the file
-    Restart {
-        /// Services to restart [default: all]
-        services: Vec<String>,
-        /// Do not restart services that depend on these with `restart: true`
-        #[arg(long)]
-        no_deps: bool,
-        /// Seconds to wait for each service
-        #[arg(long, default_value_t = 300)]
-        wait_timeout: u32,
-    },
+    Exec(Named<ExecArgs>),
+    /// Run a command in a new container of a service
+    Run(RunArgs),
+    /// Stop services without removing them
+    Stop(Named<StopArgs>),
+    /// Start stopped services
+    Start(Named<StartArgs>),
+    /// Restart services, without applying changes of the file
+    Restart(Named<RestartArgs>),
+    /// Update containers when files change, as `develop.watch` says
+    Watch(Named<WatchArgs>),
+    /// Build the images of services
+    Build(Named<BuildArgs>),
+    /// Pull the images of services, and copy them to the nodes
+    Pull(Named<PullArgs>),
+    /// Print the project with its files merged and its variables replaced
+    Config(Named<ConfigArgs>),
     /// Print the objects without changing anything
-    Convert {
-        #[command(flatten)]
-        files: Files,
-        /// Print the values of Secrets on a terminal too; they are always written to a file or pipe
-        #[arg(long)]
-        show_secrets: bool,
-    },
+    Convert(Named<ConvertArgs>),
+}
+
+impl Action {
+    fn short_project_name(&self) -> Option<String> {
+        match self {
+            Self::Up(Named { short_project_name, .. })
+            | Self::Down(Named { short_project_name, .. })
+            | Self::Ps(Named { short_project_name, .. })
+            | Self::Logs(Named { short_project_name, .. })
+            | Self::Exec(Named { short_project_name, .. })
+            | Self::Stop(Named { short_project_name, .. })
+            | Self::Start(Named { short_project_name, .. })
+            | Self::Restart(Named { short_project_name, .. })
+            | Self::Watch(Named { short_project_name, .. })
+            | Self::Build(Named { short_project_name, .. })
+            | Self::Pull(Named { short_project_name, .. })
+            | Self::Config(Named { short_project_name, .. })
+            | Self::Convert(Named { short_project_name, .. }) => short_project_name.clone(),
+            Self::Run(_) => None,
+        }
+    }
 }
 
 #[derive(Debug, clap::Args)]
-struct UpArgs {
-    /// Services to start, with those that they depend on [default: all]
-    services: Vec<String>,
+struct DownArgs {
     #[command(flatten)]
     files: Files,
-    /// Leave the services running in the background, as is always the case
+    /// Delete its named volumes too
     #[arg(short, long)]
-    detach: bool,
-    /// Wait until everything is ready
-    #[arg(long)]
-    wait: bool,
-    /// Rebuild all images, not just the missing ones
-    #[arg(long)]
-    build: bool,
-    /// Do not start the services that the named ones depend on
-    #[arg(long)]
-    no_deps: bool,
-    /// Replace containers even if nothing has changed
-    #[arg(long)]
-    force_recreate: bool,
-    /// Remove services that left the file even if COMPOSE_IGNORE_ORPHANS is set
+    volumes: bool,
+    /// Accepted for compatibility: services that left the file are always removed
     #[arg(long)]
     remove_orphans: bool,
-    /// Seconds to wait for each service
-    #[arg(long, visible_alias = "wait-timeout", default_value_t = 300)]
-    timeout: u64,
+}
+
+#[derive(Debug, clap::Args)]
+struct ConvertArgs {
+    #[command(flatten)]
+    files: Files,
+    /// Print the values of Secrets on a terminal too; they are always written to a file or pipe
+    #[arg(long)]
+    show_secrets: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -182,8 +206,8 @@ struct ExecArgs {
     /// Accepted for compatibility: a terminal is the default
     #[arg(short, long, hide = true)]
     tty: bool,
-    /// Refused, because the API runs commands as the container's user
-    #[arg(short, long, hide = true)]
+    /// User to run the command as [default: the container's]
+    #[arg(short, long, value_name = "USER[:GROUP]")]
     user: Option<String>,
     /// Set a variable; repeatable. Needs `env` in the image
     #[arg(short, long, value_name = "NAME=VALUE")]
@@ -200,11 +224,19 @@ struct ExecArgs {
 }
 
 pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
-    Box::pin(run_action(args))
+    Box::pin(async {
+        match run_action(args).await? {
+            0 => Ok(()),
+            code => std::process::exit(code),
+        }
+    })
 }
 
-async fn run_action(args: Args) -> Result<()> {
-    let Args { files, project, action } = args;
+/// Returns the exit code.
+async fn run_action(args: Args) -> Result<i32> {
+    let Args { files, short_project_name, mut project, action } = args;
+    project.project_name =
+        action.short_project_name().or(project.project_name.take()).or(short_project_name);
     let mut options = Options {
         files: files.file,
         env_files: project.env_file.clone(),
@@ -214,45 +246,87 @@ async fn run_action(args: Args) -> Result<()> {
         ..Options::default()
     };
     match action {
-        Action::Up(args) => up(&project, options, args).await,
-        Action::Convert { files, show_secrets } => {
-            options.files.extend(files.file);
-            convert(&options, show_secrets)
+        Action::Up(Named { mut args, .. }) => {
+            options.files.append(&mut args.files.file);
+            return up::run(&project, &load(options, &args.services)?, &args).await;
         }
-        Action::Down { files, volumes, .. } => {
-            options.files.extend(files.file);
-            let file = volumes.then(|| crate::load(&options, &Warnings::default()));
-            let file = match file.transpose() {
-                // With a project name, no file is needed. An unreadable file is an error, because
-                // it may mark volumes as external.
-                Err(error) if error.is::<NoFile>() => None,
-                file => file?,
-            };
-            let cluster = match (&file, project.given_name()) {
-                // Standard input can only be read once.
-                (Some(file), None) => project.open(&file.name, &file.former_name).await?,
-                _ => project.find(&options).await?,
-            };
-            let n_deleted = apply::down(&cluster, volumes, file.as_ref()).await?;
-            println!("Deleted {n_deleted} objects of project {}", cluster.project);
-            Ok(())
+        Action::Run(args) => {
+            return run::run(&project, &load(options, &[args.service().to_owned()])?, &args).await;
         }
-        Action::Ps(args) => list(&project.find(&options).await?, &args).await,
-        Action::Logs(args) => print_logs(&project, &options, args).await,
-        Action::Exec(args) => execute(&project, &options, args).await,
-        Action::Restart { services, no_deps, wait_timeout } => {
-            let cluster = project.find(&options).await?;
-            let timeout = Duration::from_secs(wait_timeout.into());
-            apply::restart(&cluster, &services, !no_deps, timeout).await?;
-            eprintln!(
-                "note: unlike under Compose, the containers are new, and have lost their files outside of volumes"
-            );
-            Ok(())
+        Action::Watch(Named { args, .. }) => {
+            return watch::run(&project, &load(options, &args.services)?, &args).await;
         }
+        Action::Exec(Named { args, .. }) => return execute(&project, &options, args).await,
+        Action::Convert(Named { args, .. }) => {
+            options.files.extend(args.files.file);
+            convert(&options, args.show_secrets)?;
+        }
+        Action::Down(Named { args, .. }) => {
+            options.files.extend(args.files.file);
+            down(&project, &options, args.volumes).await?;
+        }
+        Action::Ps(Named { args, .. }) => list(&project.find(&options).await?, &args).await?,
+        Action::Logs(Named { args, .. }) => print_logs(&project, &options, args).await?,
+        Action::Stop(Named { args, .. }) => {
+            lifecycle::stop(&project.find(&options).await?, &args).await?
+        }
+        Action::Start(Named { args, .. }) => {
+            lifecycle::start(&project.find(&options).await?, &args).await?
+        }
+        Action::Restart(Named { args, .. }) => {
+            lifecycle::restart(&project.find(&options).await?, &args).await?
+        }
+        Action::Build(Named { args, .. }) => {
+            build::run_locally(&load(options, &args.services)?, &args).await?
+        }
+        Action::Pull(Named { args, .. }) => {
+            let loaded = load(options, &args.services)?;
+            let cluster = project.open_loaded(&loaded).await?;
+            pull::run(&cluster, &project.api().await?, loaded, &args).await?;
+        }
+        Action::Config(Named { args, .. }) => config::run(load(options, &args.names)?, &args)?,
     }
+    Ok(0)
+}
+
+/// Reads the project, in which the named services are enabled, and prints the notes about it.
+fn load(options: Options, services: &[String]) -> Result<Loaded> {
+    let warnings = Warnings::default();
+    let loaded = crate::load(&Options { services: services.to_vec(), ..options }, &warnings)?;
+    print_notes(warnings);
+    Ok(loaded)
+}
+
+async fn down(project: &ProjectArgs, options: &Options, with_volumes: bool) -> Result<()> {
+    let file = with_volumes.then(|| crate::load(options, &Warnings::default()));
+    let file = match file.transpose() {
+        // With a project name, no file is needed. An unreadable file is an error, because it may
+        // mark volumes as external.
+        Err(error) if error.is::<NoFile>() => None,
+        file => file?,
+    };
+    let cluster = match (&file, project.given_name()) {
+        // Standard input can only be read once.
+        (Some(file), None) => project.open_loaded(file).await?,
+        _ => project.find(options).await?,
+    };
+    // One-off containers go first, because they use the services and volumes.
+    let n_deleted = run::remove_all(&cluster).await?
+        + apply::down(&cluster, with_volumes, file.as_ref()).await?;
+    println!("Deleted {n_deleted} objects of project {}", cluster.project);
+    Ok(())
 }
 
 impl ProjectArgs {
+    pub async fn api(&self) -> Result<ApiClient> {
+        self.kubeconfig.api_client().await
+    }
+
+    /// Reads the project's objects as they are now.
+    pub async fn open_loaded(&self, loaded: &Loaded) -> Result<Cluster> {
+        self.open(&loaded.name, &loaded.former_name).await
+    }
+
     async fn open(&self, name: &str, former_name: &str) -> Result<Cluster> {
         let objects = ObjectClient::connect(&self.kubeconfig).await?;
         let namespace = self.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
@@ -281,7 +355,7 @@ impl ProjectArgs {
     }
 }
 
-fn print_notes(warnings: Warnings) {
+pub(crate) fn print_notes(warnings: Warnings) {
     for note in warnings.into_vec() {
         eprintln!("note: {note}");
     }
@@ -303,32 +377,6 @@ fn convert(options: &Options, show_secrets: bool) -> Result<()> {
         project.shared = project.shared.iter().map(secrets::masked).collect();
     }
     output::document(&project.to_yaml()?);
-    Ok(())
-}
-
-async fn up(target: &ProjectArgs, mut options: Options, args: UpArgs) -> Result<()> {
-    options.files.extend(args.files.file);
-    options.services.clone_from(&args.services);
-    let warnings = Warnings::default();
-    let loaded = crate::load(&options, &warnings)?;
-    let ignores_orphans = loaded
-        .variables
-        .get("COMPOSE_IGNORE_ORPHANS")
-        .is_some_and(|it| it == "1" || it.eq_ignore_ascii_case("true"));
-    let cluster = target.open(&loaded.name, &loaded.former_name).await?;
-    let mut project = crate::convert(loaded, &cluster.existing, &warnings)?;
-    print_notes(warnings);
-    project.select(&args.services, !args.no_deps);
-    build::run(&mut project, args.build, &target.kubeconfig.api_client().await?).await?;
-    let options = apply::UpOptions {
-        wait: args.wait,
-        recreate: args.force_recreate,
-        keep_orphans: ignores_orphans && !args.remove_orphans,
-        timeout: Duration::from_secs(args.timeout),
-    };
-    apply::up(&cluster, &project, &options).await?;
-    let (namespace, label) = (&cluster.namespace, &cluster.existing.label);
-    println!("\nkubectl get pods -n {namespace} -l app.kubernetes.io/part-of={label}");
     Ok(())
 }
 
@@ -362,16 +410,11 @@ async fn print_logs(project: &ProjectArgs, options: &Options, args: LogsArgs) ->
         has_prefix: !args.no_log_prefix,
         index: args.index,
     };
-    let api = project.kubeconfig.api_client().await?;
+    let api = project.api().await?;
     logs::run(&cluster, &api, &args.services, &options).await
 }
 
-async fn execute(project: &ProjectArgs, options: &Options, mut args: ExecArgs) -> Result<()> {
-    if args.user.is_some() {
-        bail!(
-            "--user is not supported: commands run as the container's user; if that is root, use `su` in the command"
-        );
-    }
+async fn execute(project: &ProjectArgs, options: &Options, mut args: ExecArgs) -> Result<i32> {
     let service = args.words.remove(0);
     if args.words.len() > 1 && args.words[0] == "--" {
         args.words.remove(0);
@@ -386,42 +429,67 @@ async fn execute(project: &ProjectArgs, options: &Options, mut args: ExecArgs) -
         command: args.words,
         env: env.collect(),
         workdir: args.workdir,
+        user: args.user.filter(|user| !user.is_empty()),
         index: args.index,
+        stdin: true,
         tty: !args.no_tty && std::io::stdin().is_terminal() && std::io::stdout().is_terminal(),
     };
-    let api = project.kubeconfig.api_client().await?;
-    match exec::run(&cluster, &api, &service, &options).await? {
-        0 => Ok(()),
-        code => std::process::exit(code),
-    }
+    let api = project.api().await?;
+    exec::run(&cluster, &api, &service, &options).await
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
+pub(crate) mod tests {
     use super::*;
 
-    #[derive(clap::Parser)]
-    struct Line {
-        #[command(flatten)]
-        args: Args,
+    fn try_parse<T: clap::Args>(words: &[&str]) -> Result<T, clap::Error> {
+        let command = T::augment_args(clap::Command::new("compose").no_binary_name(true));
+        T::from_arg_matches(&command.try_get_matches_from(words.iter().copied())?)
     }
 
-    fn parse(line: &str) -> Args {
-        Line::try_parse_from(line.split(' ')).unwrap().args
+    pub fn parse_flags<T: clap::Args>(words: &[&str]) -> T {
+        try_parse(words).unwrap()
+    }
+
+    /// Loads a file, in an environment whose `TOKEN` is `canary`.
+    pub fn loaded(file: &str) -> Loaded {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("compose.yaml"), file).unwrap();
+        let options = Options {
+            files: vec![folder.path().join("compose.yaml")],
+            environment: Some([("TOKEN".into(), "canary".into())].into()),
+            ..Options::default()
+        };
+        crate::load(&options, &Warnings::default()).unwrap()
+    }
+
+    fn parse(line: &str) -> Result<Args, clap::Error> {
+        try_parse(&line.split(' ').collect::<Vec<_>>())
     }
 
     #[test]
     fn flags_mean_what_they_mean_to_compose() {
-        let args = parse("compose -f a.yaml logs -f web");
+        let action = |line: &str| parse(line).unwrap().action;
+        let args = parse("-f a.yaml logs -f web").unwrap();
         assert_eq!(args.files.file.len(), 1);
-        assert!(matches!(args.action, Action::Logs(it) if it.follow && it.services == ["web"]));
-        let args = parse("compose up -d -f a.yaml --env-file b");
-        assert!(matches!(args.action, Action::Up(it) if it.files.file.len() == 1));
-        let args = parse("compose exec -it db psql -p 1 -n -T");
+        assert!(
+            matches!(args.action, Action::Logs(it) if it.args.follow && it.args.services == ["web"])
+        );
+        let up = action("up -d -f a.yaml --env-file b");
+        assert!(matches!(up, Action::Up(it) if it.args.files.file.len() == 1));
+        let exec = action("exec -it db psql -p 1 -n -T");
+        assert!(exec.short_project_name().is_none());
+        assert!(matches!(exec, Action::Exec(it) if !it.args.no_tty && it.args.words.len() == 6));
+        assert!(matches!(action("ps -aq"), Action::Ps(it) if it.args.all && it.args.quiet));
+        assert!(parse("up -d --exit-code-from web").is_err());
+    }
+
+    #[test]
+    fn p_names_the_project_except_after_run() {
+        assert_eq!(parse("down -p a").unwrap().action.short_project_name().unwrap(), "a");
+        let args = parse("-p a run -it -p 80:80 web").unwrap();
+        assert_eq!(args.short_project_name.unwrap(), "a");
         assert!(args.project.project_name.is_none());
-        assert!(matches!(args.action, Action::Exec(it) if !it.no_tty && it.words.len() == 6));
-        assert!(matches!(parse("compose ps -aq").action, Action::Ps(it) if it.all && it.quiet));
+        assert!(matches!(args.action, Action::Run(it) if it.service() == "web"));
     }
 }

@@ -1,4 +1,5 @@
-//! Runs a command in a container of a service, over the WebSocket protocol `v5.channel.k8s.io`.
+//! Runs commands in containers and attaches to containers, over the WebSocket protocol
+//! `v5.channel.k8s.io`.
 
 mod terminal;
 mod websocket;
@@ -6,7 +7,10 @@ mod websocket;
 use std::io::{self, Read as _, Write as _};
 
 use anyhow::{Context, Result, bail};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
+use kontiki_apimachinery::compose_exec::Request;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::typed::{self, Decode as _};
@@ -17,8 +21,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use self::terminal::RawTerminal;
+pub(crate) use self::websocket::Forbidden;
 use self::websocket::Message;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Replica};
 
 const PROTOCOL: &str = "v5.channel.k8s.io";
 /// The channels of that protocol. The first byte of a message names one.
@@ -29,22 +34,29 @@ const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 const INPUT_BYTES: usize = 32 << 10;
+/// How much of a command's output [`capture`] keeps.
+const MAX_CAPTURED_BYTES: usize = 4 << 10;
 
+#[derive(Default)]
 pub struct Options {
     pub command: Vec<String>,
     /// Variables as `NAME=value`.
     pub env: Vec<String>,
     pub workdir: Option<String>,
+    /// `USER[:GROUP]`, instead of the container's.
+    pub user: Option<String>,
     /// Selects one of the service's containers.
     pub index: Option<usize>,
+    /// Whether the command gets this process's input.
+    pub stdin: bool,
     pub tty: bool,
 }
 
 impl Options {
     /// The command to run. The API takes nothing else, so the container's `sh` and `env` set the
     /// working directory and the variables.
-    fn words(&self) -> Vec<&str> {
-        let mut words = Vec::new();
+    fn words(&self) -> Vec<String> {
+        let mut words: Vec<&str> = Vec::new();
         if let Some(folder) = &self.workdir {
             words.extend(["/bin/sh", "-c", r#"cd -- "$0" && exec "$@""#, folder]);
         }
@@ -52,7 +64,11 @@ impl Options {
             words.extend(["env", "--"]);
         }
         words.extend(self.env.iter().chain(&self.command).map(String::as_str));
-        words
+        let command: Vec<String> = words.into_iter().map(str::to_owned).collect();
+        match &self.user {
+            Some(user) => Request::RunAs { user, command: &command }.to_words(),
+            None => command,
+        }
     }
 }
 
@@ -70,27 +86,106 @@ pub async fn run(
         let which = options.index.map(|index| format!(" {index}")).unwrap_or_default();
         bail!("service {service} has no running container{which}; see `kontiki compose ps --all`");
     };
-    let tty = options.tty;
-    let mut path =
-        replica.path("exec") + &format!("&stdin=true&stdout=true&stderr={}&tty={tty}", !tty);
-    for word in options.words() {
-        path += &format!("&command={}", utf8_percent_encode(word, NON_ALPHANUMERIC));
-    }
-    let (reader, writer) = tokio::io::split(websocket::connect(api, &path, PROTOCOL).await?);
-    let _raw = tty.then(RawTerminal::enter).transpose()?;
-    let (sender, outgoing) = mpsc::channel(1);
-    read_input(sender.clone());
     let mut terminated = signal(SignalKind::terminate())?;
-    let sending = async {
-        // If the process has ended, writes fail before its status has been read.
-        let _ = send(writer, outgoing, tty).await;
-        std::future::pending().await
-    };
     tokio::select! {
-        code = receive(reader, sender) => code,
-        never = sending => never,
+        code = run_in(api, replica, options) => code,
         // Returning restores the terminal.
         _ = terminated.recv() => Ok(128 + SignalKind::terminate().as_raw_value()),
+    }
+}
+
+/// Like [`run`], in a given container.
+pub(crate) async fn run_in(api: &ApiClient, replica: &Replica, options: &Options) -> Result<i32> {
+    let (path, Options { stdin, tty, .. }) = (replica.path("exec"), options);
+    let connection = Connection::open(api, &path, &options.words(), *stdin, *tty).await?;
+    connection.interact(*stdin, *tty).await
+}
+
+/// Runs a command with the given input. Returns its exit code and the start of its output.
+pub(crate) async fn capture(
+    api: &ApiClient,
+    path: &str,
+    command: &[String],
+    input: &[u8],
+) -> Result<(i32, String)> {
+    let has_input = !input.is_empty();
+    let connection = Connection::open(api, path, command, has_input, false).await?;
+    let (sender, outgoing) = mpsc::channel(1);
+    let feeding = async {
+        let chunks = input.chunks(INPUT_BYTES).map(|chunk| [&[STDIN], chunk].concat());
+        for data in chunks.chain(has_input.then(|| vec![CLOSE, STDIN])) {
+            if sender.send(Message::Data(data)).await.is_err() {
+                break;
+            }
+        }
+        std::future::pending().await
+    };
+    let mut captured: Vec<u8> = Vec::new();
+    let keep = |_: u8, output: &[u8]| -> io::Result<()> {
+        captured.extend(output.iter().take(MAX_CAPTURED_BYTES - captured.len()));
+        Ok(())
+    };
+    let code = tokio::select! {
+        code = connection.exchange(sender.clone(), outgoing, false, keep) => code?,
+        never = feeding => never,
+    };
+    Ok((code, String::from_utf8_lossy(&captured).into_owned()))
+}
+
+/// The streams of a command, or of a container's main process.
+pub(crate) struct Connection(TokioIo<Upgraded>);
+
+impl Connection {
+    /// `path` is that of a container's `exec`, or of its `attach`, which takes no command.
+    pub async fn open(
+        api: &ApiClient,
+        path: &str,
+        command: &[String],
+        stdin: bool,
+        tty: bool,
+    ) -> Result<Self> {
+        let mut path = format!("{path}&stdin={stdin}&stdout=true&stderr={}&tty={tty}", !tty);
+        for word in command {
+            path += &format!("&command={}", utf8_percent_encode(word, NON_ALPHANUMERIC));
+        }
+        Ok(Self(websocket::connect(api, &path, PROTOCOL).await?))
+    }
+
+    /// Connects the streams to those of this process, and returns the exit code.
+    pub async fn interact(self, stdin: bool, tty: bool) -> Result<i32> {
+        let _raw = (stdin && tty).then(RawTerminal::enter).transpose()?;
+        let (sender, outgoing) = mpsc::channel(1);
+        if stdin {
+            read_input(sender.clone());
+        }
+        self.exchange(sender, outgoing, tty, print_output).await
+    }
+
+    async fn exchange(
+        self,
+        sender: mpsc::Sender<Message>,
+        outgoing: mpsc::Receiver<Message>,
+        tty: bool,
+        write: impl FnMut(u8, &[u8]) -> io::Result<()>,
+    ) -> Result<i32> {
+        let (reader, writer) = tokio::io::split(self.0);
+        let sending = async {
+            // If the process has ended, writes fail before its status has been read.
+            let _ = send(writer, outgoing, tty).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            code = receive(reader, sender, write) => code,
+            never = sending => never,
+        }
+    }
+}
+
+/// The output is the program's own, as with `docker exec`, so it is not escaped.
+fn print_output(channel: u8, output: &[u8]) -> io::Result<()> {
+    match channel {
+        STDOUT => io::stdout().write_all(output).and_then(|()| io::stdout().flush()),
+        _ => io::stderr().write_all(output),
     }
 }
 
@@ -127,7 +222,11 @@ async fn send(
     }
 }
 
-async fn receive(mut reader: impl AsyncRead + Unpin, sender: mpsc::Sender<Message>) -> Result<i32> {
+async fn receive(
+    mut reader: impl AsyncRead + Unpin,
+    sender: mpsc::Sender<Message>,
+    mut write: impl FnMut(u8, &[u8]) -> io::Result<()>,
+) -> Result<i32> {
     const LOST: &str = "the connection ended before the command did";
     loop {
         let data = match websocket::read(&mut reader).await.context(LOST)? {
@@ -141,12 +240,8 @@ async fn receive(mut reader: impl AsyncRead + Unpin, sender: mpsc::Sender<Messag
             Message::Pong(_) => continue,
             Message::Close => bail!(LOST),
         };
-        // The output is the program's own, as with `docker exec`, so it is not escaped.
         let written = match data.split_first() {
-            Some((&STDOUT, output)) => {
-                io::stdout().write_all(output).and_then(|()| io::stdout().flush())
-            }
-            Some((&STDERR, output)) => io::stderr().write_all(output),
+            Some((channel @ (&STDOUT | &STDERR), output)) => write(*channel, output),
             Some((&STATUS, status)) if !status.is_empty() => return exit_code(status),
             _ => Ok(()),
         };

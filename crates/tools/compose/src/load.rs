@@ -30,7 +30,7 @@ mod tree;
 mod values;
 mod yaml;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 
@@ -38,7 +38,10 @@ use anyhow::{Result, bail};
 use serde_json::{Map, Value};
 
 use self::model::Scope;
+pub(crate) use self::paths::clean as clean_path;
 use self::reader::Reader;
+pub(crate) use self::short_syntax::{mount as parse_mount, ports as parse_ports};
+pub(crate) use self::values::words as split_command;
 use crate::mapping::Warnings;
 
 type Variables = BTreeMap<String, String>;
@@ -65,6 +68,7 @@ pub struct Options {
 }
 
 /// A valid project.
+#[derive(Clone)]
 pub struct Loaded {
     /// The name that Compose gives the project.
     pub name: String,
@@ -84,6 +88,41 @@ pub struct Loaded {
     pub volumes: Value,
     /// Variables of the environment and of `.env`.
     pub variables: BTreeMap<String, String>,
+}
+
+impl Loaded {
+    /// The enabled services.
+    pub(crate) fn services(&self) -> impl Iterator<Item = (&String, &Value)> {
+        self.document["services"].as_object().into_iter().flatten()
+    }
+
+    /// The enabled services among the named ones and, if asked, those that they depend on. No names
+    /// mean all services.
+    pub(crate) fn names(&self, named: &[String], with_dependencies: bool) -> BTreeSet<String> {
+        let mut pending: Vec<&String> = named.iter().collect();
+        if named.is_empty() {
+            pending.extend(self.services().map(|(name, _)| name));
+        }
+        let mut found = BTreeSet::new();
+        while let Some(name) = pending.pop() {
+            if let Some(service) = self.document["services"].get(name)
+                && found.insert(name.clone())
+                && with_dependencies
+            {
+                pending.extend(service["depends_on"].as_object().into_iter().flat_map(Map::keys));
+            }
+        }
+        found
+    }
+
+    /// Keeps only the services of [`Self::names`], and what they use.
+    pub(crate) fn select(&mut self, named: &[String], with_dependencies: bool) {
+        let names = self.names(named, with_dependencies);
+        if let Some(services) = self.document["services"].as_object_mut() {
+            services.retain(|name, _| names.contains(name));
+        }
+        consistency::drop_unused(&mut self.document);
+    }
 }
 
 /// The error that no Compose file was named or found.
@@ -121,6 +160,19 @@ pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
     consistency::drop_unused(&mut document);
     environment::resolve(&mut document, &variables, &reader)?;
     Ok(Loaded { name, former_name, folder, document, disabled, volumes, variables })
+}
+
+/// Reads files of variables that a command names. Later files override earlier ones.
+pub(crate) fn read_env_files(
+    paths: &[PathBuf],
+    loaded: &Loaded,
+    warnings: &Warnings,
+) -> Result<BTreeMap<String, String>> {
+    let (reader, mut found) = (Reader::new(warnings, None), Variables::new());
+    for path in paths {
+        dotenv::read(path, dotenv::Format::Compose, &[&loaded.variables], &mut found, &reader)?;
+    }
+    Ok(found)
 }
 
 /// The variables of this process, except for those that are not UTF-8.

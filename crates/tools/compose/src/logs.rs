@@ -1,17 +1,19 @@
 //! Prints the output of a project's containers, each line with the name of its container.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Limited};
+use kontiki_apimachinery::time;
 use kontiki_client::api::ApiClient;
 use kontiki_client::https::Response;
-use kontiki_client::typed::{last_terminated, waiting};
+use kontiki_client::typed::{last_terminated, running, terminated, unix_ms, waiting};
 use kontiki_io::output;
 
 use crate::cluster::{Cluster, Replica};
@@ -43,69 +45,138 @@ pub async fn run(
     services: &[String],
     options: &Options,
 ) -> Result<()> {
-    let mut query = format!("&follow={}&timestamps={}", options.follow, options.timestamps);
-    if let Some(since) = &options.since {
-        query += &match kontiki_apimachinery::time::parse(since) {
-            Some(ms) => format!("&sinceTime={}", kontiki_apimachinery::time::rfc3339(ms)),
-            None => {
-                let seconds = units::seconds(since).context(
-                    "--since takes a duration such as 10m, or a time such as 2026-01-02T15:04:05Z",
-                )?;
-                format!("&sinceSeconds={}", seconds.max(1))
-            }
-        };
-    }
-    let mut tail = options.tail.map(|lines| format!("&tailLines={lines}"));
-    let (mut seen, mut width) = (BTreeSet::new(), 0);
-    let mut streams = FuturesUnordered::new();
+    let mut follower = Follower::new(api, options)?;
     loop {
         let mut replicas = cluster.replicas(services).await?;
         replicas.retain(|it| options.index.is_none_or(|index| it.index == index));
-        width = replicas.iter().map(|it| it.name().len()).fold(width, usize::max);
-        let tail = tail.take().unwrap_or_default();
-        let before = std::mem::take(&mut seen);
-        for replica in &replicas {
-            let Some(id) = container_id(replica) else {
-                continue;
-            };
-            seen.insert(id.to_owned());
-            if before.contains(id) {
-                continue;
-            }
-            let prefix = options.has_prefix.then(|| format!("{:<width$}  | ", replica.name()));
-            let path = replica.path("log") + &query + &tail;
-            let stream = print(api, replica.name(), path, prefix.unwrap_or_default());
-            if options.follow {
-                streams.push(stream);
-            } else if let Err(error) = stream.await {
-                return if is_closed(&error) { Ok(()) } else { Err(error) };
-            }
-        }
         if !options.follow {
+            for stream in follower.new_streams(replicas.iter()) {
+                if let Err(error) = stream.await {
+                    return if is_closed(&error) { Ok(()) } else { Err(error) };
+                }
+            }
             return Ok(());
         }
-        let mut pause = std::pin::pin!(tokio::time::sleep(POLL_INTERVAL));
-        loop {
-            tokio::select! {
-                () = &mut pause => break,
-                Some(ended) = streams.next() => match ended {
-                    Err(error) if is_closed(&error) => return Ok(()),
-                    Err(error) => output::warn(&format!("{error:#}")),
-                    Ok(()) => {}
-                },
-            }
+        follower.add(replicas.iter());
+        follower.print_for(POLL_INTERVAL).await;
+        if follower.is_closed {
+            return Ok(());
         }
     }
 }
 
-/// The id of the container whose log the node serves; `None` until one has started.
-fn container_id(replica: &Replica) -> Option<&str> {
+type Stream<'a> = LocalBoxFuture<'a, Result<()>>;
+
+/// Prints the logs of a changing set of containers.
+pub(crate) struct Follower<'a> {
+    api: &'a ApiClient,
+    options: &'a Options,
+    /// The query that limits the earlier output of the first containers. Later ones have none.
+    limits: String,
+    /// The start times of the containers that have a stream, by id. A container that is restarted
+    /// in place keeps its id and its log, but needs a new stream.
+    seen: BTreeMap<String, Option<u64>>,
+    width: usize,
+    streams: FuturesUnordered<Stream<'a>>,
+    /// Whether the reader of the output has gone.
+    is_closed: bool,
+}
+
+impl<'a> Follower<'a> {
+    pub fn new(api: &'a ApiClient, options: &'a Options) -> Result<Self> {
+        let mut limits = options.tail.map_or_else(String::new, |it| format!("&tailLines={it}"));
+        if let Some(since) = &options.since {
+            limits += &match time::parse(since) {
+                Some(ms) => since_time(ms),
+                None => {
+                    let seconds = units::seconds(since).context(
+                        "--since takes a duration such as 10m, or a time such as 2026-01-02T15:04:05Z",
+                    )?;
+                    format!("&sinceSeconds={}", seconds.max(1))
+                }
+            };
+        }
+        let (seen, streams) = (BTreeMap::new(), FuturesUnordered::new());
+        Ok(Self { api, options, limits, seen, width: 0, streams, is_closed: false })
+    }
+
+    /// Follows those of the current containers that are new, or have started again.
+    pub fn add<'r>(&mut self, replicas: impl Iterator<Item = &'r Replica> + Clone) {
+        let streams = self.new_streams(replicas);
+        self.streams.extend(streams);
+    }
+
+    fn new_streams<'r>(
+        &mut self,
+        replicas: impl Iterator<Item = &'r Replica> + Clone,
+    ) -> Vec<Stream<'a>> {
+        let width = replicas.clone().map(|it| it.name().len()).fold(self.width, usize::max);
+        self.width = width;
+        let Options { follow, timestamps, has_prefix, .. } = *self.options;
+        let (limits, before) = (std::mem::take(&mut self.limits), std::mem::take(&mut self.seen));
+        let mut streams: Vec<Stream<'a>> = Vec::new();
+        for replica in replicas {
+            let Some((id, started_ms)) = latest_run(replica) else {
+                continue;
+            };
+            self.seen.insert(id.to_owned(), started_ms);
+            let limits = match (before.get(id), started_ms) {
+                (None, _) => limits.clone(),
+                (Some(earlier), Some(ms)) if *earlier != started_ms => since_time(ms),
+                (Some(_), _) => continue,
+            };
+            let prefix = has_prefix.then(|| format!("{:<width$}  | ", replica.name()));
+            let path =
+                format!("{}&follow={follow}&timestamps={timestamps}{limits}", replica.path("log"));
+            streams.push(Box::pin(print(
+                self.api,
+                replica.name(),
+                path,
+                prefix.unwrap_or_default(),
+            )));
+        }
+        streams
+    }
+
+    /// Prints output for a period.
+    pub async fn print_for(&mut self, period: Duration) {
+        let end = tokio::time::Instant::now() + period;
+        self.drain(period).await;
+        tokio::time::sleep_until(end).await;
+    }
+
+    /// Prints output until all logs have ended, or the time is up.
+    pub async fn drain(&mut self, timeout: Duration) {
+        let printing = async {
+            while let Some(ended) = self.streams.next().await {
+                match ended {
+                    Err(error) if is_closed(&error) => self.is_closed = true,
+                    Err(error) => output::warn(&format!("{error:#}")),
+                    Ok(()) => {}
+                }
+            }
+        };
+        // Unfinished streams stay for the next call.
+        let _ = tokio::time::timeout(timeout, printing).await;
+    }
+}
+
+fn since_time(unix_ms: u64) -> String {
+    format!("&sinceTime={}", time::rfc3339(unix_ms))
+}
+
+/// The id and start time of the container whose log the node serves; `None` until one has started.
+fn latest_run(replica: &Replica) -> Option<(&str, Option<u64>)> {
     let status = replica.status()?;
-    let id = match waiting(status) {
-        None => &status.container_id,
-        Some(_) => &last_terminated(status)?.container_id,
+    let (id, started) = if let Some(run) = running(status) {
+        (&status.container_id, &run.started_at)
+    } else if waiting(status).is_some() {
+        let end = last_terminated(status)?;
+        (&end.container_id, &end.started_at)
+    } else {
+        (&status.container_id, &terminated(status)?.started_at)
     };
-    id.as_deref().filter(|id| !id.is_empty())
+    Some((id.as_deref().filter(|id| !id.is_empty())?, unix_ms(started.as_ref())))
 }
 
 /// Whether the reader of the output has gone, as `head` does.

@@ -1,5 +1,7 @@
 //! The client side of a WebSocket (RFC 6455), without extensions.
 
+use std::fmt;
+
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -33,6 +35,16 @@ pub enum Message {
     Close,
 }
 
+/// Marks the error that the server forbids a stream, which no retry changes.
+#[derive(Debug)]
+pub struct Forbidden;
+
+impl fmt::Display for Forbidden {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("access denied")
+    }
+}
+
 pub async fn connect(api: &ApiClient, path: &str, protocol: &str) -> Result<TokioIo<Upgraded>> {
     let key = [(); 2].map(|()| SystemRandom.bits().to_be_bytes()).concat();
     let request = http::Request::get(path)
@@ -42,10 +54,13 @@ pub async fn connect(api: &ApiClient, path: &str, protocol: &str) -> Result<Toki
         .header(SEC_WEBSOCKET_KEY, STANDARD.encode(key))
         .header(SEC_WEBSOCKET_PROTOCOL, protocol);
     let response = api.forward(request.body(Bytes::new())?).await?;
-    if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
-        return Err(refusal(response).await);
+    match response.status() {
+        http::StatusCode::SWITCHING_PROTOCOLS => {
+            Ok(TokioIo::new(hyper::upgrade::on(response).await?))
+        }
+        http::StatusCode::FORBIDDEN => Err(refusal(response).await.context(Forbidden)),
+        _ => Err(refusal(response).await),
     }
-    Ok(TokioIo::new(hyper::upgrade::on(response).await?))
 }
 
 /// Reads the next message. A ping between the fragments of a message is not answered.

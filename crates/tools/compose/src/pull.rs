@@ -1,0 +1,155 @@
+//! `kontiki compose pull`: `docker pull` fetches images with the user's credentials, and they are
+//! copied to the nodes like built ones.
+//!
+//! A workload whose image has changed is annotated with the new id. The next `up` copies that
+//! annotation into the pod template, which replaces the containers.
+
+use std::collections::BTreeSet;
+use std::process::Stdio;
+
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_client::api::ApiClient;
+use kontiki_client::json::{items, text};
+use kontiki_io::output;
+use kontiki_local_engine::images::{self, LocalImage};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::build;
+use crate::cluster::{Cluster, Existing};
+use crate::load::Loaded;
+use crate::names::name_of;
+use crate::project::Project;
+
+/// Annotation of workloads and their pods with the id of the image that was last pulled for them.
+const PULLED_IMAGE: &str = "kontiki.io/pulled-image";
+
+#[derive(Debug, clap::Args)]
+pub struct PullArgs {
+    /// Services whose images to pull [default: all]
+    pub services: Vec<String>,
+    /// Also pull the images of the services that they depend on
+    #[arg(long)]
+    include_deps: bool,
+    /// Skip images that can be built
+    #[arg(long)]
+    ignore_buildable: bool,
+    /// Succeed even if some images cannot be pulled
+    #[arg(long)]
+    ignore_pull_failures: bool,
+    /// Pull policy for all services [default: each service's `pull_policy`, or always]
+    #[arg(long, value_parser = ["missing", "always"])]
+    policy: Option<String>,
+    /// Do not print the progress
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+pub async fn run(
+    cluster: &Cluster,
+    api: &ApiClient,
+    mut loaded: Loaded,
+    args: &PullArgs,
+) -> Result<()> {
+    loaded.select(&args.services, args.include_deps);
+    images::engine().await?;
+    let nodes = images::node_names(api).await?;
+    let (mut seen, mut failed) = (BTreeSet::new(), Vec::new());
+    for (_, service) in loaded.services() {
+        let Some(image) = service["image"].as_str() else {
+            continue;
+        };
+        let before = LocalImage::find(image).await.ok().map(|it| it.id);
+        if !should_pull(service, before.is_some(), args) || !seen.insert(image) {
+            continue;
+        }
+        if let Err(error) = docker("pull", image, args.quiet).await {
+            output::warn(&format!("{error:#}"));
+            failed.push(image);
+            continue;
+        }
+        let id = build::copy_to_nodes(api, &nodes, image).await?;
+        if before.as_ref() != Some(&id) {
+            mark_outdated(cluster, image, &id).await?;
+        }
+    }
+    if !failed.is_empty() && !args.ignore_pull_failures {
+        bail!("failed to pull {}", failed.join(", "));
+    }
+    Ok(())
+}
+
+fn should_pull(service: &Value, is_present: bool, args: &PullArgs) -> bool {
+    let name = text(&service["image"]).rsplit('/').next().unwrap_or_default();
+    let is_latest = name.ends_with(":latest") || !name.contains(':');
+    match args.policy.as_deref().unwrap_or(text(&service["pull_policy"])) {
+        _ if args.ignore_buildable && !service["build"].is_null() => false,
+        "never" | "build" => false,
+        "missing" => !is_present || is_latest,
+        _ => true,
+    }
+}
+
+/// Runs `docker pull` or `docker push`.
+pub(crate) async fn docker(verb: &str, image: &str, is_quiet: bool) -> Result<()> {
+    let stdout = if is_quiet { Stdio::null() } else { Stdio::inherit() };
+    let status = Command::new("docker").args([verb, "--", image]).stdout(stdout).status().await;
+    ensure!(status.context("failed to run docker")?.success(), "docker {verb} {image} has failed");
+    Ok(())
+}
+
+async fn mark_outdated(cluster: &Cluster, image: &str, id: &str) -> Result<()> {
+    let patch = json!({"metadata": {"annotations": {PULLED_IMAGE: id}}});
+    for workload in cluster.existing.workloads() {
+        let containers = items(&workload["spec"]["template"]["spec"]["containers"]);
+        if containers.iter().any(|it| it["image"] == image) {
+            cluster.objects.send("PATCH", &cluster.path(workload)?, Some(&patch)).await?.check()?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the pods of workloads change with each image that was pulled for them.
+pub(crate) fn annotate(project: &mut Project, existing: &Existing) {
+    for workload in project.services.iter_mut().map(|it| &mut it.workload) {
+        let found = existing.workloads().find(|it| name_of(it) == name_of(workload));
+        if let Some(id) = found.and_then(|it| it["metadata"]["annotations"].get(PULLED_IMAGE)) {
+            workload["metadata"]["annotations"][PULLED_IMAGE] = id.clone();
+            workload["spec"]["template"]["metadata"]["annotations"][PULLED_IMAGE] = id.clone();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::tests::parse_flags;
+    use crate::tests::converted;
+
+    #[test]
+    fn policies_decide_about_images_that_are_present() {
+        let cases: [(Value, &[&str], bool); 7] = [
+            (json!({"image": "a:1"}), &[], true),
+            (json!({"image": "a:1"}), &["--policy=missing"], false),
+            (json!({"image": "host:5000/a", "pull_policy": "missing"}), &[], true),
+            (json!({"image": "a", "pull_policy": "never"}), &[], false),
+            (json!({"image": "a", "pull_policy": "never"}), &["--policy=always"], true),
+            (json!({"image": "a", "build": {}}), &[], true),
+            (json!({"image": "a", "build": {}}), &["--ignore-buildable"], false),
+        ];
+        for (service, flags, expected) in cases {
+            assert_eq!(should_pull(&service, true, &parse_flags(flags)), expected, "{service}");
+        }
+    }
+
+    #[test]
+    fn only_the_workload_with_a_new_image_gets_new_pods() {
+        let (mut project, _) = converted("services: {a: {image: a}, b: {image: b}}");
+        let before: Vec<Value> = project.services.iter().map(|it| it.workload.clone()).collect();
+        let mut stored = before.clone();
+        stored[0]["metadata"]["annotations"][PULLED_IMAGE] = "sha256:1".into();
+        annotate(&mut project, &Existing::new("shop", "shop", stored));
+        assert_ne!(project.services[0].workload["spec"], before[0]["spec"]);
+        assert_eq!(project.services[1].workload, before[1]);
+    }
+}

@@ -1,0 +1,229 @@
+//! `kontiki compose run`: a one-off container of a service, in a pod that no workload owns.
+//!
+//! ```text
+//! start the dependencies ─▶ create the pod ─▶ attach ─▶ the node starts the container ─▶ exit code
+//! ```
+
+mod overrides;
+mod pod;
+mod session;
+
+use std::fs::File;
+use std::io::{IsTerminal as _, Write as _, stderr, stdin, stdout};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::ArgAction;
+use kontiki_client::api::ApiClient;
+use kontiki_io::output::Progress;
+use nix::unistd::dup2_stdout;
+use serde_json::Value;
+
+use self::overrides::Overrides;
+pub(crate) use self::pod::remove_all;
+use self::pod::{OneOff, Streams};
+use crate::apply::{self, UpOptions};
+use crate::cluster::Cluster;
+use crate::command::ProjectArgs;
+use crate::load::Loaded;
+use crate::names::name_of;
+use crate::project::Project;
+use crate::service::Service;
+use crate::signals::{INTERRUPTED, Signals};
+use crate::{Warnings, build, progress, up};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RunArgs {
+    /// Start the container in the background, and print the name of its pod
+    #[arg(short, long)]
+    detach: bool,
+    /// Remove the container when it exits
+    #[arg(long)]
+    rm: bool,
+    /// Name of the pod
+    #[arg(long)]
+    name: Option<String>,
+    /// Do not start the services that it depends on
+    #[arg(long)]
+    no_deps: bool,
+    /// Rebuild the images first
+    #[arg(long)]
+    build: bool,
+    /// Remove services that left the file
+    #[arg(long)]
+    remove_orphans: bool,
+    /// Do not allocate a terminal [default: if input and output are one]
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    no_tty: bool,
+    /// Accepted for compatibility: a terminal is the default
+    #[arg(short, long, hide = true, conflicts_with = "no_tty")]
+    tty: bool,
+    /// Whether to pass on standard input
+    #[arg(short, long, action = ArgAction::Set, value_name = "BOOL", num_args = 0..=1)]
+    #[arg(require_equals = true, default_value_t = true, default_missing_value = "true")]
+    interactive: bool,
+    /// Do not print the progress of builds and dependencies
+    #[arg(short, long)]
+    quiet: bool,
+    /// Accepted for compatibility: nodes pull without output
+    #[arg(long, hide = true)]
+    quiet_pull: bool,
+    /// Seconds to wait for each dependency, and for the container to start
+    #[arg(long, default_value_t = up::WAIT_SECONDS)]
+    wait_timeout: u64,
+    #[command(flatten)]
+    overrides: Overrides,
+    /// Service, followed by a command that replaces its own
+    #[arg(required = true, num_args = 1.., trailing_var_arg = true, value_name = "SERVICE")]
+    words: Vec<String>,
+}
+
+impl RunArgs {
+    pub fn service(&self) -> &str {
+        self.words.first().map_or("", String::as_str)
+    }
+
+    fn command(&self) -> &[String] {
+        match &self.words[..] {
+            [_, dashes, command @ ..] if dashes == "--" => command,
+            [_, command @ ..] => command,
+            [] => &[],
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(self.wait_timeout)
+    }
+}
+
+/// Returns the container's exit code.
+pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &RunArgs) -> Result<i32> {
+    let (cluster, project) = up::plan(target, loaded, &Warnings::default()).await?;
+    let api = target.api().await?;
+    let one_off = convert(&cluster, loaded, args)?;
+    let service = {
+        let _diverted = DivertedStdout::new(args.quiet)?;
+        prepare(&cluster, &api, project, one_off, args).await?
+    };
+    let streams = Streams {
+        is_attached: !args.detach,
+        stdin: args.interactive,
+        tty: !args.no_tty && stdin().is_terminal() && stdout().is_terminal(),
+    };
+    let mut signals = Signals::new()?;
+    let pod = OneOff::create(&cluster, &service, args.name.as_deref(), streams).await?;
+    let starting = async {
+        pod.publish(&service).await?;
+        session::start(&pod, &api, streams, args.timeout()).await
+    };
+    let started = tokio::select! {
+        started = starting => started,
+        _ = signals.recv() => return pod.remove().await.map(|()| INTERRUPTED),
+    };
+    let (outcome, should_remove) = match started {
+        Ok(Some(connection)) => {
+            (session::follow(&pod, &api, connection, streams, &mut signals).await, args.rm)
+        }
+        Ok(None) => {
+            if args.rm {
+                eprintln!("note: with --detach, the pod stays until `kontiki compose down`");
+            }
+            println!("{}", pod.name);
+            return Ok(0);
+        }
+        Err(error) => (Err(error), true),
+    };
+    let cleanup = async { if should_remove { pod.remove().await } else { pod.unpublish().await } };
+    let cleaned = tokio::select! {
+        cleaned = cleanup => cleaned,
+        _ = signals.recv() => Ok(()),
+    };
+    outcome.and_then(|code| cleaned.map(|()| code))
+}
+
+/// The project with only the one-off container, to which the flags have been applied.
+fn convert(cluster: &Cluster, loaded: &Loaded, args: &RunArgs) -> Result<Project> {
+    let (name, warnings) = (args.service(), Warnings::default());
+    let changed = args.overrides.apply(loaded, name, args.command(), &warnings)?;
+    let mut project = crate::convert(changed, &cluster.existing, &warnings)?;
+    project.select(&[name.to_owned()], false);
+    let prefix = format!("services.{name}.");
+    for note in warnings.into_vec().iter().filter(|it| !args.quiet && it.starts_with(&prefix)) {
+        eprintln!("note: {note}");
+    }
+    Ok(project)
+}
+
+/// Provides the image, volumes and dependencies of the one-off container, and returns its service.
+async fn prepare(
+    cluster: &Cluster,
+    api: &ApiClient,
+    mut project: Project,
+    mut one_off: Project,
+    args: &RunArgs,
+) -> Result<Service> {
+    let name = args.service();
+    build::run(&mut one_off, args.build, api).await?;
+    let service = one_off.services.pop().with_context(|| format!("{name} has no container"))?;
+    project.select(&[name.to_owned()], !args.no_deps);
+    for own in project.services.extract_if(.., |it| args.no_deps || it.name == name) {
+        project.untouched.extend(own.record.services.into_keys());
+    }
+    for object in one_off.shared {
+        let is_same = |it: &Value| it["kind"] == object["kind"] && name_of(it) == name_of(&object);
+        if !project.shared.iter().any(is_same) {
+            project.shared.push(object);
+        }
+    }
+    // Nodes take the names that a pod can resolve from its service's headless Service.
+    for headless in service.services.iter().filter(|it| it["spec"]["clusterIP"] == "None") {
+        if !cluster.existing.has("Service", name_of(headless)) {
+            cluster.objects.apply(headless, &cluster.namespace).await?;
+        }
+    }
+    build::run(&mut project, args.build, api).await?;
+    let timeout = args.timeout();
+    let options =
+        UpOptions { wait: false, recreate: false, keep_orphans: !args.remove_orphans, timeout };
+    apply::up(cluster, &project, &options).await?;
+    let mut progress = Progress::default();
+    for dependency in &service.after {
+        let Some(other) = project.services.iter().find(|it| it.runs(&dependency.service)) else {
+            continue;
+        };
+        progress.begin(&other.name);
+        let other = (other.name.as_str(), &other.workload);
+        match progress::wait(cluster, &mut progress, other, dependency.condition, timeout).await {
+            Err(error) if !dependency.is_required => progress.end(&format!("skipped: {error:#}")),
+            waited => waited.map(|()| progress.end("is ready"))?,
+        }
+    }
+    Ok(service)
+}
+
+/// While this exists, standard output goes to standard error, or nowhere. That keeps the progress
+/// of builds and dependencies out of the container's output, which scripts capture.
+struct DivertedStdout {
+    saved: OwnedFd,
+}
+
+impl DivertedStdout {
+    fn new(discards: bool) -> Result<Self> {
+        let saved = stdout().as_fd().try_clone_to_owned()?;
+        if discards {
+            dup2_stdout(File::options().write(true).open("/dev/null")?)?;
+        } else {
+            dup2_stdout(stderr())?;
+        }
+        Ok(Self { saved })
+    }
+}
+
+impl Drop for DivertedStdout {
+    fn drop(&mut self) {
+        // Progress that cannot be written is not needed, and both descriptors are open.
+        let _ = stdout().flush();
+        let _ = dup2_stdout(&self.saved);
+    }
+}

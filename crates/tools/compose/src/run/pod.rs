@@ -1,0 +1,277 @@
+//! The pod of a one-off container, and the Services of its published ports.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::core::v1::{self, Pod};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_client::json::{items, text};
+use kontiki_client::typed::Decode as _;
+use kontiki_io::output;
+use kontiki_runtime::compose::{LIFECYCLE_ANNOTATION, POD_ANNOTATION, PodOptions};
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::names::{self, NAME, PART_OF, name_of, unique_name};
+use crate::ps;
+use crate::service::Service;
+
+/// Label of a one-off pod and its Services, with the name of the pod.
+const ONE_OFF: &str = "kontiki.io/compose-one-off";
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of attempts to read a Service's address, which it gets shortly after its creation.
+const ADDRESS_POLLS: usize = 50;
+/// How long after its grace period a pod may take to be gone.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
+/// Leaves room for the random suffix in a name of 63 bytes.
+const MAX_PREFIX_BYTES: usize = 46;
+
+/// How the container is connected to this process.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Streams {
+    pub is_attached: bool,
+    pub stdin: bool,
+    pub tty: bool,
+}
+
+pub(super) struct OneOff<'a> {
+    pub cluster: &'a Cluster,
+    pub name: String,
+    /// The pod as it was created.
+    created: Value,
+}
+
+impl<'a> OneOff<'a> {
+    pub async fn create(
+        cluster: &'a Cluster,
+        service: &Service,
+        name: Option<&str>,
+        streams: Streams,
+    ) -> Result<Self> {
+        let name = name.map_or_else(|| random_name(&cluster.project, &service.name), names::name);
+        ensure!(!name.is_empty(), "invalid --name: expected letters or digits");
+        let pod = to_pod(&service.workload, &name, streams)?;
+        let path = collection(cluster, "pods");
+        let response = cluster.objects.send("POST", &path, Some(&pod)).await?;
+        if response.code == 409 {
+            let namespace = &cluster.namespace;
+            bail!(
+                "the name {name} is in use; choose another, or run `kubectl delete pod -n {namespace} {name}`"
+            );
+        }
+        let created = response.json().context("failed to create the container's pod")?;
+        Ok(Self { cluster, name, created })
+    }
+
+    pub fn uid(&self) -> &str {
+        text(&self.created["metadata"]["uid"])
+    }
+
+    /// The path of a subresource, with the query that selects the container.
+    pub fn path(&self, subresource: &str) -> String {
+        let container = text(&self.created["spec"]["containers"][0]["name"]);
+        let pods = collection(self.cluster, "pods");
+        format!("{pods}/{}/{subresource}?container={container}", self.name)
+    }
+
+    /// The pod as it is now.
+    pub async fn get(&self) -> Result<Pod> {
+        let path = format!("{}/{}", collection(self.cluster, "pods"), self.name);
+        let pod = self.cluster.objects.get(&path).await?;
+        Pod::decode(&pod.with_context(|| format!("the pod {} was deleted", self.name))?)
+    }
+
+    /// Creates copies of the service's published Services that lead to this pod.
+    pub async fn publish(&self, service: &Service) -> Result<()> {
+        let cluster = self.cluster;
+        for object in service.services.iter().filter(|it| it["spec"]["clusterIP"] != "None") {
+            let mut object = object.clone();
+            let name = unique_name(&format!("run-{}-{}", self.name, name_of(&object)));
+            let metadata = &mut object["metadata"];
+            metadata["name"] = name.into();
+            // Without the label of the manager, `up` does not take it for an outdated Service.
+            metadata["labels"] = json!({PART_OF: cluster.existing.label, ONE_OFF: self.name});
+            metadata["ownerReferences"] =
+                json!([{"apiVersion": "v1", "kind": "Pod", "name": self.name, "uid": self.uid()}]);
+            object["spec"]["selector"] = json!({ONE_OFF: self.name});
+            object["spec"]["publishNotReadyAddresses"] = true.into();
+            cluster.objects.apply(&object, &cluster.namespace).await?;
+            self.await_ports(&cluster.path(&object)?).await?;
+        }
+        Ok(())
+    }
+
+    async fn await_ports(&self, path: &str) -> Result<()> {
+        for _ in 0..ADDRESS_POLLS {
+            let found = self.cluster.objects.get(path).await?;
+            let found = v1::Service::decode(&found.context("the Service was deleted")?)?;
+            if ps::is_open(&found) {
+                return Ok(());
+            }
+            if let Some(event) = self.cluster.warnings(found.metadata.uid.or_empty()).await.last() {
+                bail!("failed to publish the ports: {}", event.message.or_empty());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        output::warn("the container's ports are not published yet");
+        Ok(())
+    }
+
+    /// Frees the ports.
+    pub async fn unpublish(&self) -> Result<()> {
+        delete(self.cluster, "services", &format!("{ONE_OFF}%3D{}", self.name)).await.map(drop)
+    }
+
+    pub async fn remove(&self) -> Result<()> {
+        self.unpublish().await?;
+        delete(self.cluster, "pods", &format!("{ONE_OFF}%3D{}", self.name)).await.map(drop)
+    }
+}
+
+/// Deletes all one-off containers of a project, and returns the number of their objects.
+pub(crate) async fn remove_all(cluster: &Cluster) -> Result<usize> {
+    Ok(delete(cluster, "services", ONE_OFF).await? + delete(cluster, "pods", ONE_OFF).await?)
+}
+
+fn collection(cluster: &Cluster, resource: &str) -> String {
+    format!("/api/v1/namespaces/{}/{resource}", cluster.namespace)
+}
+
+/// Deletes the project's objects that match a selector, waits until they are gone, and returns
+/// their number.
+async fn delete(cluster: &Cluster, resource: &str, selector: &str) -> Result<usize> {
+    let (objects, collection) = (&cluster.objects, collection(cluster, resource));
+    let label = &cluster.existing.label;
+    let path = format!("{collection}?labelSelector={PART_OF}%3D{label},{selector}");
+    let list = objects.send("GET", &path, None).await?.json()?;
+    let found = items(&list["items"]);
+    for object in found {
+        let path = format!("{collection}/{}", name_of(object));
+        let response = objects.send("DELETE", &path, None).await?;
+        if response.code != 404 {
+            response.check()?;
+        }
+    }
+    for object in found {
+        let path = format!("{collection}/{}", name_of(object));
+        let gone = async {
+            while objects.get(&path).await?.is_some() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            anyhow::Ok(())
+        };
+        let grace = object["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(0);
+        match tokio::time::timeout(Duration::from_secs(grace) + STOP_MARGIN, gone).await {
+            Ok(gone) => gone?,
+            Err(_) => output::warn(&format!("{path} is not gone yet; its node may be down")),
+        }
+    }
+    Ok(found.len())
+}
+
+fn random_name(project: &str, service: &str) -> String {
+    let mut prefix = names::name(&format!("{project}-{service}"));
+    prefix.truncate(MAX_PREFIX_BYTES);
+    format!("{prefix}-run-{:012x}", SystemRandom.bits() >> 16)
+}
+
+/// The pod for a workload's template. It keeps all labels but the one by which Services and
+/// workloads select the service's pods, so the policies of the service's networks apply to it.
+fn to_pod(workload: &Value, name: &str, streams: Streams) -> Result<Value> {
+    let mut pod = workload["spec"]["template"].clone();
+    pod["apiVersion"] = "v1".into();
+    pod["kind"] = "Pod".into();
+    pod["metadata"]["name"] = name.into();
+    if let Some(labels) = pod["metadata"]["labels"].as_object_mut() {
+        labels.remove(NAME);
+        labels.insert(ONE_OFF.to_owned(), name.into());
+    }
+    if let Some(annotations) = pod["metadata"]["annotations"].as_object_mut() {
+        // The node would keep the pod for a later `start`.
+        annotations.remove(LIFECYCLE_ANNOTATION);
+    }
+    pod["spec"]["restartPolicy"] = "Never".into();
+    let container = &mut pod["spec"]["containers"][0];
+    container["stdin"] = streams.stdin.into();
+    container["stdinOnce"] = (streams.stdin && streams.is_attached).into();
+    container["tty"] = streams.tty.into();
+    let container = text(&container["name"]).to_owned();
+    if streams.is_attached {
+        let annotation = &mut pod["metadata"]["annotations"][POD_ANNOTATION];
+        let mut options: PodOptions = serde_json::from_str(text(annotation))?;
+        options.containers.entry(container).or_default().awaits_attach = true;
+        *annotation = json!(options).to_string().into();
+    }
+    Ok(pod)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Existing;
+    use crate::command::tests::{loaded, parse_flags};
+    use crate::mapping::Warnings;
+    use crate::run::RunArgs;
+
+    /// The service and the pod that `run` makes for these arguments.
+    fn one_off(words: &[&str]) -> (Service, Value) {
+        let loaded = loaded(
+            "name: shop
+services:
+  web:
+    image: a
+    command: [serve]
+    restart: always
+    ports: ['80:80']
+    environment: {A: file, B: file}
+    volumes: [/cache, 'data:/data']
+  sidecar: {image: b, network_mode: 'service:web'}
+volumes: {data: {}, backup: {}}",
+        );
+        let (args, warnings) = (parse_flags::<RunArgs>(words), Warnings::default());
+        let changed = args.overrides.apply(&loaded, args.service(), args.command(), &warnings);
+        let existing = Existing::new("shop", "shop", Vec::new());
+        let project = crate::convert(changed.unwrap(), &existing, &warnings).unwrap();
+        let service = project.services.into_iter().find(|it| it.name == args.service()).unwrap();
+        let streams = Streams { is_attached: true, stdin: true, tty: false };
+        let pod = to_pod(&service.workload, "once", streams).unwrap();
+        (service, pod)
+    }
+
+    #[test]
+    fn pod_is_alone_and_not_selected_by_its_service() {
+        for name in ["web", "sidecar"] {
+            let (service, pod) = one_off(&[name]);
+            assert_eq!(items(&pod["spec"]["containers"]).len(), 1);
+            assert_eq!(pod["spec"]["restartPolicy"], "Never");
+            assert!(service.services.iter().all(|it| it["spec"]["clusterIP"] == "None"));
+            let template = &service.workload["spec"]["template"]["metadata"]["labels"];
+            for (key, value) in template.as_object().unwrap() {
+                assert_eq!(pod["metadata"]["labels"][key] == *value, key != NAME, "{key}");
+            }
+        }
+    }
+
+    #[test]
+    fn flags_replace_the_keys_of_the_service() {
+        let line =
+            "-e A=flag -e TOKEN -e UNSET -u 7 -w /srv -v shop_backup:/data -p 81:80 web ls -l -e";
+        let (service, pod) = one_off(&line.split(' ').collect::<Vec<_>>());
+        let container = &pod["spec"]["containers"][0];
+        assert_eq!(container["args"], json!(["ls", "-l", "-e"]));
+        let values: Vec<&str> =
+            items(&container["env"]).iter().map(|it| text(&it["value"])).collect();
+        assert_eq!(values, ["flag", "file", "canary"]);
+        assert_eq!(container["securityContext"]["runAsUser"], 7);
+        assert_eq!(container["workingDir"], "/srv");
+        let volumes = &pod["spec"]["volumes"];
+        assert!(volumes[0]["emptyDir"].is_object());
+        assert_eq!(volumes[1]["persistentVolumeClaim"]["claimName"], "shop-backup");
+        assert!(service.services.iter().any(|it| it["spec"]["ports"][0]["port"] == 81));
+
+        let (_, pod) = one_off(&["--entrypoint", "sh -c 'a b'", "web"]);
+        assert_eq!(pod["spec"]["containers"][0]["command"], json!(["sh", "-c", "a b"]));
+        assert!(pod["spec"]["containers"][0]["args"].is_null());
+    }
+}
