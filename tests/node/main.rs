@@ -11,6 +11,7 @@ mod busybox;
 mod cgroups;
 mod cni;
 mod compose;
+mod compose_commands;
 mod containers;
 mod cron;
 mod csi;

@@ -92,6 +92,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("compose up --wait", "run compose.yaml"),
     ("compose logs -f web", "follow the output of a service"),
     ("compose exec db sh", "open a shell in it"),
+    ("compose watch", "update containers when files change"),
     ("compose convert", "print it as Kubernetes objects"),
     ("sample", "print an application for `kubectl apply -f -`"),
     ("image load web:v1", "copy a local image to all nodes"),

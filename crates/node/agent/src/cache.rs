@@ -39,6 +39,8 @@ pub struct ObjectCache {
     traffic_delta: Mutex<TrafficDelta>,
     /// Accumulates until `take_pod_warnings` is called.
     pod_warnings: Mutex<Vec<PodWarning>>,
+    /// Pod workers wait at these, and tunnels open them.
+    pub start_gates: crate::streams::StartGates,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]

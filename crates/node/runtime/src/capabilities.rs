@@ -21,6 +21,8 @@ pub struct Capabilities {
     /// Whether any version of the runtime supports `supplementalGroupsPolicy: Strict`.
     /// `Info::strict_groups` says whether the running one does.
     pub may_support_strict_groups: bool,
+    /// Whether `attach` works on a container that is created but not started.
+    pub attaches_before_start: bool,
 }
 
 impl Capabilities {
@@ -33,6 +35,7 @@ impl Capabilities {
         start_error_reason: "ContainerCannotRun",
         min_memory_bytes: 6 << 20,
         may_support_strict_groups: false,
+        attaches_before_start: true,
     };
     pub const CONTAINERD: Self = Self {
         name: "containerd",
@@ -43,6 +46,7 @@ impl Capabilities {
         start_error_reason: "StartError",
         min_memory_bytes: 0,
         may_support_strict_groups: true,
+        attaches_before_start: false,
     };
 }
 

@@ -86,6 +86,10 @@ pub struct ContainerOptions {
     /// Whether the image's command runs without its entry point.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_entrypoint: bool,
+    /// Whether a client that attaches gets all output. If the runtime allows it, the container
+    /// only starts once the client has attached.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_attach: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
     /// Soft and hard limits, out of [`ULIMITS`]; -1 for none. They are capped at the agent's own

@@ -271,7 +271,16 @@ impl Runtime for Docker {
         id: &'a str,
         spec: &'a ExecSpec,
     ) -> BoxFuture<'a, Result<Session>> {
-        self.exec_session_inner(id, spec).boxed()
+        self.exec_session_inner(id, None, spec).boxed()
+    }
+
+    fn exec_session_as<'a>(
+        &'a self,
+        id: &'a str,
+        user: &'a str,
+        spec: &'a ExecSpec,
+    ) -> BoxFuture<'a, Result<Session>> {
+        self.exec_session_inner(id, Some(user), spec).boxed()
     }
 
     fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Session>> {

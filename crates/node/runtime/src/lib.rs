@@ -115,6 +115,16 @@ pub trait Runtime: Send + Sync + 'static {
         id: &'a str,
         spec: &'a ExecSpec,
     ) -> BoxFuture<'a, Result<Session>>;
+    /// Like [`Self::exec_session`], as `USER[:GROUP]`. CRI has no way to do that.
+    fn exec_session_as<'a>(
+        &'a self,
+        _id: &'a str,
+        _user: &'a str,
+        _spec: &'a ExecSpec,
+    ) -> BoxFuture<'a, Result<Session>> {
+        let message = "only nodes with Docker Engine can run a command as another user";
+        Box::pin(std::future::ready(Err(Error::Refused(message.into()))))
+    }
     /// Attaches to the streams of a running container's main process. Earlier output is not
     /// repeated.
     fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Session>>;

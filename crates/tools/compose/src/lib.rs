@@ -14,6 +14,7 @@ pub mod apply;
 pub mod build;
 pub mod cluster;
 pub mod command;
+mod config;
 mod container;
 pub mod exec;
 pub mod lifecycle;
@@ -28,13 +29,18 @@ mod ports;
 mod progress;
 mod project;
 pub mod ps;
+mod pull;
+mod run;
 mod security;
 mod service;
 mod shared;
+mod signals;
 #[cfg(test)]
 mod tests;
 mod units;
 mod unsupported;
+mod up;
+mod watch;
 mod workload;
 
 pub use load::{Loaded, NoFile, Options, load};

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
+use kontiki_apimachinery::compose_exec;
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::Meta;
@@ -42,6 +43,9 @@ impl Plugin for PodSecurity {
     }
 
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
+        if request.target.subresource == Some(Subresource::Exec) {
+            return has_policy(request, snapshot);
+        }
         if !matches!(request.operation, Operation::Create | Operation::Update) {
             return false;
         }
@@ -68,6 +72,9 @@ impl Plugin for PodSecurity {
         };
         let result = match request.target.kind.resource() {
             resources::NAMESPACES => namespace(request, new, effects),
+            resources::PODS if request.target.subresource == Some(Subresource::Exec) => {
+                exec(request, new, effects)
+            }
             resources::PODS => pod(request, new, effects),
             resource => {
                 template(request, resource, new, effects);
@@ -140,6 +147,23 @@ fn pod(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), 
         return Err(request.forbidden(new, &message));
     }
     decoded.warn(policy.warn, effects);
+    Ok(())
+}
+
+/// Keeps `kontiki compose exec --user` from becoming root at the level `restricted`. The agent
+/// checks `runAsNonRoot`, which a pod lacks if it is older than its namespace's label.
+fn exec(request: &Request<'_>, options: &Value, effects: &mut Effects) -> Result<(), Status> {
+    let words = items(&options["command"]).iter().filter_map(Value::as_str);
+    let words: Vec<String> = words.map(str::to_owned).collect();
+    if let Some(compose_exec::Request::RunAs { user, .. }) = compose_exec::Request::parse(&words)
+        && !compose_exec::is_non_root(user)
+        && let Some(Policy { enforce, .. }) = policy_of_namespace(request, effects)
+        && enforce.level == Level::Restricted
+    {
+        let message =
+            format!("violates PodSecurity \"{enforce}\": the user must be a number other than 0");
+        return Err(request.forbidden(options, &message));
+    }
     Ok(())
 }
 

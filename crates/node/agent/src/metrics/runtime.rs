@@ -114,6 +114,15 @@ impl Runtime for InstrumentedRuntime {
         record("exec", self.0.exec_session(id, spec))
     }
 
+    fn exec_session_as<'a>(
+        &'a self,
+        id: &'a str,
+        user: &'a str,
+        spec: &'a ExecSpec,
+    ) -> BoxFuture<'a, Result<Session>> {
+        record("exec", self.0.exec_session_as(id, user, spec))
+    }
+
     fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Session>> {
         record("attach", self.0.attach(id, spec))
     }

@@ -142,7 +142,12 @@ impl Docker {
         exec_result(&found, String::from_utf8_lossy(&buffer).into_owned())
     }
 
-    pub(super) async fn exec_session_inner(&self, id: &str, spec: &ExecSpec) -> Result<Session> {
+    pub(super) async fn exec_session_inner(
+        &self,
+        id: &str,
+        user: Option<&str>,
+        spec: &ExecSpec,
+    ) -> Result<Session> {
         let config = ExecConfig {
             attach_stdin: Some(spec.stdin),
             attach_stdout: Some(spec.stdout),
@@ -150,6 +155,7 @@ impl Docker {
             tty: Some(spec.tty),
             detach_keys: Some(DETACH_KEYS.into()),
             cmd: Some(spec.argv.clone()),
+            user: user.map(str::to_owned),
             ..ExecConfig::default()
         };
         let client = self.client(CALL_TIMEOUT).await?;

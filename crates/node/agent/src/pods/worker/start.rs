@@ -212,7 +212,7 @@ impl Worker {
         };
         let text = format!("Created container: {}", spec.name);
         self.record_normal(name, "Created", &text);
-        if !self.record_start(spec, &id).await? {
+        if !self.await_attach(spec, &id).await || !self.record_start(spec, &id).await? {
             return Ok(());
         }
         if self.containers.has_run(&spec.name) {
@@ -240,6 +240,17 @@ impl Worker {
         self.inspect(id).await?;
         self.run_post_start_hook(spec, id).await;
         Ok(())
+    }
+
+    /// Waits for the client of `kontiki compose run`. Returns whether to start the container.
+    async fn await_attach(&self, spec: &Spec, id: &str) -> bool {
+        let awaits = self.deps.runtime.capabilities().attaches_before_start
+            && compose::container_options(&self.pod, spec).is_ok_and(|it| it.awaits_attach);
+        let (cache, uid) = (&self.deps.cache, self.pod.uid());
+        let is_wanted = || {
+            cache.desired_pods().get(uid).is_some_and(|it| it.metadata.deletion_timestamp.is_none())
+        };
+        !awaits || cache.start_gates.wait(id, is_wanted).await
     }
 
     /// Removes an attempt that was created and never started, if it cannot be reused: its sandbox
