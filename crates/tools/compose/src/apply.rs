@@ -9,22 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use k8s_openapi::api::core::v1::{self, ContainerPort, Pod};
-use kontiki_apimachinery::field_path::OrEmpty as _;
+use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_client::json::{items, text, true_condition};
-use kontiki_client::typed::Decode as _;
+use kontiki_client::json::{text, true_condition};
 use kontiki_io::output::{self, Progress};
 use serde_json::{Value, json};
 
+pub(crate) use self::remove::delete;
 pub use self::remove::down;
 use crate::cluster::Cluster;
 use crate::lifecycle::{Request, Target};
 use crate::names::{MANAGED_BY, PART_OF, hash, label_of, name_of};
-use crate::progress::{POLL_INTERVAL, start, wait};
+use crate::progress::{start, wait};
 use crate::project::Project;
-use crate::ps;
-use crate::service::{Condition, Service};
+use crate::published;
+use crate::service::Condition;
 use crate::workload::{mounted, retry_in_place};
 
 /// Annotation of pods with the versions of their configs and secrets. A mounted file never changes,
@@ -35,8 +34,6 @@ const RESTARTED: &str = "kontiki.io/compose-restarted";
 /// Annotation of a workload with a hash of all that needs new pods if it changes: the spec of a
 /// Job, and otherwise the template.
 const SPEC_HASH: &str = "kontiki.io/compose-hash";
-/// The number of attempts to read a Service's address, which it gets shortly after its creation.
-const ADDRESS_POLLS: usize = 25;
 
 pub struct UpOptions {
     /// Whether to wait until every service is healthy or has completed.
@@ -50,7 +47,9 @@ pub struct UpOptions {
 }
 
 /// Makes the cluster run the project as it is now.
-pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Result<()> {
+pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -> Result<()> {
+    published::prepare(cluster, project).await?;
+    let project = &*project;
     check_sources(cluster, project).await?;
     let nodes::Nodes { exist: has_nodes, have_lifecycle } = nodes::check(cluster, project).await?;
     // Outdated objects are removed first, because they may hold ports and volumes.
@@ -121,7 +120,7 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
         if let Some(line) = addresses::describe_change(&service.name, &before, &after) {
             output::warn(&line);
         }
-        report_ports(cluster, service).await?;
+        published::report(cluster, service).await?;
     }
     Ok(())
 }
@@ -233,56 +232,6 @@ async fn roll(cluster: &Cluster, workload: &Value) -> Result<()> {
         json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED: generation}}}}});
     let path = cluster.path(workload)?;
     cluster.objects.send("PATCH", &path, Some(&patch)).await?.check()
-}
-
-/// Prints where a service is published. Fails if it did not get its ports.
-async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
-    let mut found: Vec<v1::Service> = Vec::new();
-    for object in service.services.iter().filter(|it| it["spec"]["ports"].is_array()) {
-        found.extend(published(cluster, &service.name, object).await?);
-    }
-    let declared = items(&service.workload["spec"]["template"]["spec"]["containers"][0]["ports"])
-        .iter()
-        .map(ContainerPort::decode)
-        .collect::<Result<Vec<_>>>()?;
-    let ports = ps::ports(&declared, &found);
-    if !ports.is_empty() {
-        println!("{} is published at {}", service.name, ps::summary(&ports));
-    }
-    Ok(())
-}
-
-/// Waits until the ports of a Service are open, and returns the Service.
-async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Option<v1::Service>> {
-    let (objects, path) = (&cluster.objects, cluster.path(object)?);
-    let ports = items(&object["spec"]["ports"])
-        .iter()
-        .map(|it| it["port"].to_string())
-        .collect::<Vec<_>>()
-        .join(", ");
-    let mut found = v1::Service::default();
-    for _ in 0..ADDRESS_POLLS {
-        let stored = objects.get(&path).await?;
-        found = stored.as_ref().map(v1::Service::decode).transpose()?.unwrap_or_default();
-        if ps::is_open(&found) {
-            return Ok(Some(found));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    let namespace = &cluster.namespace;
-    if let Some(event) = cluster.warnings(found.metadata.uid.or_empty()).await.last() {
-        // Its NodePorts would stay open.
-        remove::delete(cluster, object).await?;
-        bail!(
-            "{name} runs, but its ports ({ports}) are not published: {}",
-            event.message.or_empty()
-        );
-    }
-    output::warn(&format!(
-        "the ports of {name} ({ports}) are not published yet: see `kubectl describe service -n {namespace} {}`",
-        name_of(object)
-    ));
-    Ok(None)
 }
 
 /// Gives a stored workload new pods.

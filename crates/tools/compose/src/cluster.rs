@@ -1,6 +1,7 @@
 //! Finds a project's objects, pods and containers in a namespace.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Event, Pod};
@@ -18,6 +19,8 @@ use crate::workload::Record;
 /// conflicts.
 const NAMED_AFTER_SERVICES: [&str; 4] =
     ["deployments.apps", "daemonsets.apps", "jobs.batch", "services"];
+/// All policies are listed too, because those of a project would widen others.
+const POLICIES: &str = "networkpolicies.networking.k8s.io";
 /// The other resources of projects.
 const SHARED: [&str; 3] = ["configmaps", "secrets", "persistentvolumeclaims"];
 
@@ -32,6 +35,8 @@ pub struct Existing {
     pub(crate) foreign: BTreeSet<String>,
     /// The kinds and names of other projects' objects.
     of_other_projects: BTreeSet<(String, String)>,
+    /// Whether the namespace has NetworkPolicies that no project has created.
+    pub(crate) has_other_policies: bool,
 }
 
 impl Existing {
@@ -65,6 +70,8 @@ impl Existing {
             }
             if is_managed(&object) {
                 existing.of_other_projects.insert((kind, name));
+            } else if kind == "NetworkPolicy" {
+                existing.has_other_policies = true;
             }
         }
         existing
@@ -90,6 +97,8 @@ pub struct Cluster {
     /// The project's name as Compose spells it.
     pub project: String,
     pub existing: Existing,
+    /// Whether the API is at a loopback address, as that of a local cluster is.
+    pub(crate) is_at_localhost: bool,
 }
 
 /// One container of a service.
@@ -128,6 +137,7 @@ impl Cluster {
     /// Reads the namespace. For `former_name`, see [`Existing::new`].
     pub async fn open(
         objects: ObjectClient,
+        server: &str,
         namespace: String,
         project: &str,
         former_name: &str,
@@ -138,7 +148,7 @@ impl Cluster {
             );
         }
         let mut found = Vec::new();
-        for word in NAMED_AFTER_SERVICES.into_iter().chain(SHARED) {
+        for word in NAMED_AFTER_SERVICES.into_iter().chain(SHARED).chain([POLICIES]) {
             let resource = objects.resource_named(word)?;
             let path = resource.path(&namespace, "");
             let mut add = |item: &Value| {
@@ -152,7 +162,7 @@ impl Cluster {
                 let path = format!("{path}?labelSelector={MANAGED_BY}%3D{MANAGER}");
                 let list = objects.send("GET", &path, None).await?.json()?;
                 items(&list["items"]).iter().for_each(&mut add);
-            } else {
+            } else if word != POLICIES || may_list(&objects, &path).await? {
                 objects.list(&path, add).await?;
             }
         }
@@ -161,6 +171,7 @@ impl Cluster {
             namespace,
             project: project.to_owned(),
             existing: Existing::new(project, former_name, found),
+            is_at_localhost: is_at_localhost(server),
         })
     }
 
@@ -231,6 +242,17 @@ impl Cluster {
         replicas.sort_by_key(|it| (it.service.clone(), it.index));
         Ok(replicas)
     }
+}
+
+/// Only projects with separate networks need the right to policies.
+async fn may_list(objects: &ObjectClient, path: &str) -> Result<bool> {
+    Ok(objects.send("GET", &format!("{path}?limit=1"), None).await?.code != 403)
+}
+
+fn is_at_localhost(server: &str) -> bool {
+    let url = server.parse::<http::Uri>().unwrap_or_default();
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Whether the user means this service. Earlier versions only recorded names as DNS labels.

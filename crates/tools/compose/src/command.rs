@@ -330,7 +330,7 @@ impl ProjectArgs {
     async fn open(&self, name: &str, former_name: &str) -> Result<Cluster> {
         let objects = ObjectClient::connect(&self.kubeconfig).await?;
         let namespace = self.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
-        Cluster::open(objects, namespace, name, former_name).await
+        Cluster::open(objects, &self.kubeconfig.server()?, namespace, name, former_name).await
     }
 
     /// An empty name counts as none. It would match every project of an earlier version, as those

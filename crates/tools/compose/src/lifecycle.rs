@@ -126,6 +126,8 @@ pub async fn start(cluster: &Cluster, args: &StartArgs) -> Result<()> {
         }
     }
     let (targets, timeout) = (targets(cluster, &services), wait_timeout(args.wait_timeout));
+    let workloads: Vec<&Value> = targets.iter().map(|it| it.workload).collect();
+    crate::published::check_stored(cluster, &workloads).await?;
     start_in_order(cluster, &targets, Request::Start, timeout).await?;
     let mut progress = Progress::default();
     for target in targets.iter().filter(|_| args.wait) {

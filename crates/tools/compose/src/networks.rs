@@ -1,7 +1,8 @@
 //! The names of a service and the names that it can resolve.
 //!
-//! All pods share one network. The networks of a project only decide which names resolve: each
-//! node's DNS server reads them from an annotation of the service's headless Service.
+//! All pods share one network. The networks of a project decide which names resolve: each node's
+//! DNS server reads them from an annotation of the service's headless Service. `isolation` turns
+//! them into NetworkPolicies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,14 +21,15 @@ const MAX_HOSTNAME_BYTES: usize = 63;
 /// The API's limit.
 const MAX_NAMESERVERS: usize = 3;
 
-/// Consumes the top-level `networks`. Returns the name of each, by its key.
-pub fn declared(file: &mut Mapping<'_>) -> Result<BTreeMap<String, String>> {
-    let mut names = BTreeMap::new();
+/// Consumes the top-level `networks`. Returns the name of each by its key, and the names of the
+/// internal ones.
+pub fn declared(file: &mut Mapping<'_>) -> Result<(BTreeMap<String, String>, BTreeSet<String>)> {
+    let (mut names, mut internal) = (BTreeMap::new(), BTreeSet::new());
     for (key, mut network) in file.entries("networks")? {
         let name = network.text("name")?.unwrap_or_else(|| key.clone());
         names.insert(key, name.to_ascii_lowercase());
         if network.flag("internal")? {
-            network.note("internal", "this is not enforced, so its services can reach the outside; restrict them with a NetworkPolicy");
+            internal.insert(name.to_ascii_lowercase());
         }
         if network.text("driver")?.is_some_and(|it| it != "bridge" && it != "overlay") {
             network.note("driver", "its services are on the pod network instead, and other machines only reach their published ports");
@@ -42,7 +44,7 @@ pub fn declared(file: &mut Mapping<'_>) -> Result<BTreeMap<String, String>> {
         network.skip(&["external", "attachable", "labels"]);
         network.finish();
     }
-    Ok(names)
+    Ok((names, internal))
 }
 
 /// The service whose network this one uses.
@@ -60,7 +62,7 @@ pub fn convert_service_networks(
 ) -> Result<Networks> {
     let mut attached = service.entries("networks")?;
     match service.text("network_mode")?.as_deref() {
-        None => {}
+        None | Some("none") => {}
         Some("host") => pod.spec["hostNetwork"] = true.into(),
         Some(mode) => {
             if !matches!(mode, "bridge" | "default") {

@@ -11,7 +11,7 @@ use crate::mapping::{Mapping, Warnings};
 use crate::names::{Names, distinct, name_of};
 use crate::service::{Converter, Service};
 use crate::workload::{RECORD, mounted};
-use crate::{mounts, networks, shared};
+use crate::{isolation, mounts, networks, shared};
 
 /// Label of the pods that have to run on one node; its value is the project's label.
 const TOGETHER: &str = "kontiki.io/compose-together";
@@ -19,7 +19,7 @@ const TOGETHER: &str = "kontiki.io/compose-together";
 /// A converted project.
 #[derive(Debug)]
 pub struct Project {
-    /// Claims, ConfigMaps and Secrets.
+    /// Claims, ConfigMaps, Secrets and NetworkPolicies.
     pub shared: Vec<Value>,
     /// The services, in the order of their dependencies.
     pub(crate) services: Vec<Service>,
@@ -77,13 +77,10 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
     };
     let secrets = document["secrets"].clone();
     let mut file = Mapping::new("", document, warnings)?;
-    let mut converter = Converter {
-        names: &names,
-        shared: shared::take(&mut file, &names)?,
-        networks: networks::declared(&mut file)?,
-        secrets,
-        awaited: awaited(&services),
-    };
+    let shared = shared::take(&mut file, &names)?;
+    let (networks, internal_networks) = networks::declared(&mut file)?;
+    let mut converter =
+        Converter { names: &names, shared, networks, secrets, awaited: awaited(&services) };
     file.skip(&["name", "version"]);
     file.finish();
     // The service in whose pod each service runs.
@@ -94,7 +91,6 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
             .and_then(|host| hosts.get(&host.to_owned()).copied());
         hosts.insert(name, host.unwrap_or(name));
     }
-    note_shared_network(&services, warnings);
     let mut keys =
         |name: &String| Mapping::new(format!("services.{name}"), services[name].take(), warnings);
     let mut converted = Vec::new();
@@ -104,8 +100,9 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
         converted.push(converter.convert(name, keys(name)?, guests)?);
     }
     let mut services = ordered(converted, warnings);
-    let shared = converter.shared;
+    let mut shared = converter.shared;
     keep_together(&mut services, &shared.objects, &names.label);
+    shared.objects.extend(isolation::policies(&mut services, &internal_networks, &names, warnings));
     let disabled = loaded.disabled.keys();
     Ok(Project {
         shared: shared.objects,
@@ -177,21 +174,6 @@ fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
         ordered.push(service);
     }
     ordered
-}
-
-/// Reports networks that are meant to keep services apart.
-fn note_shared_network(services: &Value, warnings: &Warnings) {
-    let all: Vec<_> = services
-        .as_object()
-        .into_iter()
-        .flat_map(Map::values)
-        .filter_map(|it| it["networks"].as_object())
-        .collect();
-    let are_apart =
-        |a: &Map<String, Value>, b: &Map<String, Value>| a.keys().all(|it| !b.contains_key(it));
-    if all.iter().any(|a| all.iter().any(|b| are_apart(a, b))) {
-        warnings.push("networks: services without a common network cannot resolve each other's names, but can reach each other's addresses; keep them apart with a NetworkPolicy");
-    }
 }
 
 /// A claim stays on the node of its first pod. If a service mounts two claims that other services

@@ -186,7 +186,7 @@ async fn prepare(
     let timeout = args.timeout();
     let options =
         UpOptions { wait: false, recreate: false, keep_orphans: !args.remove_orphans, timeout };
-    apply::up(cluster, &project, &options).await?;
+    apply::up(cluster, &mut project, &options).await?;
     let mut progress = Progress::default();
     for dependency in &service.after {
         let Some(other) = project.services.iter().find(|it| it.runs(&dependency.service)) else {

@@ -24,7 +24,7 @@ fn convert_file(file: &Path, namespace: Vec<Value>) -> (Project, Vec<String>) {
 }
 
 /// Converts a file in a folder of this name, for a namespace with these objects.
-fn converted_in(folder: &str, file: &str, namespace: Vec<Value>) -> (Project, Vec<String>) {
+pub fn converted_in(folder: &str, file: &str, namespace: Vec<Value>) -> (Project, Vec<String>) {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join(folder);
     std::fs::create_dir(&folder).unwrap();

@@ -77,7 +77,7 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<C
         keep_orphans: ignores_orphans && !args.remove_orphans,
         timeout: Duration::from_secs(args.timeout),
     };
-    apply::up(&cluster, &project, &options).await?;
+    apply::up(&cluster, &mut project, &options).await?;
     Ok(cluster)
 }
 

@@ -173,7 +173,7 @@ impl<'a> Watcher<'a> {
             build.is_quiet = self.is_quiet;
         }
         build::run(&mut project, false, &self.target.api().await?).await?;
-        apply::up(&cluster, &project, &up_options(false)).await
+        apply::up(&cluster, &mut project, &up_options(false)).await
     }
 
     async fn rebuild(&self, api: &ApiClient, service: &str) -> Result<()> {
@@ -185,7 +185,7 @@ impl<'a> Watcher<'a> {
             build.is_quiet = self.is_quiet;
         }
         build::run(&mut project, true, api).await?;
-        apply::up(&cluster, &project, &up_options(true)).await
+        apply::up(&cluster, &mut project, &up_options(true)).await
     }
 
     async fn restart(&self, service: &str, has_synced: bool) -> Result<()> {

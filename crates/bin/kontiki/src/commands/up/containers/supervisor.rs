@@ -12,10 +12,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_io::files;
 use kontiki_local::clusters::{self, State};
 use kontiki_local::containers::own;
-use kontiki_local::kubeconfigs;
 use kontiki_local::layout::Layout;
 use kontiki_local::process;
 use kontiki_local::settings::{ContainerSettings, Settings, loopback};
+use kontiki_local::{configs, kubeconfigs};
 use kontiki_local_engine::docker;
 use nix::unistd::{getpid, getppid};
 use tokio::time::{Instant, sleep};
@@ -75,7 +75,8 @@ impl Supervisor {
         if let Some(problem) = kubeconfigs::deliver(layout).problem {
             eprintln!("note: {problem:#}");
         }
-        let (api, (http, https)) = (loopback(settings.port), settings.ingress_ports);
+        let (api, (http, https)) =
+            (loopback(settings.port), configs::ingress_ports(layout, settings));
         println!("The API is at https://{api}, and Ingresses use the ports {http} and {https}.");
         println!("\n  docker exec CONTAINER kontiki kubeconfig{}", clusters::flag(layout));
         tokio::select! {

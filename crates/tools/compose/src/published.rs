@@ -1,0 +1,331 @@
+//! Makes published ports behave as Docker's: a port that another program has is an error, and
+//! services see their clients' addresses. Reports where the ports are open.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use k8s_openapi::api::core::v1::{self, ContainerPort, Node};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_client::json::{items, text};
+use kontiki_client::typed::{Decode as _, unix_ms};
+use kontiki_io::output;
+use serde_json::Value;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+use crate::cluster::Cluster;
+use crate::names::{NAME, label_of, name_of};
+use crate::progress::POLL_INTERVAL;
+use crate::project::Project;
+use crate::service::Service;
+use crate::{apply, ps};
+
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// The nodes' proxy listens at these TCP ports and gives them up for a Service, so only a node can
+/// tell whether another program has one.
+const PROXY_PORTS: [u16; 2] = [80, 443];
+/// Nodes close a port shortly after `down` has returned, so a port in use is tried this often.
+const BIND_ATTEMPTS: usize = 10;
+const BIND_INTERVAL: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of attempts to read a Service's address, which it gets shortly after its creation.
+const ADDRESS_POLLS: usize = 25;
+
+/// A published TCP or UDP port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Port {
+    number: u16,
+    is_udp: bool,
+    /// `None` for all addresses.
+    address: Option<IpAddr>,
+}
+
+/// Checks the ports before anything is changed, and has the Services keep their clients' addresses
+/// where they can.
+pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
+    if project.objects().all(|it| ports_of(it).is_empty() && !is_exposed(it)) {
+        return Ok(());
+    }
+    let nodes = visible_nodes(cluster).await?;
+    check_free(cluster, project.objects().collect(), &nodes).await?;
+    if let Some(note) = keep_client_addresses(project, nodes.len() == 1) {
+        eprintln!("note: {note}");
+    }
+    Ok(())
+}
+
+/// Checks the ports of stored workloads that are about to start again.
+pub async fn check_stored(cluster: &Cluster, workloads: &[&Value]) -> Result<()> {
+    let is_started = |object: &&Value| {
+        workloads.iter().any(|workload| label_of(workload, NAME) == label_of(object, NAME))
+    };
+    let objects = cluster.existing.own.iter().filter(is_started).collect();
+    check_free(cluster, objects, &visible_nodes(cluster).await?).await
+}
+
+/// There are none for a user who may not list nodes.
+async fn visible_nodes(cluster: &Cluster) -> Result<Vec<Node>> {
+    let response = cluster.objects.send("GET", "/api/v1/nodes", None).await?;
+    if response.code == 403 { Ok(Vec::new()) } else { Node::decode_items(&response.json()?) }
+}
+
+fn is_exposed(object: &Value) -> bool {
+    matches!(text(&object["spec"]["type"]), "LoadBalancer" | "NodePort")
+}
+
+/// The policy `Local` keeps addresses, but closes a port at nodes without the service's pods.
+/// Returns a note if there are such nodes.
+fn keep_client_addresses(project: &mut Project, has_one_node: bool) -> Option<String> {
+    let mut hidden = BTreeSet::new();
+    for service in &mut project.services {
+        for object in service.services.iter_mut().filter(|it| is_exposed(it)) {
+            object["spec"]["externalTrafficPolicy"] =
+                if has_one_node { "Local" } else { "Cluster" }.into();
+            hidden.insert(service.name.as_str());
+        }
+    }
+    (!has_one_node && !hidden.is_empty()).then(|| {
+        format!(
+            "as their ports are open at every node, these services see a node's address in place of the client's: {}. To keep the \
+             client's address, publish a port at the address of one node, as in `192.0.2.1:8080:80`",
+            Vec::from_iter(hidden).join(", ")
+        )
+    })
+}
+
+fn is_this_machine(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+    let own = std::fs::read_to_string(BOOT_ID);
+    info.zip(own.ok()).is_some_and(|(info, own)| info.boot_id == own.trim())
+}
+
+/// Unless the nodes are known to run on this machine, a port in use is only a warning: the API may
+/// be at the end of a tunnel.
+async fn check_free(cluster: &Cluster, objects: Vec<&Value>, nodes: &[Node]) -> Result<()> {
+    if !cluster.is_at_localhost || nodes.is_empty() {
+        return Ok(());
+    }
+    let held = held_ports(cluster).await?;
+    for object in objects {
+        for port in
+            ports_of(object).into_iter().filter(|it| !held.contains(&(it.number, it.is_udp)))
+        {
+            if port.becomes_free().await {
+                continue;
+            }
+            let problem = format!(
+                "{port} is already in use on this machine, so {} cannot be published there; stop the program or the project that has it, \
+                 or choose another port",
+                label_of(object, NAME)
+            );
+            if nodes.iter().any(is_this_machine) {
+                bail!(problem);
+            }
+            output::warn(&problem);
+        }
+    }
+    Ok(())
+}
+
+/// The numbers that the nodes may have opened for the project as it runs now, and whether they are
+/// of UDP. Nodes close those of a Service without endpoints.
+async fn held_ports(cluster: &Cluster) -> Result<BTreeSet<(u16, bool)>> {
+    let mut held: BTreeSet<_> = PROXY_PORTS.map(|number| (number, false)).into();
+    for object in &cluster.existing.own {
+        let ports = ports_of(object);
+        if !ports.is_empty()
+            && (object["kind"] != "Service" || has_endpoints(cluster, object).await?)
+        {
+            held.extend(ports.iter().map(|it| (it.number, it.is_udp)));
+        }
+    }
+    Ok(held)
+}
+
+async fn has_endpoints(cluster: &Cluster, service: &Value) -> Result<bool> {
+    let path = format!(
+        "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices?labelSelector=kubernetes.io/service-name%3D{}",
+        cluster.namespace,
+        name_of(service)
+    );
+    let list = cluster.objects.send("GET", &path, None).await?.json()?;
+    Ok(items(&list["items"]).iter().any(|slice| !items(&slice["endpoints"]).is_empty()))
+}
+
+/// Prints where a service is published. Fails if it did not get its ports.
+pub async fn report(cluster: &Cluster, service: &Service) -> Result<()> {
+    let mut found: Vec<v1::Service> = Vec::new();
+    for object in service.services.iter().filter(|it| it["spec"]["ports"].is_array()) {
+        found.extend(wait_until_open(cluster, &service.name, object).await?);
+    }
+    for object in &found {
+        if let Some(conflict) = conflict_on_a_node(cluster, object).await {
+            output::warn(&format!("a port of {} is in use on a node: {conflict}", service.name));
+        }
+    }
+    let declared = items(&service.workload["spec"]["template"]["spec"]["containers"][0]["ports"])
+        .iter()
+        .map(ContainerPort::decode)
+        .collect::<Result<Vec<_>>>()?;
+    let ports = ps::ports(&declared, &found);
+    if !ports.is_empty() {
+        println!("{} is published at {}", service.name, ps::summary(&ports));
+    }
+    Ok(())
+}
+
+/// Waits until the ports of a Service are open, and returns the Service.
+async fn wait_until_open(
+    cluster: &Cluster,
+    name: &str,
+    object: &Value,
+) -> Result<Option<v1::Service>> {
+    let (objects, path) = (&cluster.objects, cluster.path(object)?);
+    let ports = items(&object["spec"]["ports"])
+        .iter()
+        .map(|it| it["port"].to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
+    let mut found = v1::Service::default();
+    for _ in 0..ADDRESS_POLLS {
+        let stored = objects.get(&path).await?;
+        found = stored.as_ref().map(v1::Service::decode).transpose()?.unwrap_or_default();
+        if ps::is_open(&found) {
+            return Ok(Some(found));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let namespace = &cluster.namespace;
+    if let Some(event) = cluster.warnings(found.metadata.uid.or_empty()).await.last() {
+        // Its NodePorts would stay open.
+        apply::delete(cluster, object).await?;
+        bail!(
+            "{name} runs, but its ports ({ports}) are not published: {}",
+            event.message.or_empty()
+        );
+    }
+    output::warn(&format!(
+        "the ports of {name} ({ports}) are not published yet: see `kubectl describe service -n {namespace} {}`",
+        name_of(object)
+    ));
+    Ok(None)
+}
+
+/// The message with which a node has left out a port of a Service. The events of nodes have no uid
+/// of their object.
+async fn conflict_on_a_node(cluster: &Cluster, service: &v1::Service) -> Option<String> {
+    let path = format!(
+        "/api/v1/namespaces/{}/events?fieldSelector=reason%3DPortInUse,involvedObject.name%3D{}",
+        cluster.namespace,
+        service.metadata.name.or_empty()
+    );
+    let events = v1::Event::decode_items(&cluster.objects.get(&path).await.ok()??).ok()?;
+    let created_ms = unix_ms(service.metadata.creation_timestamp.as_ref());
+    events.into_iter().rfind(|it| unix_ms(it.last_timestamp.as_ref()) >= created_ms)?.message
+}
+
+/// The ports of a LoadBalancer Service, or the host ports of a workload.
+fn ports_of(object: &Value) -> Vec<Port> {
+    let port = |entry: &Value, key: &str| {
+        let number = entry[key].as_u64()?.try_into().ok()?;
+        let address = text(&entry["hostIP"]).parse().ok();
+        let is_udp = entry["protocol"] == "UDP";
+        (entry["protocol"] != "SCTP").then_some(Port { number, is_udp, address })
+    };
+    let spec = &object["spec"];
+    if spec["type"] == "LoadBalancer" {
+        return items(&spec["ports"]).iter().filter_map(|it| port(it, "port")).collect();
+    }
+    let containers = items(&spec["template"]["spec"]["containers"]).iter();
+    containers.flat_map(|it| items(&it["ports"])).filter_map(|it| port(it, "hostPort")).collect()
+}
+
+impl Port {
+    async fn becomes_free(self) -> bool {
+        for _ in 0..BIND_ATTEMPTS {
+            if !self.is_in_use().await {
+                return true;
+            }
+            tokio::time::sleep(BIND_INTERVAL).await;
+        }
+        false
+    }
+
+    /// For all addresses, only those of `localhost` count. A resolver at 127.0.0.53 is in nobody's
+    /// way.
+    async fn is_in_use(self) -> bool {
+        let localhost = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        for ip in self.address.map_or(localhost, |ip| vec![ip]) {
+            let address = SocketAddr::new(ip, self.number);
+            let bound = if self.is_udp {
+                UdpSocket::bind(address).await.map(drop)
+            } else {
+                TcpListener::bind(address).await.map(drop)
+            };
+            let is_in_use = match bound.map_err(|error| error.kind()) {
+                Err(ErrorKind::AddrInUse) => true,
+                // Only root can bind the ports below 1024.
+                Err(ErrorKind::PermissionDenied) if !self.is_udp && ip.is_loopback() => {
+                    let connected =
+                        tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
+                    matches!(connected.await, Ok(Ok(_)))
+                }
+                _ => false,
+            };
+            if is_in_use {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} port {}", if self.is_udp { "UDP" } else { "TCP" }, self.number)?;
+        self.address.map_or(Ok(()), |ip| write!(f, " of {ip}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::converted;
+
+    const FILE: &str = "services: {web: {image: a, ports: ['8080:80', '81', '127.0.0.1:5353:53/udp']}, db: {image: a}}";
+
+    #[test]
+    fn ports_with_a_number_are_checked() {
+        let (project, _) = converted(FILE);
+        let ports: Vec<_> = project.objects().flat_map(ports_of).map(|it| it.to_string()).collect();
+        assert_eq!(ports, ["UDP port 5353 of 127.0.0.1", "TCP port 8080"]);
+    }
+
+    #[tokio::test]
+    async fn programs_at_localhost_are_found() {
+        let (tcp, udp) = (TcpListener::bind("127.0.0.1:0"), UdpSocket::bind("127.0.0.53:0"));
+        let (tcp, udp) = (tcp.await.unwrap(), udp.await.unwrap());
+        let (tcp, udp) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap());
+        assert!(Port { number: tcp.port(), is_udp: false, address: None }.is_in_use().await);
+        let port = |address| Port { number: udp.port(), is_udp: true, address };
+        assert!(port(Some(udp.ip())).is_in_use().await);
+        assert!(!port(Some([127, 0, 0, 54].into())).is_in_use().await);
+    }
+
+    #[test]
+    fn client_addresses_are_kept_or_their_loss_is_named() {
+        let (mut project, _) = converted(FILE);
+        let policies = |project: &Project| -> Vec<Value> {
+            let exposed = project.objects().filter(|it| is_exposed(it));
+            exposed.map(|it| it["spec"]["externalTrafficPolicy"].clone()).collect()
+        };
+        assert_eq!(keep_client_addresses(&mut project, true), None);
+        assert_eq!(policies(&project), ["Local"; 2]);
+        let note = keep_client_addresses(&mut project, false).unwrap();
+        assert!(note.contains("in place of the client's: web."), "{note}");
+        assert_eq!(policies(&project), ["Cluster"; 2]);
+    }
+}
