@@ -1,0 +1,346 @@
+//! Writes a plan to the target, stage by stage.
+//!
+//! Each object is written in two steps. The first stores its content and status. The second adds
+//! its owners and restores its field managers, which a create assigns to its own client. It waits
+//! until all owners have their copies, so the garbage collector never sees a missing owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::{StreamExt as _, stream};
+use kontiki_client::https::Response;
+use kontiki_client::json::{items, text, true_condition};
+use kontiki_client::secrets::mask_error;
+use serde_json::{Value, json};
+
+use crate::api::Api;
+use crate::data::Copier;
+use crate::object::{CLAIM, CRD, Key, Object, SECRET, SERVICE, escape, members};
+use crate::plan::{Item, Stage};
+use crate::portable::{is_cluster_finalizer, portable, remove};
+use crate::record::{self, Action, COPY_DIGEST, SOURCE_DIGEST, SOURCE_UID};
+
+pub const FIELD_MANAGER: &str = "?fieldManager=kontiki-import";
+const CONCURRENT_WRITES: usize = 32;
+/// The import stops after this many failures, which then have a common cause.
+const MAX_FAILURES: usize = 100;
+/// Attempts to update an object that controllers keep writing to.
+const MAX_UPDATE_ATTEMPTS: usize = 5;
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub struct Outcome {
+    /// The number of objects that are complete.
+    pub written: usize,
+    /// The number of objects that wait for one that has failed.
+    pub postponed: usize,
+    /// The claims whose files were copied, each with the size of its archive.
+    pub copied: Vec<(Key, u64)>,
+    pub failures: Vec<(Key, String)>,
+}
+
+/// A copy after the first step.
+struct Stored {
+    uid: String,
+    digest: String,
+}
+
+struct Importer<'a> {
+    api: &'a Api,
+    /// The UID of each original's copy.
+    uids: BTreeMap<&'a str, String>,
+    unfinished: Vec<(&'a Item<'a>, Stored)>,
+    outcome: Outcome,
+}
+
+pub async fn run<'a>(api: &'a Api, items: &'a [Item<'a>], copier: &Copier<'_>) -> Outcome {
+    let uids = items.iter().filter_map(|it| Some((it.source.uid(), it.existing?.uid().to_owned())));
+    let mut importer =
+        Importer { api, uids: uids.collect(), unfinished: Vec::new(), outcome: Outcome::default() };
+    let to_write = || items.iter().filter(|it| it.action.writes());
+    for stage in Stage::ALL {
+        let blocked = importer.blocked_namespaces();
+        let is_blocked = |item: &Item<'_>| match stage {
+            Stage::Definitions | Stage::Configuration | Stage::Dependents => false,
+            Stage::Admission => !blocked.is_empty(),
+            _ => blocked.contains(&item.source.key.namespace),
+        };
+        importer
+            .store_all(to_write().filter(|it| it.stage == stage && !is_blocked(it)).collect())
+            .await;
+        importer.finish_all().await;
+        if importer.outcome.failures.len() >= MAX_FAILURES {
+            break;
+        }
+        if stage == Stage::Dependents {
+            copier.run(&mut importer.outcome).await;
+        }
+    }
+    let mut outcome = importer.outcome;
+    let failed: BTreeSet<&Key> = outcome.failures.iter().map(|(key, _)| key).collect();
+    let others = to_write().filter(|it| !failed.contains(&it.source.key)).count();
+    outcome.postponed = others.saturating_sub(outcome.written);
+    outcome
+}
+
+impl<'a> Importer<'a> {
+    /// A workload or an operator that started without its claim or Secret would create a new one.
+    fn blocked_namespaces(&self) -> BTreeSet<String> {
+        let failed = self.outcome.failures.iter().map(|(key, _)| key);
+        failed
+            .filter(|key| matches!(key.group_kind(), CLAIM | SECRET))
+            .map(|key| key.namespace.clone())
+            .collect()
+    }
+
+    async fn store_all(&mut self, items: Vec<&'a Item<'a>>) {
+        let api = self.api;
+        let mut results = stream::iter(items)
+            .map(|item| async move { (item, store(api, item).await) })
+            .buffer_unordered(CONCURRENT_WRITES);
+        while let Some((item, result)) = results.next().await {
+            match result {
+                Ok(stored) => {
+                    self.uids.insert(item.source.uid(), stored.uid.clone());
+                    self.unfinished.push((item, stored));
+                }
+                Err(error) => self.fail(item, error),
+            }
+            if self.outcome.failures.len() >= MAX_FAILURES {
+                return;
+            }
+        }
+    }
+
+    /// Takes the second step for the copies whose owners exist.
+    async fn finish_all(&mut self) {
+        let mut patches = Vec::new();
+        for (item, stored) in std::mem::take(&mut self.unfinished) {
+            match final_patch(item, &stored.digest, &self.uids) {
+                Some(patch) => patches.push((item, patch)),
+                None => self.unfinished.push((item, stored)),
+            }
+        }
+        let api = self.api;
+        let mut results = stream::iter(patches)
+            .map(|(item, patch)| async move { (item, finish(api, item, &patch).await) })
+            .buffer_unordered(CONCURRENT_WRITES);
+        while let Some((item, result)) = results.next().await {
+            match result {
+                Ok(()) => self.outcome.written += 1,
+                Err(error) => self.fail(item, error),
+            }
+            if self.outcome.failures.len() >= MAX_FAILURES {
+                return;
+            }
+        }
+    }
+
+    fn fail(&mut self, item: &Item<'_>, error: anyhow::Error) {
+        if let Err(error) = mask_error::<()>(Err(error), &item.source.json) {
+            self.outcome.failures.push((item.source.key.clone(), format!("{error:#}")));
+        }
+    }
+}
+
+/// The first step.
+async fn store(api: &Api, item: &Item<'_>) -> Result<Stored> {
+    wait_for_webhook_pods(api, item.source).await?;
+    let copy = match (item.action, item.existing) {
+        (Action::Resume, Some(existing)) => existing.clone(),
+        (_, Some(existing)) => update(api, item, existing).await?,
+        (_, None) => create(api, item).await?,
+    };
+    let path = item.source.path();
+    // After the first import, the status belongs to this cluster's controllers.
+    if let Some(status) = item.status.as_ref().filter(|_| item.action != Action::Update) {
+        let generation = |object: &Object| object.json["metadata"]["generation"].clone();
+        let status = with_generation(status, &generation(item.source), &generation(&copy));
+        if copy.json["status"] != status {
+            let patch = json!({"status": status});
+            let mut response =
+                api.send("PATCH", &format!("{path}/status{FIELD_MANAGER}"), Some(&patch)).await?;
+            if response.code == 404 {
+                // The kind has no status subresource.
+                response =
+                    api.send("PATCH", &format!("{path}{FIELD_MANAGER}"), Some(&patch)).await?;
+            }
+            response.check().context("cannot write the status")?;
+        }
+    }
+    if item.source.kind() == CRD {
+        let is_established = |it: &Value| true_condition(it, "Established").is_some();
+        let definition = api.poll(&path, CONTROLLER_TIMEOUT, is_established).await?;
+        ensure!(
+            is_established(&definition),
+            "it is not established; `kubectl describe crd` says why"
+        );
+    }
+    Ok(Stored { uid: copy.uid().to_owned(), digest: record::copy_digest(&copy) })
+}
+
+async fn create(api: &Api, item: &Item<'_>) -> Result<Object> {
+    let source = item.source;
+    let mut body = item.desired.clone();
+    record_source(&mut body, item);
+    let finalizers = items(&source.json["metadata"]["finalizers"]).iter();
+    let finalizers: Vec<Value> =
+        finalizers.filter(|it| !is_cluster_finalizer(text(it))).cloned().collect();
+    if !finalizers.is_empty() {
+        body["metadata"]["finalizers"] = finalizers.into();
+    }
+    if let Some(status) = item.status.as_ref().filter(|_| source.is_custom()) {
+        body["status"] = status.clone();
+    }
+    let path = source.resource.collection(&source.key.namespace) + FIELD_MANAGER;
+    let mut response = api.send("POST", &path, Some(&body)).await?;
+    while source.kind() == SERVICE && release_refused_port(&mut body, &response) {
+        response = api.send("POST", &path, Some(&body)).await?;
+    }
+    if response.code != 409 {
+        return to_object(item, response.json()?);
+    }
+    // Either a retry has found its own object, or a controller was faster.
+    let Some(existing) = api.get(&source.path()).await? else {
+        return to_object(item, response.json()?);
+    };
+    let existing = to_object(item, existing)?;
+    match Action::decide(&item.desired, source.uid(), &existing, false) {
+        Action::Update => update(api, item, &existing).await,
+        Action::Resume => Ok(existing),
+        _ => bail!("something else created an object of this name during the import"),
+    }
+}
+
+/// Removes the node port that a response refuses, if any, so that the target allocates one.
+fn release_refused_port(service: &mut Value, response: &Response) -> bool {
+    let (422, Ok(status)) = (response.code, serde_json::from_slice::<Value>(&response.body)) else {
+        return false;
+    };
+    items(&status["details"]["causes"]).iter().any(|cause| {
+        // Such as `spec.ports[0].nodePort`.
+        let pointer =
+            format!("/{}", text(&cause["field"]).replace(['.', '['], "/").replace(']', ""));
+        let Some((holder, field @ ("nodePort" | "healthCheckNodePort"))) = pointer.rsplit_once('/')
+        else {
+            return false;
+        };
+        let is_set = service.pointer(&pointer).is_some();
+        remove(service, holder, &[field]);
+        is_set
+    })
+}
+
+/// Changes `planned` into the desired object, unless it was edited after the plan was shown.
+async fn update(api: &Api, item: &Item<'_>, planned: &Object) -> Result<Object> {
+    let path = item.source.path();
+    let mut from = portable(planned);
+    // A patch that removed all annotations would take those of the controllers along.
+    if from["metadata"]["annotations"].is_null() {
+        from["metadata"]["annotations"] = json!({});
+    }
+    let mut to = item.desired.clone();
+    record_source(&mut to, item);
+    let mut patch = record::merge_patch(&from, &to);
+    patch["metadata"]["annotations"][COPY_DIGEST] = Value::Null;
+    for _ in 0..MAX_UPDATE_ATTEMPTS {
+        let current = api.get(&path).await?.context("it was deleted during the import")?;
+        let current = to_object(item, current)?;
+        if current.annotation(SOURCE_UID) == Some(item.source.uid())
+            && Action::decide(&item.desired, item.source.uid(), &current, false) == Action::Resume
+        {
+            // An attempt whose response was lost has succeeded.
+            return Ok(current);
+        }
+        ensure!(portable(&current) == portable(planned), "it was edited during the import");
+        patch["metadata"]["resourceVersion"] = current.json["metadata"]["resourceVersion"].clone();
+        let response = api.send("PATCH", &format!("{path}{FIELD_MANAGER}"), Some(&patch)).await?;
+        if response.code != 409 {
+            return to_object(item, response.json()?);
+        }
+    }
+    bail!("it keeps changing")
+}
+
+/// The second step.
+async fn finish(api: &Api, item: &Item<'_>, patch: &Value) -> Result<()> {
+    let response = api.send("PATCH", &(item.source.path() + FIELD_MANAGER), Some(patch)).await?;
+    // A finished Job is deleted as soon as its `ttlSecondsAfterFinished` have passed.
+    if response.code == 404 && item.source.is_finished() { Ok(()) } else { response.check() }
+}
+
+/// The patch of the second step, or `None` while an owner has no copy.
+pub fn final_patch(item: &Item<'_>, digest: &str, uids: &BTreeMap<&str, String>) -> Option<Value> {
+    let mut owners = Vec::new();
+    for &owner in &item.owners {
+        let mut reference = owner.clone();
+        reference["uid"] = uids.get(text(&owner["uid"]))?.as_str().into();
+        owners.push(reference);
+    }
+    // An empty list would leave the field managers as they are; an empty entry clears them.
+    let managers =
+        if item.managed_fields.is_empty() { json!([{}]) } else { json!(item.managed_fields) };
+    let mut patch =
+        json!({"metadata": {"annotations": {COPY_DIGEST: digest}, "managedFields": managers}});
+    if !owners.is_empty() {
+        patch["metadata"]["ownerReferences"] = owners.into();
+    }
+    Some(patch)
+}
+
+fn record_source(copy: &mut Value, item: &Item<'_>) {
+    let annotations = &mut copy["metadata"]["annotations"];
+    annotations[SOURCE_UID] = item.source.uid().into();
+    annotations[SOURCE_DIGEST] = record::digest(&item.desired).into();
+}
+
+fn to_object(item: &Item<'_>, json: Value) -> Result<Object> {
+    ensure!(json["metadata"].is_object(), "the server's response is not an object");
+    Ok(Object::new(&item.source.resource, json))
+}
+
+/// A copy counts its generations anew. An operator would take a higher `observedGeneration` to mean
+/// that it has seen the next changes already.
+pub fn with_generation(status: &Value, old: &Value, new: &Value) -> Value {
+    let translate = |holder: &mut Value| {
+        if let Some(observed) = holder.get_mut("observedGeneration").filter(|it| it.is_number()) {
+            *observed = if *observed == *old { new.clone() } else { json!(0) };
+        }
+    };
+    let mut status = status.clone();
+    translate(&mut status);
+    let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
+    conditions.into_iter().flatten().for_each(translate);
+    status
+}
+
+/// A webhook that must approve new pods could block its own, so these have to exist first. They
+/// need not be ready: some operators do not start without their webhook configuration.
+async fn wait_for_webhook_pods(api: &Api, configuration: &Object) -> Result<()> {
+    for webhook in configuration.pod_webhooks() {
+        let reference = &webhook["clientConfig"]["service"];
+        if webhook["failurePolicy"] == "Ignore" || reference.is_null() {
+            continue;
+        }
+        let (namespace, name) = (text(&reference["namespace"]), text(&reference["name"]));
+        let root = format!("/api/v1/namespaces/{}", escape(namespace));
+        let service = api.get(&format!("{root}/services/{}", escape(name))).await?;
+        let service = service.with_context(|| {
+            format!("it would refuse all pods, because its Service {namespace}/{name} is not here")
+        })?;
+        let labels =
+            members(&service["spec"]["selector"]).map(|(name, it)| format!("{name}={}", text(it)));
+        let selector = Vec::from_iter(labels).join(",");
+        if selector.is_empty() {
+            continue;
+        }
+        let path = format!("{root}/pods?labelSelector={}", escape(&selector));
+        let has_pods = |list: &Value| !items(&list["items"]).is_empty();
+        ensure!(
+            has_pods(&api.poll(&path, CONTROLLER_TIMEOUT, has_pods).await?),
+            "it would refuse all pods, because its Service {namespace}/{name} has none; see `kontiki explain service/{name} -n {namespace}`"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,380 @@
+//! Copies the files of claims: decides where each is read, and streams a tar archive from there to
+//! a helper pod in the target.
+
+pub mod exec;
+mod helper;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_client::json::{items, text};
+use serde_json::json;
+
+use self::helper::{HELPER_LABEL, HelperPod};
+use crate::Options;
+use crate::api::Api;
+use crate::apply::{FIELD_MANAGER, Outcome};
+use crate::findings::{Findings, Topic};
+use crate::object::{CLAIM, Key, Object, POD, VOLUME, containers};
+use crate::plan::Item;
+use crate::record::{Action, DATA_COPIED, SOURCE_UID};
+use crate::source::Source;
+
+/// The number of helper pods that run at once. They spread over the nodes, as their volumes must
+/// for replicas that avoid each other.
+const MAX_HELPER_PODS: usize = 16;
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// A directory of a running container that shows a claim, or a part of it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Directory {
+    pub pod: String,
+    pub container: String,
+    pub path: String,
+    /// The directory's place in the volume; empty for its root.
+    pub sub_path: String,
+    /// The paths below the directory that are not the claim's files, such as other mounts.
+    pub excluded: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Reader {
+    Mounts(Vec<Directory>),
+    HelperPod,
+    /// No running pod mounts the claim, and helper pods are not allowed in the source.
+    Missing,
+}
+
+pub struct ClaimCopy<'a> {
+    pub claim: &'a Object,
+    /// A pod, or else a workload, that uses the claim in the source.
+    user: Option<&'a Object>,
+    pub reader: Reader,
+}
+
+/// The claims whose files will be copied.
+pub fn plan<'a>(
+    source: &'a [Object],
+    imported: &[Item<'a>],
+    options: &Options,
+    findings: &mut Findings,
+) -> Result<Vec<ClaimCopy<'a>>> {
+    let claims = || imported.iter().filter(|it| it.source.kind() == CLAIM);
+    let name_of = |key: &Key| format!("{}/{}", key.namespace, key.name);
+    for name in &options.skip_data {
+        ensure!(
+            claims().any(|it| name_of(&it.source.key) == *name),
+            "--skip-data: {name:?} is not the NAMESPACE/NAME of an imported claim"
+        );
+    }
+    // The copies of these volumes lead to the same storage as their originals.
+    let shared: BTreeSet<&str> = imported
+        .iter()
+        .map(|it| it.source)
+        .filter(|it| {
+            it.kind() == VOLUME && it.spec()["hostPath"].is_null() && it.spec()["local"].is_null()
+        })
+        .map(|it| it.key.name.as_str())
+        .collect();
+    let users = users_of_claims(source);
+    let mut copies = Vec::new();
+    for item in claims() {
+        let (claim, key) = (item.source, &item.source.key);
+        let has_files = claim.json["status"]["phase"] == "Bound"
+            && !shared.contains(text(&claim.spec()["volumeName"]));
+        let is_copied = item.existing.is_some_and(|it| it.annotation(DATA_COPIED).is_some());
+        if !has_files || is_copied || options.skip_data.contains(&name_of(key)) {
+            continue;
+        }
+        let mut warn =
+            |problem: &str, remedy: &str| findings.add(Topic::Volume, key, problem, remedy);
+        if !options.copy_data {
+            if item.action == Action::Create {
+                warn(
+                    "The claim starts empty.",
+                    "Add --copy-data now: files are only copied into an unused, empty claim.",
+                );
+            }
+        } else if item.existing.is_some_and(|it| it.annotation(SOURCE_UID) != Some(claim.uid())) {
+            warn(
+                "The files are not copied, because the claim here was not imported.",
+                "Delete it if you do not need its files, and import again.",
+            );
+        } else if claim.spec()["volumeMode"] == "Block" {
+            warn(
+                "The content of a block device is not copied.",
+                "Use the application's own backup.",
+            );
+        } else {
+            let users = users.get(key).map_or(&[][..], Vec::as_slice);
+            let reader = choose_reader(&key.name, users, options.source_helper_pods);
+            if reader == Reader::Missing {
+                warn(
+                    "No running pod mounts the claim, so its files cannot be read.",
+                    "Add --source-helper-pods, or name the claim in --skip-data.",
+                );
+            } else if users.iter().any(|it| is_running(it)) {
+                warn(
+                    "The files are copied while a pod may write to them, which can tear a database.",
+                    "Stop the writes first. Or scale it to zero there, add --source-helper-pods, and scale it up here.",
+                );
+            }
+            copies.push(ClaimCopy { claim, user: users.first().copied(), reader });
+        }
+    }
+    Ok(copies)
+}
+
+/// Refuses before anything is written: once a workload has started on an empty claim, the files can
+/// no longer be copied.
+pub fn require_readers(copies: &[ClaimCopy<'_>]) -> Result<()> {
+    match copies.iter().find(|it| it.reader == Reader::Missing) {
+        Some(copy) => bail!(
+            "nothing was imported, because no running pod mounts the {}; add --source-helper-pods, or name the claim in --skip-data",
+            copy.claim.key
+        ),
+        None => Ok(()),
+    }
+}
+
+fn is_running(pod: &Object) -> bool {
+    pod.kind() == POD && pod.json["status"]["phase"] == "Running"
+}
+
+/// The pods and workloads that use each claim, running pods first.
+fn users_of_claims(objects: &[Object]) -> BTreeMap<Key, Vec<&Object>> {
+    let claims = || objects.iter().filter(|it| it.kind() == CLAIM);
+    let mut users: BTreeMap<Key, Vec<&Object>> = BTreeMap::new();
+    for object in objects.iter().filter(|it| !it.is_finished() && it.label(HELPER_LABEL).is_none())
+    {
+        let Some(pod) = object.pod_spec() else {
+            continue;
+        };
+        let namespace = &object.key.namespace;
+        let mut names = Vec::from_iter(mounted_claims(pod));
+        for template in items(&object.spec()["volumeClaimTemplates"]) {
+            let prefix = format!("{}-{}-", text(&template["metadata"]["name"]), object.key.name);
+            let is_generated = |key: &&Key| {
+                key.namespace == *namespace
+                    && key.name.strip_prefix(&prefix).is_some_and(|it| it.parse::<u32>().is_ok())
+            };
+            names
+                .extend(claims().map(|it| &it.key).filter(is_generated).map(|it| it.name.as_str()));
+        }
+        for name in names {
+            users.entry(Key::new(CLAIM, namespace, name)).or_default().push(object);
+        }
+    }
+    for list in users.values_mut() {
+        list.sort_by_key(|it| !is_running(it));
+    }
+    users
+}
+
+fn mounted_claims(pod_spec: &serde_json::Value) -> impl Iterator<Item = &str> {
+    items(&pod_spec["volumes"])
+        .iter()
+        .filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// Prefers a mount of the whole volume. Otherwise it takes each `subPath` that some pod mounts.
+fn choose_reader(claim: &str, users: &[&Object], allows_helpers: bool) -> Reader {
+    if allows_helpers {
+        return Reader::HelperPod;
+    }
+    let mut found: Vec<Directory> =
+        users.iter().filter(|it| is_running(it)).flat_map(|pod| directories(claim, pod)).collect();
+    found.sort_by(|a, b| a.sub_path.cmp(&b.sub_path));
+    let mut chosen: Vec<Directory> = Vec::new();
+    for directory in found {
+        let path = std::path::Path::new(&directory.sub_path);
+        if !chosen.iter().any(|it| path.starts_with(&it.sub_path)) {
+            chosen.push(directory);
+        }
+    }
+    if chosen.is_empty() { Reader::Missing } else { Reader::Mounts(chosen) }
+}
+
+/// The mounts of a claim in the running containers of a pod.
+fn directories(claim: &str, pod: &Object) -> Vec<Directory> {
+    let (spec, status) = (pod.spec(), &pod.json["status"]);
+    let statuses = || {
+        items(&status["containerStatuses"]).iter().chain(items(&status["initContainerStatuses"]))
+    };
+    let volumes: Vec<&str> = items(&spec["volumes"])
+        .iter()
+        .filter(|it| it["persistentVolumeClaim"]["claimName"] == claim)
+        .map(|it| text(&it["name"]))
+        .collect();
+    let mut found = Vec::new();
+    for container in containers(spec) {
+        if !statuses()
+            .any(|it| it["name"] == container["name"] && it["state"]["running"].is_object())
+        {
+            continue;
+        }
+        let mounts = items(&container["volumeMounts"]);
+        for mount in mounts.iter().filter(|it| volumes.contains(&text(&it["name"]))) {
+            if !text(&mount["subPathExpr"]).is_empty() {
+                continue;
+            }
+            let path = text(&mount["mountPath"]);
+            let prefix = format!("{}/", path.trim_end_matches('/'));
+            let nested =
+                mounts.iter().filter_map(|it| text(&it["mountPath"]).strip_prefix(&prefix));
+            let excluded = nested.map(|it| it.trim_end_matches('/')).filter(|it| !it.is_empty());
+            found.push(Directory {
+                pod: pod.key.name.clone(),
+                container: text(&container["name"]).to_owned(),
+                path: path.to_owned(),
+                sub_path: text(&mount["subPath"]).to_owned(),
+                excluded: excluded.chain([LOST_AND_FOUND]).map(str::to_owned).collect(),
+            });
+        }
+    }
+    found
+}
+
+pub struct Copier<'a> {
+    pub source: &'a Source,
+    /// A client that can write to the source, if the user allows helper pods there.
+    pub source_helpers: Option<Api>,
+    pub target: &'a Api,
+    pub image: &'a str,
+    pub copies: &'a [ClaimCopy<'a>],
+}
+
+impl Copier<'_> {
+    pub async fn run(&self, outcome: &mut Outcome) {
+        // The claims of one pod get one helper, which puts their volumes on the same node.
+        let mut groups: BTreeMap<(&Key, &str), Vec<&ClaimCopy<'_>>> = BTreeMap::new();
+        let failed: BTreeSet<Key> = outcome.failures.iter().map(|(key, _)| key.clone()).collect();
+        for copy in self.copies.iter().filter(|it| !failed.contains(&it.claim.key)) {
+            let user = copy.user.unwrap_or(copy.claim);
+            let ordinal = match user.kind() {
+                ("apps", "StatefulSet") => {
+                    copy.claim.key.name.rsplit('-').next().unwrap_or_default()
+                }
+                _ => "",
+            };
+            groups.entry((&user.key, ordinal)).or_default().push(copy);
+        }
+        let groups = Vec::from_iter(groups.into_values());
+        for batch in groups.chunks(MAX_HELPER_PODS) {
+            let results =
+                futures::future::join_all(batch.iter().map(|it| self.copy_group(it))).await;
+            for (key, result) in results.into_iter().flatten() {
+                match result {
+                    Ok(bytes) => outcome.copied.push((key, bytes)),
+                    Err(error) => outcome
+                        .failures
+                        .push((key, format!("its files were not copied: {error:#}"))),
+                }
+            }
+        }
+    }
+
+    async fn copy_group(&self, group: &[&ClaimCopy<'_>]) -> Vec<(Key, Result<u64>)> {
+        let claims = Vec::from_iter(group.iter().map(|it| &it.claim.key));
+        let helper = HelperPod::new(self.target, &claims);
+        let placement = group[0].user.and_then(Object::pod_spec);
+        let mut started = self.require_unused(&claims).await;
+        if started.is_ok() {
+            started = helper.start_writer(self.image, placement).await;
+        }
+        let mut results = Vec::new();
+        for (index, copy) in group.iter().enumerate() {
+            let result = match &started {
+                Ok(()) => self.copy(copy, &helper, index).await,
+                Err(error) => Err(anyhow::anyhow!("{error:#}")),
+            };
+            results.push((copy.claim.key.clone(), result));
+        }
+        helper.remove().await;
+        results
+    }
+
+    async fn require_unused(&self, claims: &[&Key]) -> Result<()> {
+        let namespace = &claims[0].namespace;
+        let mut user = None;
+        let visit = |pod: &serde_json::Value| {
+            let is_helper = pod["metadata"]["labels"][HELPER_LABEL].is_string();
+            let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
+            if !is_helper
+                && !has_ended
+                && mounted_claims(&pod["spec"]).any(|name| claims.iter().any(|it| it.name == name))
+            {
+                user = Some(text(&pod["metadata"]["name"]).to_owned());
+            }
+        };
+        self.target.client().list(&format!("/api/v1/namespaces/{namespace}/pods"), visit).await?;
+        match user {
+            Some(pod) => bail!(
+                "the pod {pod} already uses it here; delete the workload and the claim here, or name the claim in --skip-data"
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the size of the archives.
+    async fn copy(
+        &self,
+        copy: &ClaimCopy<'_>,
+        writer: &HelperPod<'_>,
+        index: usize,
+    ) -> Result<u64> {
+        let key = &copy.claim.key;
+        let mut bytes = 0;
+        if writer.prepare(index).await? {
+            eprintln!("Copying the files of {}/{}", key.namespace, key.name);
+            bytes = match (&copy.reader, &self.source_helpers) {
+                (Reader::Mounts(directories), _) => {
+                    self.transfer(key, directories, writer, index).await?
+                }
+                (Reader::HelperPod, Some(api)) => {
+                    let reader = HelperPod::new(api, &[key]);
+                    let result = match reader.start_reader(self.image, copy.user).await {
+                        Ok(directory) => self.transfer(key, &[directory], writer, index).await,
+                        Err(error) => Err(error.context("in the old cluster")),
+                    };
+                    reader.remove().await;
+                    result?
+                }
+                _ => bail!("no running pod mounts it"),
+            };
+        }
+        writer.commit(index).await?;
+        let patch = json!({"metadata": {"annotations": {DATA_COPIED: "true"}}});
+        self.target
+            .send("PATCH", &(copy.claim.path() + FIELD_MANAGER), Some(&patch))
+            .await?
+            .check()?;
+        Ok(bytes)
+    }
+
+    async fn transfer(
+        &self,
+        claim: &Key,
+        directories: &[Directory],
+        writer: &HelperPod<'_>,
+        index: usize,
+    ) -> Result<u64> {
+        let mut bytes = 0;
+        for directory in directories {
+            let failed = || {
+                format!(
+                    "cannot read {} in the old cluster's pod {}; if it has no tar or cannot read all files, add --source-helper-pods",
+                    directory.path, directory.pod
+                )
+            };
+            let archive =
+                self.source.archive(&claim.namespace, directory).await.with_context(failed)?;
+            let extractor = writer.extract(index, &directory.sub_path).await?;
+            let (read, written) = exec::pipe(archive, extractor).await;
+            let read = read.map(|result| result.with_context(failed)).transpose()?;
+            written.context("cannot write the files")?;
+            bytes += read.context("the helper pod stopped reading the archive")?;
+        }
+        Ok(bytes)
+    }
+}

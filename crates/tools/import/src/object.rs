@@ -1,0 +1,232 @@
+//! Objects of any kind, and the fields that several steps of an import read.
+
+use std::fmt;
+use std::rc::Rc;
+
+use kontiki_client::json::{items, text, true_condition};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+pub const ADMISSION: &str = "admissionregistration.k8s.io";
+pub const EXTENSIONS: &str = "apiextensions.k8s.io";
+pub const GATEWAY: &str = "gateway.networking.k8s.io";
+pub const NETWORKING: &str = "networking.k8s.io";
+pub const RBAC: &str = "rbac.authorization.k8s.io";
+pub const REGISTRATION: &str = "apiregistration.k8s.io";
+pub const STORAGE: &str = "storage.k8s.io";
+
+/// An API group and a kind in it.
+pub type GroupKind<'a> = (&'a str, &'a str);
+
+pub const CLAIM: GroupKind<'static> = ("", "PersistentVolumeClaim");
+pub const CRD: GroupKind<'static> = (EXTENSIONS, "CustomResourceDefinition");
+pub const CRON_JOB: GroupKind<'static> = ("batch", "CronJob");
+pub const JOB: GroupKind<'static> = ("batch", "Job");
+pub const NAMESPACE: GroupKind<'static> = ("", "Namespace");
+pub const POD: GroupKind<'static> = ("", "Pod");
+pub const SECRET: GroupKind<'static> = ("", "Secret");
+pub const SERVICE: GroupKind<'static> = ("", "Service");
+pub const SERVICE_ACCOUNT: GroupKind<'static> = ("", "ServiceAccount");
+pub const STORAGE_CLASS: GroupKind<'static> = (STORAGE, "StorageClass");
+pub const VOLUME: GroupKind<'static> = ("", "PersistentVolume");
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':');
+
+/// Escapes a segment of a path, or a value in a query.
+pub fn escape(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// One version of a resource that can be listed and created.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Resource {
+    /// `apps/v1`, or `v1`.
+    pub api_version: String,
+    pub kind: String,
+    pub plural: String,
+    pub is_namespaced: bool,
+}
+
+impl Resource {
+    pub fn group_kind(&self) -> GroupKind<'_> {
+        (group_of(&self.api_version), &self.kind)
+    }
+
+    /// The path of the collection in a namespace, or in all of them if `namespace` is empty.
+    pub fn collection(&self, namespace: &str) -> String {
+        let root = if self.api_version.contains('/') { "apis" } else { "api" };
+        let (version, plural) = (&self.api_version, &self.plural);
+        match namespace {
+            "" => format!("/{root}/{version}/{plural}"),
+            _ => format!("/{root}/{version}/namespaces/{}/{plural}", escape(namespace)),
+        }
+    }
+}
+
+pub fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
+/// Identifies an object in both clusters.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    pub group: String,
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Key {
+    pub fn new((group, kind): GroupKind<'_>, namespace: &str, name: &str) -> Self {
+        let [group, kind, namespace, name] = [group, kind, namespace, name].map(str::to_owned);
+        Self { group, kind, namespace, name }
+    }
+
+    pub fn group_kind(&self) -> GroupKind<'_> {
+        (&self.group, &self.kind)
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.namespace.as_str() {
+            "" => write!(f, "{} {}", self.kind, self.name),
+            namespace => write!(f, "{} {namespace}/{}", self.kind, self.name),
+        }
+    }
+}
+
+/// An object as a cluster returned it. It has no `Debug`, because it can be a Secret.
+#[derive(Clone)]
+pub struct Object {
+    pub key: Key,
+    pub resource: Rc<Resource>,
+    pub json: Value,
+}
+
+impl Object {
+    /// `json` must be a JSON object. The items of a list lack `apiVersion` and `kind`.
+    pub fn new(resource: &Rc<Resource>, mut json: Value) -> Self {
+        json["apiVersion"] = resource.api_version.as_str().into();
+        json["kind"] = resource.kind.as_str().into();
+        let metadata = &json["metadata"];
+        let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+        let key = Key::new(resource.group_kind(), namespace, name);
+        Self { key, resource: resource.clone(), json }
+    }
+
+    pub fn kind(&self) -> GroupKind<'_> {
+        self.key.group_kind()
+    }
+
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.resource.collection(&self.key.namespace), escape(&self.key.name))
+    }
+
+    pub fn uid(&self) -> &str {
+        text(&self.json["metadata"]["uid"])
+    }
+
+    pub fn spec(&self) -> &Value {
+        &self.json["spec"]
+    }
+
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.json["metadata"]["labels"][name].as_str()
+    }
+
+    pub fn annotation(&self, name: &str) -> Option<&str> {
+        self.json["metadata"]["annotations"][name].as_str()
+    }
+
+    pub fn owners(&self) -> &[Value] {
+        items(&self.json["metadata"]["ownerReferences"])
+    }
+
+    /// Whether the kind belongs to an operator, and not to a group of Kubernetes.
+    pub fn is_custom(&self) -> bool {
+        self.key.group.contains('.') && !self.key.group.ends_with(".k8s.io")
+    }
+
+    /// The namespace and the name of the Helm release that the object belongs to or records.
+    pub fn helm_release(&self) -> Option<(&str, &str)> {
+        if self.is_helm_record() {
+            return Some((self.key.namespace.as_str(), self.label("name")?));
+        }
+        self.annotation("meta.helm.sh/release-namespace")
+            .zip(self.annotation("meta.helm.sh/release-name"))
+    }
+
+    /// Whether Helm stores a revision of a release in the object.
+    pub fn is_helm_record(&self) -> bool {
+        self.key.name.starts_with("sh.helm.release.v1.") && self.label("owner") == Some("helm")
+    }
+
+    /// The spec of a pod, or of a workload's pods.
+    pub fn pod_spec(&self) -> Option<&Value> {
+        match self.kind() {
+            POD => Some(self.spec()),
+            CRON_JOB => Some(&self.spec()["jobTemplate"]["spec"]["template"]["spec"]),
+            JOB
+            | ("", "ReplicationController")
+            | ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") => {
+                Some(&self.spec()["template"]["spec"])
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the object is a pod or a Job that has ended.
+    pub fn is_finished(&self) -> bool {
+        match self.kind() {
+            POD => matches!(text(&self.json["status"]["phase"]), "Succeeded" | "Failed"),
+            JOB => ["Complete", "Failed"].iter().any(|it| true_condition(&self.json, it).is_some()),
+            _ => false,
+        }
+    }
+
+    pub fn is_token_secret(&self) -> bool {
+        self.kind() == SECRET && self.json["type"] == "kubernetes.io/service-account-token"
+    }
+
+    /// Whether the object is a namespace's `default` ServiceAccount as its controller creates it.
+    pub fn is_plain_default_account(&self) -> bool {
+        let settings = [
+            &self.json["imagePullSecrets"],
+            &self.json["automountServiceAccountToken"],
+            &self.json["metadata"]["labels"],
+            &self.json["metadata"]["annotations"],
+        ];
+        self.kind() == SERVICE_ACCOUNT
+            && self.key.name == "default"
+            && settings.iter().all(|it| it.is_null())
+    }
+
+    /// The webhooks of a webhook configuration that are called when a pod is created.
+    pub fn pod_webhooks(&self) -> Vec<&Value> {
+        let has = |list: &Value, name: &str| {
+            items(list).iter().any(|it| [name, "*", "*/*"].contains(&text(it)))
+        };
+        let matches_pods = |rule: &Value| {
+            has(&rule["apiGroups"], "")
+                && has(&rule["resources"], "pods")
+                && has(&rule["operations"], "CREATE")
+        };
+        items(&self.json["webhooks"])
+            .iter()
+            .filter(|it| {
+                self.key.group == ADMISSION && items(&it["rules"]).iter().any(matches_pods)
+            })
+            .collect()
+    }
+}
+
+/// The init containers, sidecars and containers of a pod.
+pub fn containers(pod_spec: &Value) -> impl Iterator<Item = &Value> {
+    items(&pod_spec["containers"]).iter().chain(items(&pod_spec["initContainers"]))
+}
+
+/// The members of a JSON object; none for any other value.
+pub fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}

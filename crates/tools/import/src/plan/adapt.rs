@@ -1,0 +1,194 @@
+//! The changes that a copy needs in order to work in the target, or to do no harm there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use kontiki_apimachinery::volumes::LOCAL_PATH;
+use kontiki_client::json::{items, text};
+use serde_json::{Value, json};
+
+use crate::findings::{Findings, Topic};
+use crate::object::{
+    CLAIM, CRON_JOB, JOB, Key, NETWORKING, Object, SERVICE, STORAGE, STORAGE_CLASS, VOLUME,
+    containers,
+};
+use crate::portable::{portable, remove, remove_if_empty};
+use crate::target::Target;
+use crate::{Options, components};
+
+/// The `managedBy` of finished Jobs. No controller has this name, so none runs them.
+const FINISHED_JOB_MANAGER: &str = "kontiki.io/import";
+const DEFAULT_NODE_PORTS: RangeInclusive<u64> = 30_000..=32_767;
+const DEFAULT_CLASS_ANNOTATIONS: [&str; 3] = [
+    "ingressclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+    "storageclass.kubernetes.io/is-default-class",
+];
+
+pub struct Adapter<'a> {
+    imported: BTreeSet<&'a Key>,
+    /// The words of the imported workloads' arguments and variables, where a provisioner without a
+    /// CSIDriver has its name.
+    workload_settings: BTreeSet<&'a str>,
+    /// The Service of each node port in the target.
+    node_ports: BTreeMap<u64, &'a Key>,
+    target: &'a Target,
+    starts_jobs: bool,
+}
+
+impl<'a> Adapter<'a> {
+    pub fn new(objects: &[&'a Object], target: &'a Target, options: &Options) -> Self {
+        let mut node_ports = BTreeMap::new();
+        for service in target.all(SERVICE) {
+            let ports = items(&service.spec()["ports"]).iter().map(|it| &it["nodePort"]);
+            let ports = ports.chain([&service.spec()["healthCheckNodePort"]]);
+            node_ports.extend(ports.filter_map(Value::as_u64).map(|port| (port, &service.key)));
+        }
+        let mut workload_settings = BTreeSet::new();
+        for container in objects.iter().copied().filter_map(Object::pod_spec).flat_map(containers) {
+            let variables = items(&container["env"]).iter().map(|it| &it["value"]);
+            let settings = items(&container["args"]).iter().chain(variables);
+            workload_settings.extend(settings.flat_map(|it| text(it).split('=')));
+        }
+        Self {
+            imported: objects.iter().copied().map(|it| &it.key).collect(),
+            workload_settings,
+            node_ports,
+            target,
+            starts_jobs: options.start_jobs,
+        }
+    }
+
+    pub fn adapt(&self, object: &Object, findings: &mut Findings) -> Value {
+        let mut copy = portable(object);
+        match object.kind() {
+            SERVICE => self.release_taken_ports(&object.key, &mut copy, findings),
+            STORAGE_CLASS => self.adapt_storage_class(object, &mut copy, findings),
+            // The old cluster still uses the storage behind the volume.
+            VOLUME => copy["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into(),
+            CLAIM => {
+                let volume = text(&object.spec()["volumeName"]);
+                if self.imported.contains(&Key::new(VOLUME, "", volume)) {
+                    copy["spec"]["volumeName"] = volume.into();
+                    // Without a class, the claim would get the default one.
+                    copy["spec"]["storageClassName"] =
+                        text(&object.spec()["storageClassName"]).into();
+                }
+            }
+            JOB if object.is_finished() => copy["spec"]["managedBy"] = FINISHED_JOB_MANAGER.into(),
+            JOB | CRON_JOB if !self.starts_jobs && object.spec()["suspend"] != true => {
+                copy["spec"]["suspend"] = true.into();
+                findings.add(
+                    Topic::Job,
+                    &object.key,
+                    "The copy is suspended, so that it does not run in both clusters.",
+                    "When you switch over, import again with --start-jobs, or set spec.suspend to false.",
+                );
+            }
+            ("scheduling.k8s.io", "PriorityClass") => remove(&mut copy, "", &["globalDefault"]),
+            _ => {}
+        }
+        if matches!(object.kind(), STORAGE_CLASS | (NETWORKING, "IngressClass")) {
+            // The target keeps its default classes.
+            remove(&mut copy, "/metadata/annotations", &DEFAULT_CLASS_ANNOTATIONS);
+            remove_if_empty(&mut copy, "/metadata", "annotations");
+        }
+        copy
+    }
+
+    /// Clients know a Service's node ports, so it keeps those that are free.
+    fn release_taken_ports(&self, key: &Key, service: &mut Value, findings: &mut Findings) {
+        let mut release = |holder: &mut Value, field: &str| {
+            let Some(port) = holder[field].as_u64() else {
+                return;
+            };
+            let problem = match self.node_ports.get(&port) {
+                Some(user) if *user == key => return,
+                Some(user) => {
+                    remove(holder, "", &[field]);
+                    format!("The node port {port} belongs to the {user}, so the copy gets another.")
+                }
+                None if DEFAULT_NODE_PORTS.contains(&port) => return,
+                None => format!(
+                    "The copy gets another node port than {port}, unless node-port-first and node-port-last allow it."
+                ),
+            };
+            findings.add(
+                Topic::Service,
+                key,
+                &problem,
+                "`kubectl get service` shows the new port. Change it in clients and in the chart's values.",
+            );
+        };
+        release(&mut service["spec"], "healthCheckNodePort");
+        let ports = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
+        for port in ports.into_iter().flatten() {
+            release(port, "nodePort");
+        }
+    }
+
+    /// A class keeps its name, because `helm upgrade` cannot change the class of a claim. If its
+    /// provisioner will not run here, it creates local volumes.
+    fn adapt_storage_class(&self, class: &Object, copy: &mut Value, findings: &mut Findings) {
+        let provisioner = text(&class.json["provisioner"]);
+        let driver = Key::new((STORAGE, "CSIDriver"), "", provisioner);
+        let is_local = components::is_local_provisioner(provisioner);
+        let is_available = [LOCAL_PATH, "kubernetes.io/no-provisioner"].contains(&provisioner)
+            || self.imported.contains(&driver)
+            || self.target.objects.contains_key(&driver)
+            || self.workload_settings.contains(provisioner);
+        if is_available {
+            return;
+        }
+        if !is_local {
+            findings.add(
+                Topic::Volume,
+                &class.key,
+                &format!("The provisioner {provisioner} is not here, so the class creates directories on one node, without replication."),
+                "To use other storage, create a StorageClass of this name before you import.",
+            );
+        }
+        let mut local = json!({
+            "apiVersion": copy["apiVersion"],
+            "kind": copy["kind"],
+            "metadata": {"name": class.key.name},
+            "provisioner": LOCAL_PATH,
+            "reclaimPolicy": copy["reclaimPolicy"],
+            "volumeBindingMode": "WaitForFirstConsumer",
+        });
+        if class.helm_release().is_some() && !components::is_component(class) {
+            local["metadata"] = copy["metadata"].take();
+        }
+        *copy = local;
+    }
+}
+
+/// Whether the target will allocate a node port for a Service.
+pub fn needs_node_port(service: &Value) -> bool {
+    let spec = &service["spec"];
+    let lacks_health_check = spec["type"] == "LoadBalancer"
+        && spec["externalTrafficPolicy"] == "Local"
+        && spec["healthCheckNodePort"].is_null();
+    let lacks_port = items(&spec["ports"]).iter().any(|it| it["nodePort"].is_null());
+    lacks_health_check || (lacks_port && matches!(text(&spec["type"]), "NodePort" | "LoadBalancer"))
+}
+
+/// A finished Job's status as it is validated since Kubernetes 1.31: without pods, and with the
+/// condition that precedes the final one.
+pub fn finished_job_status(status: &Value) -> Value {
+    let mut conditions = items(&status["conditions"]).to_vec();
+    for (last, preceding) in [("Complete", "SuccessCriteriaMet"), ("Failed", "FailureTarget")] {
+        let find = |name: &str| {
+            conditions.iter().position(|it| it["type"] == name && it["status"] == "True")
+        };
+        if let (Some(index), None) = (find(last), find(preceding)) {
+            let mut condition = conditions[index].clone();
+            condition["type"] = preceding.into();
+            conditions.insert(index, condition);
+        }
+    }
+    let mut status = status.clone();
+    remove(&mut status, "", &["active", "ready", "terminating", "uncountedTerminatedPods"]);
+    status["conditions"] = conditions.into();
+    status
+}

@@ -1,0 +1,305 @@
+//! Chooses the objects to import: those of the chosen namespaces that no controller regenerates,
+//! and the cluster-scoped objects that these need.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use kontiki_client::json::{items, text};
+use serde_json::Value;
+
+use crate::object::{
+    ADMISSION, CLAIM, CRD, GroupKind, JOB, Key, NAMESPACE, Object, POD, RBAC, SERVICE,
+    SERVICE_ACCOUNT, STORAGE_CLASS, VOLUME, group_of, members,
+};
+use crate::portable::is_generated_token;
+use crate::{Options, components};
+
+/// Why an object is not imported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Skip {
+    /// It is part of the old cluster itself.
+    Component,
+    /// A controller creates it again.
+    Regenerated,
+    /// It is being deleted, is a pod that has ended, or is a volume whose claim is gone.
+    Ended,
+    /// It is a snapshot in the old cluster's storage system.
+    Snapshot,
+    /// It is in, or belongs to, a namespace that was not chosen.
+    OtherNamespace,
+    /// It is cluster-scoped, and no chosen object refers to it.
+    NotNeeded,
+}
+
+pub struct Selection<'a> {
+    pub namespaces: BTreeSet<&'a str>,
+    /// The old cluster's own namespaces, unless the user has named them.
+    pub component_namespaces: BTreeSet<&'a str>,
+    pub objects: Vec<&'a Object>,
+    pub skipped: Vec<(&'a Object, Skip)>,
+}
+
+impl<'a> Selection<'a> {
+    pub fn new(all: &'a [Object], options: &Options) -> Result<Self> {
+        let existing = all.iter().filter(|it| it.kind() == NAMESPACE);
+        let mut namespaces: BTreeSet<&str> =
+            existing.clone().map(|it| it.key.name.as_str()).collect();
+        for name in &options.excluded_namespaces {
+            ensure!(
+                namespaces.contains(name.as_str()),
+                "the old cluster has no namespace {name:?}"
+            );
+        }
+        let mut component_namespaces = components::namespaces(all);
+        component_namespaces.retain(|name| !options.namespaces.iter().any(|it| it == name));
+        for namespace in existing {
+            let name = &namespace.key.name;
+            let is_named = options.namespaces.is_empty() || options.namespaces.contains(name);
+            let is_excluded = options.excluded_namespaces.contains(name)
+                || component_namespaces.contains(name.as_str());
+            if !is_named || is_excluded || is_deleted(namespace) {
+                namespaces.remove(name.as_str());
+            }
+        }
+        let mut selection =
+            Self { namespaces, component_namespaces, objects: Vec::new(), skipped: Vec::new() };
+        let selecting_services: BTreeSet<&Key> = all
+            .iter()
+            .filter(|it| it.kind() == SERVICE && it.spec()["selector"].is_object())
+            .map(|it| &it.key)
+            .collect();
+        let mut candidates = Vec::new();
+        for object in all {
+            match selection.reason_to_skip(object, &selecting_services) {
+                Some(reason) => selection.skipped.push((object, reason)),
+                None if object.resource.is_namespaced || object.kind() == NAMESPACE => {
+                    selection.objects.push(object);
+                }
+                None => candidates.push(object),
+            }
+        }
+        selection.add_needed(candidates, options.all_cluster_objects);
+        Ok(selection)
+    }
+
+    fn reason_to_skip(&self, object: &Object, selecting_services: &BTreeSet<&Key>) -> Option<Skip> {
+        let key = &object.key;
+        let namespace = if object.kind() == NAMESPACE { &key.name } else { &key.namespace };
+        if self.component_namespaces.contains(namespace.as_str()) {
+            Some(Skip::Component)
+        } else if !namespace.is_empty() && !self.namespaces.contains(namespace.as_str()) {
+            Some(Skip::OtherNamespace)
+        } else if object.kind() != STORAGE_CLASS && components::is_component(object) {
+            // Claims keep the name of their class, so even the old cluster's own can be needed.
+            Some(Skip::Component)
+        } else if is_regenerated(object, selecting_services) {
+            Some(Skip::Regenerated)
+        } else if is_deleted(object) || has_ended(object) {
+            Some(Skip::Ended)
+        } else if key.group.ends_with("snapshot.storage.k8s.io") && !key.kind.ends_with("Class") {
+            Some(Skip::Snapshot)
+        } else {
+            None
+        }
+    }
+
+    /// Adds cluster-scoped objects until none is missing. Each round takes at least one candidate.
+    fn add_needed(&mut self, mut candidates: Vec<&'a Object>, takes_all: bool) {
+        let mut needs = Needs::default();
+        let mut added = self.objects.clone();
+        loop {
+            for object in added {
+                needs.add(object);
+            }
+            (added, candidates) = candidates.into_iter().partition::<Vec<_>, _>(|object| {
+                let homes = home_namespaces(object);
+                homes.iter().any(|it| self.namespaces.contains(it))
+                    || needs.refers_to(object)
+                    || (homes.is_empty() && needs.completes(object))
+                    || (takes_all && self.reason_to_leave(object) == Skip::NotNeeded)
+            });
+            if added.is_empty() {
+                break;
+            }
+            self.objects.extend(added.iter().copied());
+        }
+        for object in candidates {
+            let reason = self.reason_to_leave(object);
+            self.skipped.push((object, reason));
+        }
+    }
+
+    /// The reason to skip a cluster-scoped object that nothing needs.
+    fn reason_to_leave(&self, object: &Object) -> Skip {
+        let homes = home_namespaces(object);
+        let is_of_components = |namespace: &str| self.component_namespaces.contains(namespace);
+        // The manifests of an add-on label its cluster-scoped objects with its name.
+        let application = object.label("app.kubernetes.io/name");
+        if components::is_local_provisioner(text(&object.json["provisioner"]))
+            || components::is_component(object)
+            || homes.iter().copied().chain(application).any(is_of_components)
+        {
+            Skip::Component
+        } else if homes.is_empty() {
+            Skip::NotNeeded
+        } else {
+            Skip::OtherNamespace
+        }
+    }
+}
+
+fn is_deleted(object: &Object) -> bool {
+    object.json["metadata"]["deletionTimestamp"].is_string()
+}
+
+/// The copy of a released volume would be bound by a new claim with the name of its old one.
+fn has_ended(object: &Object) -> bool {
+    match object.kind() {
+        POD => object.is_finished(),
+        VOLUME => matches!(text(&object.json["status"]["phase"]), "Released" | "Failed"),
+        _ => false,
+    }
+}
+
+fn is_regenerated(object: &Object, selecting_services: &BTreeSet<&Key>) -> bool {
+    let Key { namespace, name, .. } = &object.key;
+    let has_owner = |kind: GroupKind<'_>| {
+        object
+            .owners()
+            .iter()
+            .any(|it| (group_of(text(&it["apiVersion"])), text(&it["kind"])) == kind)
+    };
+    let is_regenerated_kind = match object.kind() {
+        POD => object.owners().iter().any(|it| it["controller"] == true),
+        JOB => has_owner(("batch", "CronJob")) && !object.is_finished(),
+        VOLUME => object.annotation("pv.kubernetes.io/provisioned-by").is_some(),
+        SERVICE_ACCOUNT => object.is_plain_default_account(),
+        ("", "ConfigMap") => name == "kube-root-ca.crt",
+        ("", "Endpoints") => selecting_services.contains(&Key::new(SERVICE, namespace, name)),
+        ("", "Secret") => {
+            let account = object.annotation("kubernetes.io/service-account.name");
+            object.is_token_secret() && account.is_some_and(|it| is_generated_token(name, it))
+        }
+        ("apps", "ReplicaSet") => has_owner(("apps", "Deployment")),
+        ("coordination.k8s.io", "Lease") => object.helm_release().is_none(),
+        ("discovery.k8s.io", "EndpointSlice") => object
+            .label("endpointslice.kubernetes.io/managed-by")
+            .is_some_and(|it| it.ends_with(".k8s.io")),
+        _ => false,
+    };
+    // A StatefulSet's retention policy can make a pod the owner of a claim that outlives it, but
+    // only a pod's ephemeral volume is controlled by a pod and named after it.
+    let is_ephemeral = |owner: &Value| {
+        owner["controller"] == true && name.starts_with(&format!("{}-", text(&owner["name"])))
+    };
+    let belongs_to_pod =
+        has_owner(POD) && (object.kind() != CLAIM || object.owners().iter().any(is_ephemeral));
+    is_regenerated_kind || belongs_to_pod || has_owner(("", "Node"))
+}
+
+/// The namespaces of the Helm release, the Services, the ServiceAccounts and the claim that a
+/// cluster-scoped object refers to.
+fn home_namespaces(object: &Object) -> Vec<&str> {
+    let (json, spec) = (&object.json, object.spec());
+    let mut homes = Vec::from_iter(object.helm_release().map(|(namespace, _)| namespace));
+    if object.is_custom() {
+        return homes;
+    }
+    let services = items(&json["webhooks"]).iter().map(|it| &it["clientConfig"]["service"]);
+    let conversion = &spec["conversion"]["webhook"]["clientConfig"]["service"];
+    let references = services.chain([conversion, &spec["service"], &spec["claimRef"]]);
+    homes.extend(references.filter_map(|it| it["namespace"].as_str()));
+    homes.extend(items(&json["subjects"]).iter().filter_map(|subject| {
+        let group = text(&subject["name"]).strip_prefix("system:serviceaccounts:");
+        group.or(subject["namespace"].as_str())
+    }));
+    homes
+}
+
+/// What the chosen objects refer to.
+#[derive(Default)]
+struct Needs<'a> {
+    /// The kinds and names of cluster-scoped objects.
+    names: BTreeSet<(&'a str, &'a str)>,
+    kinds: BTreeSet<GroupKind<'a>>,
+    /// The API groups in the rules of roles. An operator does not start without their CRDs, and
+    /// Helm does not mark the CRDs of a chart's `crds` folder.
+    permitted_groups: BTreeSet<&'a str>,
+    defined_kinds: BTreeSet<GroupKind<'a>>,
+    aggregation_selectors: Vec<&'a Value>,
+    uids: BTreeSet<&'a str>,
+    owner_uids: BTreeSet<&'a str>,
+}
+
+impl<'a> Needs<'a> {
+    fn add(&mut self, object: &'a Object) {
+        let (json, spec) = (&object.json, object.spec());
+        self.kinds.insert(object.kind());
+        self.uids.insert(object.uid());
+        self.owner_uids.extend(object.owners().iter().map(|it| text(&it["uid"])));
+        if let Some(pod) = object.pod_spec() {
+            self.names.insert(("PriorityClass", text(&pod["priorityClassName"])));
+            self.names.insert(("RuntimeClass", text(&pod["runtimeClassName"])));
+            let ephemeral =
+                items(&pod["volumes"]).iter().map(|it| &it["ephemeral"]["volumeClaimTemplate"]);
+            for claim in items(&spec["volumeClaimTemplates"]).iter().chain(ephemeral) {
+                self.names.insert(("StorageClass", text(&claim["spec"]["storageClassName"])));
+            }
+        }
+        match object.kind() {
+            CLAIM => {
+                self.names.insert(("StorageClass", text(&spec["storageClassName"])));
+            }
+            CRD => {
+                self.defined_kinds.insert(defined_kind(object));
+            }
+            (RBAC, _) => {
+                self.names.insert((text(&json["roleRef"]["kind"]), text(&json["roleRef"]["name"])));
+                self.permitted_groups.extend(permitted_groups(object));
+                self.aggregation_selectors
+                    .extend(items(&json["aggregationRule"]["clusterRoleSelectors"]));
+            }
+            (ADMISSION, kind) => {
+                if let Some(policy_kind) = kind.strip_suffix("Binding") {
+                    self.names.insert((policy_kind, text(&spec["policyName"])));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether a chosen object does not work without `object`.
+    fn refers_to(&self, object: &'a Object) -> bool {
+        let defined = defined_kind(object);
+        self.owner_uids.contains(object.uid())
+            || self.names.contains(&(object.key.kind.as_str(), object.key.name.as_str()))
+            || (object.kind() == CRD
+                && (self.kinds.contains(&defined) || self.permitted_groups.contains(defined.0)))
+            || self.aggregation_selectors.iter().any(|selector| {
+                let mut labels = members(&selector["matchLabels"]).peekable();
+                object.kind() == (RBAC, "ClusterRole")
+                    && labels.peek().is_some()
+                    && labels.all(|(name, value)| object.label(name) == value.as_str())
+            })
+    }
+
+    /// Whether `object` is owned by a chosen object, is of a chosen CRD's kind, or extends the
+    /// built-in roles by such a kind.
+    fn completes(&self, object: &'a Object) -> bool {
+        let is_aggregated = members(&object.json["metadata"]["labels"])
+            .any(|(name, _)| name.starts_with("rbac.authorization.k8s.io/aggregate-to-"));
+        let is_defined = |group: &str| self.defined_kinds.iter().any(|it| it.0 == group);
+        object.owners().iter().any(|it| self.uids.contains(text(&it["uid"])))
+            || (object.is_custom() && self.defined_kinds.contains(&object.kind()))
+            || (is_aggregated && permitted_groups(object).any(is_defined))
+    }
+}
+
+/// The kind that a CRD defines.
+pub fn defined_kind(definition: &Object) -> GroupKind<'_> {
+    (text(&definition.spec()["group"]), text(&definition.spec()["names"]["kind"]))
+}
+
+fn permitted_groups(role: &Object) -> impl Iterator<Item = &str> {
+    items(&role.json["rules"]).iter().flat_map(|rule| items(&rule["apiGroups"])).map(text)
+}

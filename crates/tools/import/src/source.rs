@@ -1,0 +1,200 @@
+//! The cluster that is copied. [`Source`] hides its client and has no method that writes, so the
+//! rest of the crate cannot change that cluster through it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use anyhow::{Context as _, Result, ensure};
+use futures::{StreamExt as _, stream};
+use kontiki_base::status::Reason;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::error::reason_of;
+use kontiki_client::json::{items, text};
+
+use crate::api::{Api, CONCURRENT_READS, MAX_OBJECTS};
+use crate::data::Directory;
+use crate::data::exec::Process;
+use crate::object::{CRD, GroupKind, NAMESPACE, Object, Resource, STORAGE, escape};
+
+pub struct Source {
+    api: Api,
+}
+
+#[derive(Default)]
+pub struct Inventory {
+    pub objects: Vec<Object>,
+    /// The resources that could not be listed, each with the error.
+    pub unreadable: Vec<(String, String)>,
+    /// The API versions that aggregated API servers provide. Their objects are not read.
+    pub aggregated: BTreeSet<String>,
+}
+
+impl Source {
+    pub fn new(config: &ClientConfig) -> Result<Self> {
+        Ok(Self { api: Api::connect(config)? })
+    }
+
+    /// Reads the cluster-scoped objects and those of `namespaces`, or of all namespaces if there
+    /// are none. `served` are the resources of the target.
+    pub async fn read(&self, namespaces: &[String], served: &[Rc<Resource>]) -> Result<Inventory> {
+        let namespaces: BTreeSet<&str> = namespaces.iter().map(String::as_str).collect();
+        let mut inventory =
+            Inventory { aggregated: self.aggregated().await?, ..Inventory::default() };
+        let discovery = self.api.discover(|it| !inventory.aggregated.contains(it)).await?;
+        for (version, error) in discovery.failures {
+            inventory.unreadable.push((version, format!("{error:#}")));
+        }
+        if let Some(resource) = discovery.resources.iter().find(|it| it.group_kind() == CRD) {
+            inventory.add(resource, self.api.list(resource, "").await)?;
+        }
+        let resources = choose_versions(&discovery.resources, &inventory.objects, served);
+        let mut lists: Vec<(&Rc<Resource>, &str)> = Vec::new();
+        for resource in resources.iter().filter(|it| is_read(it.group_kind())) {
+            if resource.group_kind() == NAMESPACE {
+                inventory.objects.extend(self.namespaces(resource, &namespaces).await?);
+            } else if resource.is_namespaced && !namespaces.is_empty() {
+                lists.extend(namespaces.iter().map(|namespace| (resource, *namespace)));
+            } else {
+                lists.push((resource, ""));
+            }
+        }
+        let mut results = stream::iter(lists)
+            .map(|(resource, namespace)| async move {
+                (resource, self.api.list(resource, namespace).await)
+            })
+            .buffered(CONCURRENT_READS);
+        while let Some((resource, result)) = results.next().await {
+            inventory.add(resource, result)?;
+        }
+        Ok(inventory)
+    }
+
+    /// Starts the one command that an import runs in the source: a `tar` that prints a directory.
+    pub async fn archive(&self, namespace: &str, directory: &Directory) -> Result<Process> {
+        let Directory { pod, container, path, excluded, .. } = directory;
+        let exclusions = Vec::from_iter(excluded.iter().map(|it| format!("--exclude=./{it}")));
+        let mut command = vec!["tar", "-c", "-f", "-", "-C", path.as_str()];
+        command.extend(exclusions.iter().map(String::as_str));
+        command.push(".");
+        Process::start(&self.api, namespace, pod, container, &command, false).await
+    }
+
+    /// A user who may read only some namespaces cannot list them all.
+    async fn namespaces(
+        &self,
+        resource: &Rc<Resource>,
+        names: &BTreeSet<&str>,
+    ) -> Result<Vec<Object>> {
+        if names.is_empty() {
+            let all = self.api.list(resource, "").await;
+            return all.context("cannot list its namespaces; name them with --namespace");
+        }
+        let mut found = Vec::new();
+        for name in names {
+            let json = self.api.get(&format!("/api/v1/namespaces/{}", escape(name))).await?;
+            let json = json.filter(|it| it["metadata"]["uid"].is_string());
+            let json = json.with_context(|| format!("it has no namespace {name:?}"))?;
+            found.push(Object::new(resource, json));
+        }
+        Ok(found)
+    }
+
+    async fn aggregated(&self) -> Result<BTreeSet<String>> {
+        let path = "/apis/apiregistration.k8s.io/v1/apiservices";
+        let response = self.api.send("GET", path, None).await?;
+        if matches!(response.code, 403 | 404) {
+            return Ok(BTreeSet::new());
+        }
+        let list = response.json()?;
+        let versions = items(&list["items"])
+            .iter()
+            .map(|it| &it["spec"])
+            .filter(|spec| spec["service"].is_object())
+            .map(|spec| format!("{}/{}", text(&spec["group"]), text(&spec["version"])));
+        Ok(versions.collect())
+    }
+}
+
+impl Inventory {
+    /// A resource that the user may not list is reported. Any other error ends the import, because
+    /// workloads must not start without objects that merely could not be read this time.
+    fn add(&mut self, resource: &Resource, listed: Result<Vec<Object>>) -> Result<()> {
+        match listed {
+            Ok(objects) => self.objects.extend(objects),
+            Err(error) if reason_of(&error) == Reason::Forbidden => {
+                self.unreadable.push((resource.plural.clone(), "listing is forbidden".to_owned()));
+            }
+            Err(error) => return Err(error.context(format!("cannot list {}", resource.plural))),
+        }
+        ensure!(
+            self.objects.len() <= MAX_OBJECTS,
+            "it has more than {MAX_OBJECTS} objects; import fewer namespaces at once"
+        );
+        Ok(())
+    }
+}
+
+/// CRDs are read before the rest. The other kinds here describe the old cluster's machines or its
+/// past.
+fn is_read(kind: GroupKind<'_>) -> bool {
+    !matches!(
+        kind,
+        CRD | ("", "Event" | "Node")
+            | ("apps", "ControllerRevision")
+            | ("certificates.k8s.io", "CertificateSigningRequest" | "PodCertificateRequest")
+            | ("networking.k8s.io", "IPAddress" | "ServiceCIDR")
+            | ("resource.k8s.io", "ResourceSlice")
+            | (STORAGE, "CSINode" | "CSIStorageCapacity" | "VolumeAttachment")
+            | ("events.k8s.io" | "internal.apiserver.k8s.io" | "storagemigration.k8s.io", _)
+    )
+}
+
+/// One version of each resource: one that the target serves, and if possible the version in which
+/// a custom resource is stored. Writing that version needs no conversion webhook, whose pods do not
+/// run yet.
+fn choose_versions(
+    available: &[Rc<Resource>],
+    definitions: &[Object],
+    served: &[Rc<Resource>],
+) -> Vec<Rc<Resource>> {
+    let mut stored = BTreeSet::new();
+    for spec in definitions.iter().map(Object::spec) {
+        for version in items(&spec["versions"]).iter().filter(|it| it["storage"] == true) {
+            let api_version = format!("{}/{}", text(&spec["group"]), text(&version["name"]));
+            stored.insert((api_version, text(&spec["names"]["kind"]).to_owned()));
+        }
+    }
+    let rank = |it: &Rc<Resource>| {
+        (served.contains(it), stored.contains(&(it.api_version.clone(), it.kind.clone())))
+    };
+    let mut chosen: BTreeMap<GroupKind<'_>, &Rc<Resource>> = BTreeMap::new();
+    for resource in available {
+        let best = chosen.entry(resource.group_kind()).or_insert(resource);
+        if rank(resource) > rank(best) {
+            *best = resource;
+        }
+    }
+    chosen.into_values().cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::{object, resource};
+
+    #[test]
+    fn custom_resources_are_read_in_a_version_that_needs_no_conversion() {
+        let available = [resource("db.io/v2", "Db"), resource("db.io/v1", "Db")];
+        let definition = object(
+            "apiextensions.k8s.io/v1 CustomResourceDefinition dbs.db.io",
+            json!({"spec": {"group": "db.io", "names": {"kind": "Db"},
+                "versions": [{"name": "v2"}, {"name": "v1", "storage": true}]}}),
+        );
+        let definitions = [definition];
+        assert_eq!(choose_versions(&available, &[], &[]), &available[..1]);
+        assert_eq!(choose_versions(&available, &definitions, &[]), &available[1..]);
+        assert_eq!(choose_versions(&available, &definitions, &available[..1]), &available[..1]);
+    }
+}
