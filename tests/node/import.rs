@@ -10,7 +10,7 @@ use serde_json::json;
 /// BusyBox with its tools on the `PATH`, as in the default image of helper pods.
 const IMAGE: &str = "kontiki-test-import:v1";
 const FILL: &str = "mkdir -p tables; head -c 3000000 /dev/urandom >tables/rows; echo x >.hidden
-    ln -s tables/rows link; chown -R 999:998 . ; chmod 640 tables/rows; chmod 2750 tables; chmod 700 .";
+    chown -R 999:998 . ; ln -s tables/rows link; chmod 640 tables/rows; chmod 2750 tables; chmod 700 .";
 const DESCRIBE: &str =
     "find . | sort | xargs stat -c '%N %u:%g %a'; md5sum .hidden tables/rows | sort";
 

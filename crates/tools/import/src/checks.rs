@@ -392,7 +392,7 @@ fn check_service(service: &Object, findings: &mut Findings) {
             Topic::Service,
             key,
             &problem,
-            "See docs/load-balancing.md for addresses here.",
+            "A requested address must be in this cluster's address-pool. Remove other settings.",
         );
     }
 }

@@ -5,10 +5,11 @@ pub mod exec;
 mod helper;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_client::json::{items, text};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::helper::{HELPER_LABEL, HelperPod};
 use crate::Options;
@@ -171,7 +172,7 @@ fn users_of_claims(objects: &[Object]) -> BTreeMap<Key, Vec<&Object>> {
     users
 }
 
-fn mounted_claims(pod_spec: &serde_json::Value) -> impl Iterator<Item = &str> {
+fn mounted_claims(pod_spec: &Value) -> impl Iterator<Item = &str> {
     items(&pod_spec["volumes"])
         .iter()
         .filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str())
@@ -187,7 +188,7 @@ fn choose_reader(claim: &str, users: &[&Object], allows_helpers: bool) -> Reader
     found.sort_by(|a, b| a.sub_path.cmp(&b.sub_path));
     let mut chosen: Vec<Directory> = Vec::new();
     for directory in found {
-        let path = std::path::Path::new(&directory.sub_path);
+        let path = Path::new(&directory.sub_path);
         if !chosen.iter().any(|it| path.starts_with(&it.sub_path)) {
             chosen.push(directory);
         }
@@ -220,9 +221,14 @@ fn directories(claim: &str, pod: &Object) -> Vec<Directory> {
             }
             let path = text(&mount["mountPath"]);
             let prefix = format!("{}/", path.trim_end_matches('/'));
-            let nested =
-                mounts.iter().filter_map(|it| text(&it["mountPath"]).strip_prefix(&prefix));
-            let excluded = nested.map(|it| it.trim_end_matches('/')).filter(|it| !it.is_empty());
+            let sub_path = Path::new(text(&mount["subPath"]));
+            let excluded = mounts.iter().filter_map(|nested| {
+                let below = text(&nested["mountPath"]).strip_prefix(&prefix)?.trim_end_matches('/');
+                // A part of the claim that is mounted over itself hides nothing.
+                let is_in_place = volumes.contains(&text(&nested["name"]))
+                    && sub_path.join(below) == Path::new(text(&nested["subPath"]));
+                (!below.is_empty() && !is_in_place).then_some(below)
+            });
             found.push(Directory {
                 pod: pod.key.name.clone(),
                 container: text(&container["name"]).to_owned(),
@@ -297,7 +303,7 @@ impl Copier<'_> {
     async fn require_unused(&self, claims: &[&Key]) -> Result<()> {
         let namespace = &claims[0].namespace;
         let mut user = None;
-        let visit = |pod: &serde_json::Value| {
+        let visit = |pod: &Value| {
             let is_helper = pod["metadata"]["labels"][HELPER_LABEL].is_string();
             let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
             if !is_helper
@@ -363,13 +369,13 @@ impl Copier<'_> {
         for directory in directories {
             let failed = || {
                 format!(
-                    "cannot read {} in the old cluster's pod {}; if it has no tar or cannot read all files, add --source-helper-pods",
+                    "cannot read {} in the old cluster's pod {}; if it lacks sh or tar, or cannot read all files, add --source-helper-pods",
                     directory.path, directory.pod
                 )
             };
             let archive =
                 self.source.archive(&claim.namespace, directory).await.with_context(failed)?;
-            let extractor = writer.extract(index, &directory.sub_path).await?;
+            let extractor = writer.extract(index, directory).await?;
             let (read, written) = exec::pipe(archive, extractor).await;
             let read = read.map(|result| result.with_context(failed)).transpose()?;
             written.context("cannot write the files")?;

@@ -16,6 +16,13 @@ use crate::data::Directory;
 use crate::data::exec::Process;
 use crate::object::{CRD, GroupKind, NAMESPACE, Object, Resource, STORAGE, escape};
 
+/// Prints the directory `$1` as an archive. The other arguments are options that exclude paths,
+/// which some builds of BusyBox lack.
+const ARCHIVE: &str = r#"cd "$1" || exit
+shift
+tar -c -f - "$@" /dev/null >/dev/null 2>&1 || set --
+exec tar -c -f - "$@" ."#;
+
 pub struct Source {
     api: Api,
 }
@@ -73,9 +80,8 @@ impl Source {
     pub async fn archive(&self, namespace: &str, directory: &Directory) -> Result<Process> {
         let Directory { pod, container, path, excluded, .. } = directory;
         let exclusions = Vec::from_iter(excluded.iter().map(|it| format!("--exclude=./{it}")));
-        let mut command = vec!["tar", "-c", "-f", "-", "-C", path.as_str()];
+        let mut command = vec!["sh", "-c", ARCHIVE, "sh", path.as_str()];
         command.extend(exclusions.iter().map(String::as_str));
-        command.push(".");
         Process::start(&self.api, namespace, pod, container, &command, false).await
     }
 

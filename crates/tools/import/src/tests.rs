@@ -326,7 +326,7 @@ fn files_are_read_where_they_are_mounted_and_a_claim_without_a_reader_stops_the_
             "containers": [
                 {"name": "crashed", "volumeMounts": [{"name": "data", "mountPath": "/all"}]},
                 {"name": "db", "volumeMounts": [
-                    {"name": "data", "mountPath": "/wal", "subPath": "pg/wal"},
+                    {"name": "data", "mountPath": "/db/wal", "subPath": "pg/wal"},
                     {"name": "data", "mountPath": "/db/", "subPath": "pg"},
                     {"name": "settings", "mountPath": "/db/conf"}]}]},
         "status": {"phase": "Running", "containerStatuses": [{"name": "db", "state": {"running": {}}}]},

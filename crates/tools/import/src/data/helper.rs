@@ -41,11 +41,15 @@ mkdir .kontiki-import
 chown "$(stat -c %u:%g .)" .kontiki-import
 chmod "$(stat -c %a .)" .kontiki-import
 echo empty"#;
-/// Extracts an archive into the path `$2` of the copy. tar can end before its input does.
+/// Extracts an archive into the path `$2` of the copy, and removes the paths in the other arguments
+/// from it, in case the source could not exclude them. tar can end before its input does.
 const EXTRACT: &str = r#"set -e
 mkdir -p "$1/.kontiki-import/$2"
-tar -x -p --numeric-owner -f - -C "$1/.kontiki-import/$2"
-cat >/dev/null"#;
+cd "$1/.kontiki-import/$2"
+shift 2
+tar -x -p --numeric-owner -f -
+cat >/dev/null
+for path; do rm -rf "./$path"; done"#;
 /// Moves the copy into place, and gives the volume's root the owner and mode of the original's.
 const COMMIT: &str = r#"set -e
 cd "$1"
@@ -113,15 +117,17 @@ impl<'a> HelperPod<'a> {
 
     /// Returns whether the claim still needs the files.
     pub async fn prepare(&self, claim: usize) -> Result<bool> {
-        self.run(PREPARE, claim, None).await?.wait().await
+        self.run(PREPARE, claim, &[]).await?.wait().await
     }
 
-    pub async fn extract(&self, claim: usize, sub_path: &str) -> Result<Process> {
-        self.run(EXTRACT, claim, Some(sub_path)).await
+    pub async fn extract(&self, claim: usize, directory: &Directory) -> Result<Process> {
+        let mut arguments = vec![directory.sub_path.as_str()];
+        arguments.extend(directory.excluded.iter().map(String::as_str));
+        self.run(EXTRACT, claim, &arguments).await
     }
 
     pub async fn commit(&self, claim: usize) -> Result<()> {
-        self.run(COMMIT, claim, None).await?.wait().await.map(drop)
+        self.run(COMMIT, claim, &[]).await?.wait().await.map(drop)
     }
 
     /// Deletes the pod. A failure is only a warning, because the files are not affected.
@@ -134,17 +140,17 @@ impl<'a> HelperPod<'a> {
         }
     }
 
-    async fn run(&self, script: &str, claim: usize, input_path: Option<&str>) -> Result<Process> {
+    async fn run(&self, script: &str, claim: usize, arguments: &[&str]) -> Result<Process> {
         let volume = mount_path(claim);
         let mut command = vec!["sh", "-c", script, "sh", volume.as_str()];
-        command.extend(input_path);
+        command.extend_from_slice(arguments);
         Process::start(
             self.api,
             &self.namespace,
             &self.name,
             CONTAINER,
             &command,
-            input_path.is_some(),
+            script == EXTRACT,
         )
         .await
     }
