@@ -1,24 +1,43 @@
-# Kubernetes' own programs, for comparisons: the kubelet and kube-proxy, and kube-apiserver with three members of etcd on loopback.
+# Kubernetes' own programs, for comparisons: the kubelet and kube-proxy, Helm, and kube-apiserver with three members of etcd on loopback.
 # PEER_BIN names the folder with the last two. Sourced after env.sh, not run.
 # shellcheck shell=bash
 
 # Below the NodePorts, and below the ports that the kernel gives to outgoing connections.
 KUBERNETES_PORT=26443 ETCD_CLIENT_PORTS=(26451 26452 26453) ETCD_PEER_PORTS=(26461 26462 26463)
+KUBERNETES_VERSION=1.34.3
 kubernetes_pids=()
 
 # Sets KONTIKI_KUBERNETES to a folder with conda-forge's kubelet and kube-proxy, unless it already names one.
 need_kubernetes_node() {
     [ -z "${KONTIKI_KUBERNETES:-}" ] || return 0
-    local version=1.34.3 folder
-    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/kubernetes-node-$version
+    need_conda_packages KONTIKI_KUBERNETES "kubernetes-node=$KUBERNETES_VERSION"
+    export KONTIKI_KUBERNETES
+}
+
+# Sets PEER_BIN to a folder with kube-apiserver, kube-controller-manager and etcd, unless it already names one.
+need_kubernetes_server() {
+    [ ! -x "${PEER_BIN:-}/kube-controller-manager" ] || return 0
+    need_conda_packages PEER_BIN "kubernetes-server=$KUBERNETES_VERSION" etcd=3.4.16
+}
+
+# Sets HELM3_BIN and HELM4_BIN to folders with those versions of Helm, unless they already name some.
+need_helm() {
+    [ -n "${HELM3_BIN:-}" ] || need_conda_packages HELM3_BIN kubernetes-helm=3.19.0
+    [ -n "${HELM4_BIN:-}" ] || need_conda_packages HELM4_BIN kubernetes-helm=4.2.0
+}
+
+# Installs packages of conda-forge once, and sets a variable to the folder of their programs: VARIABLE NAME=VERSION...
+need_conda_packages() {
+    local variable=$1 folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/${2/=/-}
+    shift
     if [ ! -e "$folder/complete" ]; then
-        command -v micromamba >/dev/null || die "install micromamba, or set KONTIKI_KUBERNETES to a folder with kubelet and kube-proxy"
-        say "installing Kubernetes' node programs $version"
+        command -v micromamba >/dev/null || die "install micromamba, or set $variable to a folder with the programs of $*"
+        say "installing $*"
         rm -rf "$folder"
-        micromamba create -q -y -p "$folder" -c conda-forge --no-deps "kubernetes-node=$version"
+        micromamba create -q -y -p "$folder" -c conda-forge --no-deps "$@"
         touch "$folder/complete"
     fi
-    export KONTIKI_KUBERNETES=$folder/bin
+    printf -v "$variable" %s "$folder/bin"
 }
 
 # Keeps the data and logs in a folder, and writes the file `kubeconfig` there.
@@ -60,6 +79,14 @@ END
     done
     "$PEER_BIN/kube-apiserver" --version
     "$PEER_BIN/etcd" --version
+}
+
+# Adds Kubernetes' controllers to the cluster in a folder of start_kubernetes.
+start_kubernetes_controllers() {
+    "$PEER_BIN/kube-controller-manager" --kubeconfig "$1/kubeconfig" --leader-elect=false --secure-port 0 \
+        --root-ca-file "$1/apiserver.crt" --service-account-private-key-file "$1/accounts.key" \
+        --kube-api-qps 200 >"$1/kube-controller-manager.log" 2>&1 &
+    kubernetes_pids+=($!)
 }
 
 # Their data is not kept, so the processes need no orderly shutdown.
