@@ -21,6 +21,7 @@ mod docker_differences;
 mod dual_stack;
 mod explain;
 mod host_address;
+mod import;
 mod ingress;
 mod install;
 mod isolated;

@@ -123,6 +123,11 @@ enum Command {
     Encryption(encryption::Args),
     /// Copy images to nodes without a registry
     Image(image::Args),
+    /// Copy the applications of another cluster into this one
+    ///
+    /// Shows what it would create and what will not work here, and asks. It only reads the other
+    /// cluster, and can be run again.
+    Import(kontiki_import::Args),
     /// List, back up, restore and move local volumes
     Volume(kontiki_volume::Args),
     /// Show, renew and revoke certificates, and rotate the certificate authorities
@@ -189,6 +194,7 @@ impl Cli {
             }
             Command::Encryption(args) => block_on(encryption::run(args)),
             Command::Image(args) => block_on(image::run(args)),
+            Command::Import(args) => block_on(kontiki_import::run(args)),
             Command::Volume(args) => block_on(kontiki_volume::run(args)),
             Command::Certificates(args) => block_on(certificates::run(args)),
             Command::Debug(args) => block_on(debug::run(args)),

@@ -25,7 +25,10 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Look around", &["status", "dashboard", "doctor", "explain"]),
     (
         "Applications",
-        &["plan", "apply", "compose", "image", "volume", "history", "diff", "undo", "sample"],
+        &[
+            "plan", "apply", "compose", "import", "image", "volume", "history", "diff", "undo",
+            "sample",
+        ],
     ),
     (
         "A cluster on servers",
@@ -76,6 +79,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("status --context kontiki -o yaml", "the local cluster, as a document"),
     ("doctor", "check this machine and the current cluster"),
     ("doctor --strict -o json", "for scripts: fail on warnings too"),
+    ("import --from-context minikube --dry-run", "what would be copied, and what will not work"),
+    ("import --from-context minikube -n shop --copy-data", "one namespace, with its files"),
     ("volume list", "the local volumes of all nodes"),
     ("volume adopt pvc-1234 --node n1 --claim shop/db", "use a directory whose volume is gone"),
     ("volume backups shop/db", "the backups of a claim"),

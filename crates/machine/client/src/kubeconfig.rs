@@ -58,6 +58,12 @@ impl KubeconfigArgs {
         }
     }
 
+    /// The flags for a second cluster: `context` in the file `path`, or else in the same files.
+    pub fn with_context_of(&self, path: Option<PathBuf>, context: Option<String>) -> Self {
+        let kubeconfig = path.or_else(|| self.kubeconfig.clone());
+        Self { kubeconfig, context, selection: Arc::default() }
+    }
+
     /// The files that the command reads; none if it has no cluster.
     pub fn files(&self) -> Vec<PathBuf> {
         self.selection().map(|it| it.files.clone()).unwrap_or_default()

@@ -2,7 +2,7 @@
 //! `v5.channel.k8s.io`.
 
 mod terminal;
-mod websocket;
+pub mod websocket;
 
 use std::io::{self, Read as _, Write as _};
 
