@@ -1,6 +1,6 @@
 // Starts the page: logs in, and draws the view that the address names.
 
-import { session, startSession } from './client/session.js';
+import { clusterName, session, startSession } from './client/session.js';
 import { render } from './lib/dom.js';
 import { sweep } from './lib/pool.js';
 import { startDrawing } from './lib/redraw.js';
@@ -13,6 +13,8 @@ import { empty, loading } from './ui/parts.js';
 import { focusTitle, shell } from './ui/shell.js';
 import { onShortcut } from './ui/shortcuts.js';
 import { applyTheme } from './ui/theme.js';
+import { isDraining } from './views/drain.js';
+import { hasUnsavedEdits } from './views/yaml.js';
 
 /**
  * The path that was drawn last.
@@ -34,7 +36,7 @@ function draw() {
   const page = session.user && currentPage();
   render(document.body, page ? shell(page) : [loginPage()]);
   sweep();
-  const title = page ? `${page.title} · Kontiki` : 'Kontiki';
+  const title = page ? `${page.title} · ${clusterName()} · Kontiki` : 'Kontiki';
   if (document.title !== title) document.title = title;
 
   const path = route.path.join('/');
@@ -51,6 +53,7 @@ addEventListener('hashchange', () => {
   readRoute();
 });
 addEventListener('keydown', (event) => session.user && onShortcut(event));
+addEventListener('beforeunload', (event) => (isDraining() || hasUnsavedEdits()) && event.preventDefault());
 applyTheme();
 startSession();
 readRoute();

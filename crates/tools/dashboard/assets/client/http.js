@@ -8,6 +8,8 @@
 const TIMEOUT_MS = 60_000;
 const HANDSHAKE_MS = 20_000;
 const TOKEN_PROTOCOL = 'base64url.bearer.authorization.k8s.io.';
+const JSON_TYPE = 'application/json';
+export const YAML_TYPE = 'application/yaml';
 
 export const credentials = { token: '', onRejected() {} };
 
@@ -30,29 +32,43 @@ export class ApiError extends Error {
 }
 
 /**
- * Sends a GET, or a POST if there is a body, and returns the JSON of the answer.
+ * @typedef {object} RequestOptions
+ * @property {string} [method] By default GET, or POST if there is a body.
+ * @property {unknown} [body] A string is sent as it is, and any other value as JSON.
+ * @property {string} [contentType]
+ * @property {string} [accept]
+ * @property {AbortSignal} [signal]
+ * @property {(text: string) => void} [onWarning] Receives each warning of the API server.
+ */
+
+/**
+ * Returns the JSON of the response, or its text if YAML was requested.
  * @param {string} url
- * @param {{body?: unknown, accept?: string, signal?: AbortSignal}} [options]
+ * @param {RequestOptions} [options]
  * @returns {Promise<any>}
  * @throws {ApiError}
  */
-export async function request(url, { body, accept = 'application/json', signal } = {}) {
+export async function request(url, options = {}) {
+  const { body, method = body ? 'POST' : 'GET', contentType = JSON_TYPE, accept = JSON_TYPE, signal } = options;
   const { token } = credentials;
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
   try {
     const headers = new Headers({ Accept: accept });
     if (token) headers.set('Authorization', `Bearer ${token}`);
-    if (body) headers.set('Content-Type', 'application/json');
+    if (body) headers.set('Content-Type', contentType);
     const response = await fetch(url, {
-      method: body ? 'POST' : 'GET',
+      method,
       headers,
-      body: body ? JSON.stringify(body) : null,
+      body: typeof body === 'string' ? body : JSON.stringify(body),
       // Without credentials, the browser does not ask the user to pick a client certificate.
       credentials: 'omit',
       cache: 'no-store',
       signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
     });
-    if (response.ok) return await response.json();
+    for (const [, text] of (response.headers.get('Warning') ?? '').matchAll(/"((?:[^"\\]|\\.)*)"/g)) {
+      options.onWarning?.(text.replace(/\\(.)/g, '$1'));
+    }
+    if (response.ok) return await (accept === YAML_TYPE ? response.text() : response.json());
     if (response.status === 401 && token === credentials.token) credentials.onRejected();
     const status = await response.json().catch(() => null);
     throw new ApiError(response.status, status?.message ?? `The server answered with status ${response.status}.`);

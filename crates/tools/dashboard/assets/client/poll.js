@@ -11,7 +11,9 @@ const MAX_PAUSE_MS = 60_000;
 
 /**
  * `isOptional`: a failure of this request does not mark the page as offline.
- * @typedef {{everyMs: number, lingerMs?: number, body?: unknown, accept?: string, isOptional?: boolean}} Options
+ * `load` replaces the single request, for a value that takes several.
+ * @typedef {{everyMs: number, lingerMs?: number, body?: unknown, accept?: string, isOptional?: boolean, load?: Load}} Options
+ * @typedef {(signal: AbortSignal) => Promise<any>} Load
  */
 
 /** @template T */
@@ -50,12 +52,12 @@ export class Poll {
 
   /** @param {AbortSignal} signal */
   async #run(signal) {
-    const { everyMs, body, accept, isOptional } = this.#options;
+    const { everyMs, body, accept, isOptional, load } = this.#options;
     let failures = 0;
     while (!signal.aborted) {
       const start = performance.now();
       try {
-        this.value = await request(this.#url, { body, accept, signal });
+        this.value = await (load ? load(signal) : request(this.#url, { body, accept, signal }));
         this.error = undefined;
       } catch (error) {
         if (signal.aborted) return;
@@ -79,5 +81,9 @@ export class Poll {
  * @returns {Poll<any>}
  */
 export function poll(url, options) {
-  return use(`poll ${url} ${JSON.stringify(options.body)}`, () => new Poll(url, options), options.lingerMs);
+  return use(
+    `poll ${url} ${options.accept} ${JSON.stringify(options.body)}`,
+    () => new Poll(url, options),
+    options.lingerMs,
+  );
 }

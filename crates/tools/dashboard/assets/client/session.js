@@ -16,6 +16,10 @@ export const session = {
    */
   login: '',
   version: '',
+  /** The kubeconfig's context. A replica sends none, so its page is named after its address. */
+  cluster: '',
+  /** The URL of the API server, if `kontiki dashboard` serves the page. */
+  server: '',
   /** The namespace to show if the user may not list across namespaces. */
   namespace: 'default',
   /** @type {User | null} */
@@ -25,6 +29,16 @@ export const session = {
 
 /** Counts the checks of the session, so that only the newest one takes effect. */
 let checks = 0;
+
+export function clusterName() {
+  return session.cluster || location.host;
+}
+
+/** Whether the API server is reached at a loopback address, as that of `kontiki up` is. */
+export function isLocalCluster() {
+  const { hostname } = new URL(session.server || location.href);
+  return /^(localhost|127(\.\d+){3}|\[::1\])$/.test(hostname);
+}
 
 /** Redeems the code in the address, if there is one, and finds out who is logged in. */
 export async function startSession() {

@@ -12,6 +12,8 @@
 const SVG = 'http://www.w3.org/2000/svg';
 const SVG_TAGS = new Set(['svg', 'path']);
 const NOT_ATTRIBUTES = new Set(['key', 'vars', 'after', 'value']);
+/** Links with any other scheme, such as `javascript:`, lose their target. */
+const SAFE_HREF = /^(#|https?:\/\/|blob:)/;
 
 export class VNode {
   /**
@@ -40,6 +42,7 @@ export function h(selector, first, ...children) {
   const hasProps = typeof first === 'object' && first !== null && !(first instanceof VNode) && !Array.isArray(first);
   /** @type {Props} */
   const props = hasProps ? { ...first } : {};
+  if (props.href && !SAFE_HREF.test(props.href)) delete props.href;
   if (props.class) classes.push(props.class);
   props.class = classes.join(' ') || undefined;
   return new VNode(tag, props, hasProps ? children : [/** @type {Child} */ (first), ...children]);

@@ -12,7 +12,7 @@ export const EVENTS = { group: '', version: 'v1', plural: 'events', read: readEv
 
 /** @param {Json} event */
 function readEvent(event) {
-  const { kind = '', namespace = '', name = '', uid = '' } = event.involvedObject ?? {};
+  const { apiVersion = '', kind = '', namespace = '', name = '', uid = '' } = event.involvedObject ?? {};
   const metadata = readMetadata(event);
   return {
     ...metadata,
@@ -23,8 +23,8 @@ function readEvent(event) {
     time: parseTime(event.series?.lastObservedTime ?? event.lastTimestamp ?? event.eventTime) || metadata.created,
     /** Orders the events of one second. */
     revision: Number(event.metadata.resourceVersion),
-    /** @type {{kind: string, namespace: string, name: string, uid: string}} */
-    object: { kind, namespace, name, uid },
+    /** @type {{apiVersion: string, kind: string, namespace: string, name: string, uid: string}} */
+    object: { apiVersion, kind, namespace, name, uid },
   };
 }
 

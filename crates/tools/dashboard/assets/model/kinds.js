@@ -5,8 +5,16 @@ import { memo } from '../lib/lists.js';
 
 /** @import {Json} from '../client/http.js' */
 /**
- * `id` is the name that kubectl takes, such as `deployments.apps`.
- * @typedef {{id: string, kind: string, group: string, version: string, plural: string, isNamespaced: boolean}} Kind
+ * @typedef {object} Kind
+ * @property {string} id The name that kubectl takes, such as `deployments.apps`.
+ * @property {string} kind
+ * @property {string} group
+ * @property {string} version
+ * @property {string} plural
+ * @property {string[]} shortNames
+ * @property {boolean} isNamespaced
+ * @property {boolean} hasStatus Whether the status is a subresource, which updates leave alone.
+ * @property {boolean} hasScale
  */
 
 const DISCOVERY = {
@@ -26,6 +34,20 @@ export function kinds() {
   return core && named ? read(core, named) : undefined;
 }
 
+/** @param {{group: string, plural: string}} resource */
+export function findKind(resource) {
+  return kinds()?.find(({ id }) => id === kindId(resource));
+}
+
+/**
+ * The kind of an object that another one refers to.
+ * @param {{apiVersion?: string, kind: string}} reference
+ */
+export function referencedKind({ apiVersion, kind }) {
+  const group = apiVersion?.split('/').at(-2) ?? '';
+  return kinds()?.find((it) => it.kind === kind && (!apiVersion || it.group === group));
+}
+
 const read = memo((/** @type {Json[]} */ ...lists) => {
   /** @type {Map<string, Kind>} */
   const found = new Map();
@@ -33,16 +55,21 @@ const read = memo((/** @type {Json[]} */ ...lists) => {
     const group = metadata?.name ?? '';
     // The preferred version comes first.
     for (const { version, resources } of versions ?? []) {
-      for (const { resource: plural, responseKind, scope, verbs } of resources ?? []) {
+      for (const { resource: plural, responseKind, scope, verbs, shortNames, subresources } of resources ?? []) {
         const id = kindId({ group, plural });
         if (found.has(id) || !verbs?.includes('watch')) continue;
+        const has = (/** @type {string} */ name) =>
+          Boolean(subresources?.some((/** @type {Json} */ it) => it.subresource === name));
         found.set(id, {
           id,
           kind: responseKind?.kind ?? plural,
           group,
           version,
           plural,
+          shortNames: shortNames ?? [],
           isNamespaced: scope === 'Namespaced',
+          hasStatus: has('status'),
+          hasScale: has('scale'),
         });
       }
     }

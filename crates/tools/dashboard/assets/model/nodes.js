@@ -29,6 +29,9 @@ function readNode(node) {
     ...stateOf(node),
     isReady: condition(node, 'Ready')?.status === 'True',
     address: String(addresses.find(({ type }) => type === 'InternalIP')?.address ?? ''),
+    externalAddress: String(addresses.find(({ type }) => type === 'ExternalIP')?.address ?? ''),
+    isCordoned: Boolean(spec.unschedulable),
+    proxyPorts: proxyPorts(node),
     allocatable: readAmounts(allocatable),
     maxPods: parseQuantity(allocatable?.pods),
     system: [nodeInfo.osImage, nodeInfo.architecture].filter(Boolean).join(', '),
@@ -36,6 +39,16 @@ function readNode(node) {
     version: String(nodeInfo.kubeletVersion ?? ''),
     taints: taints.map(({ key, value, effect }) => `${key}${value ? `=${value}` : ''}:${effect}`),
   };
+}
+
+/**
+ * The ports of the node's proxy for Ingresses and Gateways, in ascending order. The API has them
+ * only in this message.
+ * @param {Json} node
+ */
+function proxyPorts(node) {
+  const listed = /^listening on ports? ([^;]*)/.exec(condition(node, 'kontiki.io/IngressServing')?.message ?? '');
+  return (listed?.[1].match(/\d+/g) ?? []).map(Number);
 }
 
 /**

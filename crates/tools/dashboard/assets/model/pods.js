@@ -4,6 +4,7 @@ import { reason } from '../lib/format.js';
 import { sum } from '../lib/lists.js';
 import { parseTime } from '../lib/time.js';
 import { condition, controllerOf, newest, readAmounts, readMetadata } from './objects.js';
+import { referencesOf } from './references.js';
 
 /** @import {Json} from '../client/http.js' */
 /** @import {Problem, Tone} from './objects.js' */
@@ -34,6 +35,9 @@ function readPod(pod) {
     node: String(spec.nodeName ?? ''),
     address: String(status.podIP ?? ''),
     owner: ownerOf(pod),
+    /** @type {Record<string, string>} */
+    labels: pod.metadata.labels ?? {},
+    references: referencesOf(spec),
     isFinished: status.phase === 'Succeeded' || status.phase === 'Failed',
     containers: [...containers, ...ephemeral],
     ready: `${lasting.filter((container) => container.isReady).length}/${lasting.length}`,

@@ -3,6 +3,7 @@
 import { reason } from '../lib/format.js';
 import { parseTime } from '../lib/time.js';
 import { condition, controllerOf, readMetadata } from './objects.js';
+import { referencesOf } from './references.js';
 
 /** @import {Json} from '../client/http.js' */
 /** @import {State} from './pods.js' */
@@ -38,8 +39,9 @@ function workload(group, kind, progressOf) {
  */
 function readWorkload(object, resource, progress) {
   const { metadata, spec } = object;
+  const { template } = spec.jobTemplate?.spec ?? spec;
   /** @type {{containers: Json[], initContainers?: Json[]}} */
-  const { containers, initContainers = [] } = (spec.jobTemplate?.spec ?? spec).template.spec;
+  const { containers, initContainers = [] } = template.spec;
   const sidecars = initContainers.filter((it) => it.restartPolicy === 'Always');
   const owner = controllerOf(object);
   return {
@@ -52,8 +54,22 @@ function readWorkload(object, resource, progress) {
     /** The Compose project or larger application that the workload belongs to. */
     partOf: String(metadata.labels?.['app.kubernetes.io/part-of'] ?? ''),
     images: [...containers, ...sidecars].map(({ image }) => String(image)),
+    /** @type {Record<string, string>} */
+    podLabels: template.metadata?.labels ?? {},
+    references: referencesOf(template.spec),
+    rolloutObstacle: rolloutObstacle(spec),
     schedule: String(spec.schedule ?? ''),
   };
+}
+
+/**
+ * Why a new template would replace no pod; empty if it would.
+ * @param {Json} spec
+ * @returns {string}
+ */
+function rolloutObstacle({ paused, updateStrategy }) {
+  if (paused) return 'Its rollout is paused. Resume it first, by removing spec.paused.';
+  return updateStrategy?.type === 'OnDelete' ? 'Its update strategy is OnDelete. Delete its pods to restart them.' : '';
 }
 
 /**

@@ -1,6 +1,7 @@
 // Form controls. Filters keep their state in the address, so that a view can be bookmarked.
 
 import { h } from '../lib/dom.js';
+import { redraw } from '../lib/redraw.js';
 import { param, setParams } from '../lib/router.js';
 import { icon } from './icons.js';
 
@@ -18,8 +19,9 @@ export function valueOf(event) {
 /**
  * The text filter of a view, which is the parameter `q`.
  * @param {string} label
+ * @param {boolean} autofocus
  */
-export function searchBox(label) {
+export function searchBox(label, autofocus = false) {
   const oninput = (/** @type {Event} */ event) => setParams({ q: valueOf(event) });
   const props = {
     type: 'search',
@@ -28,6 +30,7 @@ export function searchBox(label) {
     spellcheck: 'false',
     value: param('q'),
     oninput,
+    autofocus,
   };
   return h('label.search', icon('search'), h('input', props), h('kbd', { 'aria-hidden': true }, '/'));
 }
@@ -75,14 +78,45 @@ export function toggle(label, name) {
  * A button that keeps the focus while it is disabled, which the attribute `disabled` would not allow.
  * @param {Child} label
  * @param {() => void} action
- * @param {{isPrimary?: boolean, isDisabled?: boolean}} [options]
+ * @param {{isPrimary?: boolean, isDanger?: boolean, isDisabled?: boolean}} [options]
  */
-export function button(label, action, { isPrimary = false, isDisabled = false } = {}) {
+export function button(label, action, { isPrimary = false, isDanger = false, isDisabled = false } = {}) {
   const onclick = isDisabled ? undefined : action;
   return h(
     'button.button',
-    { type: 'button', class: isPrimary ? 'primary' : '', 'aria-disabled': isDisabled, onclick },
+    {
+      type: 'button',
+      class: `${isPrimary ? 'primary' : ''} ${isDanger ? 'danger' : ''}`.trim(),
+      'aria-disabled': isDisabled,
+      onclick,
+    },
     label,
+  );
+}
+
+/** How long a button says that it has copied its text. */
+const COPIED_MS = 2000;
+let copied = { label: '', time: 0, outcome: '' };
+
+/**
+ * @param {string} label Names what is copied, and identifies the button on its page.
+ * @param {string} text
+ */
+export function copyButton(label, text) {
+  const onclick = async () => {
+    const outcome = await navigator.clipboard.writeText(text).then(
+      () => 'Copied',
+      () => 'Failed to copy',
+    );
+    copied = { label, time: Date.now(), outcome };
+    redraw();
+  };
+  const isRecent = copied.label === label && Date.now() - copied.time < COPIED_MS;
+  return h(
+    'button.button',
+    { type: 'button', 'aria-label': `Copy ${label}`, onclick },
+    icon('copy'),
+    isRecent ? copied.outcome : 'Copy',
   );
 }
 

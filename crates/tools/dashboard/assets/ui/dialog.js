@@ -1,8 +1,11 @@
 // A modal dialog. The browser keeps the focus inside it, closes it on Escape, and then returns the focus to where it was.
 
+import { ApiError } from '../client/http.js';
+import { clusterName } from '../client/session.js';
 import { h } from '../lib/dom.js';
 import { redraw } from '../lib/redraw.js';
-import { button } from './controls.js';
+import { button, onSubmit } from './controls.js';
+import { failure } from './parts.js';
 
 /** @import {Child} from '../lib/dom.js' */
 /** @typedef {() => {title: string, body: Child, action?: Child}} Content */
@@ -33,4 +36,30 @@ export function dialog() {
     h('div.stack', body),
     h('footer', button(action ? 'Cancel' : 'Close', closeDialog), action),
   );
+}
+
+/**
+ * Asks before a change to the cluster. The dialog stays open with the error if the change fails.
+ * @param {{title: string, verb: string, isDanger?: boolean, body(): Child, isReady?(): boolean, run(): Promise<unknown>}} change
+ */
+export function confirmChange({ title, verb, isDanger = false, body, isReady = () => true, run }) {
+  let [error, isBusy] = ['', false];
+  const submit = async () => {
+    if (isBusy || !isReady()) return;
+    [error, isBusy] = ['', true];
+    await run().catch((thrown) => (error = ApiError.from(thrown).message));
+    isBusy = false;
+    if (!error && content === draw) closeDialog();
+    redraw();
+  };
+  const draw = () => ({
+    title,
+    body: [
+      h('p.sub.cluster-line', 'In the cluster ', h('span.strong', clusterName())),
+      h('form.stack', { onsubmit: onSubmit(submit) }, body()),
+      failure(error),
+    ],
+    action: button(verb, submit, { isPrimary: true, isDanger, isDisabled: isBusy || !isReady() }),
+  });
+  openDialog(draw);
 }

@@ -3,12 +3,14 @@
 import { may } from '../client/rights.js';
 import { h } from '../lib/dom.js';
 import { href } from '../lib/router.js';
-import { kindId } from '../model/kinds.js';
+import { kindId, referencedKind } from '../model/kinds.js';
 import { NODES } from '../model/nodes.js';
 import { PODS } from '../model/pods.js';
 import { WORKLOADS } from '../model/workloads.js';
+import { icon } from './icons.js';
 import { linkButton } from './parts.js';
 
+/** @import {ResourceName} from '../client/rights.js' */
 /** @typedef {{namespace: string, name: string}} Named */
 
 /** @param {Named} pod */
@@ -27,14 +29,75 @@ export function nodeLink(name) {
 }
 
 /**
- * A link to any object that has a view, and otherwise its name.
- * @param {Named & {kind: string}} object
+ * The address of an object's page.
+ * @param {ResourceName} resource
+ * @param {Named} object
  */
-export function objectLink({ kind, namespace, name }) {
+export function objectHref(resource, { namespace, name }) {
+  const id = kindId(resource);
+  if (id === 'nodes') return href(['nodes', name]);
+  if (id === 'pods') return podHref({ namespace, name });
+  if (WORKLOADS.some((it) => kindId(it) === id)) return applicationHref({ namespace, plural: resource.plural, name });
+  return href(['objects', id, namespace, name].filter(Boolean));
+}
+
+/**
+ * A link to an object's page, or its name if the viewer may not read it.
+ * @param {ResourceName} resource
+ * @param {Named} object
+ */
+export function resourceLink(resource, object) {
+  const isAllowed = may('get', resource, object.namespace);
+  return isAllowed ? h('a', { href: objectHref(resource, object) }, object.name) : object.name;
+}
+
+/**
+ * A link to the object that an event or an owner reference names, and otherwise its name.
+ * @param {Named & {kind: string, apiVersion?: string}} object
+ */
+export function objectLink({ apiVersion, kind, namespace, name }) {
   if (kind === 'Node') return nodeLink(name);
   if (kind === 'Pod') return h('a', { href: podHref({ namespace, name }) }, name);
   const plural = WORKLOADS.find((workload) => workload.kind === kind)?.plural;
-  return plural ? h('a', { href: applicationHref({ namespace, plural, name }) }, name) : name;
+  if (plural) return h('a', { href: applicationHref({ namespace, plural, name }) }, name);
+  const found = referencedKind({ apiVersion, kind });
+  return found ? resourceLink(found, { namespace: found.isNamespaced ? namespace : '', name }) : name;
+}
+
+/**
+ * A link that opens an application in a new tab, and tells it nothing about this page.
+ * @param {string} url
+ */
+export function externalLink(url) {
+  const label = url.replace(/^http:\/\//, '').replace(/\/$/, '');
+  return h(
+    'a.external',
+    { href: url, target: '_blank', rel: 'noopener noreferrer', title: url },
+    h('span', label),
+    icon('external'),
+  );
+}
+
+/** @param {string | undefined} url */
+export function openButton(url) {
+  return (
+    url &&
+    h(
+      'a.button.primary',
+      { href: url, target: '_blank', rel: 'noopener noreferrer', title: url },
+      'Open',
+      icon('external'),
+    )
+  );
+}
+
+/**
+ * @param {ResourceName} resource
+ * @param {Named} object
+ */
+export function yamlButton(resource, { namespace, name }) {
+  const target = href(['yaml', kindId(resource), namespace, name].filter(Boolean));
+  return may('get', resource, namespace, { name }) && linkButton('code', 'YAML', target);
 }
 
 /** @param {string} namespace */

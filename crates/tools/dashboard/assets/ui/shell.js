@@ -1,8 +1,9 @@
-// The frame around every view: navigation, the namespace, the state of the connection, and the user.
+// The frame around every view: the cluster's name, navigation, the namespace, the state of the connection, and the user.
 
 import { health } from '../client/endpoints.js';
-import { logOut, session } from '../client/session.js';
+import { clusterName, logOut, session } from '../client/session.js';
 import { h } from '../lib/dom.js';
+import { groupBy } from '../lib/lists.js';
 import { isOffline } from '../lib/pool.js';
 import { href, route, setParams } from '../lib/router.js';
 import { maySeeAll, namespaces, scope, setScope } from '../model/scope.js';
@@ -20,6 +21,7 @@ import { otherTheme, switchTheme } from './theme.js';
 /**
  * @typedef {object} Page
  * @property {string} title
+ * @property {string} [section] The path of the section to mark in the navigation, if not the address's.
  * @property {Child} [badge] Shown next to the title.
  * @property {Child} [subtitle]
  * @property {Child} [actions]
@@ -33,9 +35,13 @@ import { otherTheme, switchTheme } from './theme.js';
  * @type {string[]}
  */
 let replicas = [];
+/** On a narrow screen, the navigation is folded away. */
+let isMenuOpen = false;
 
 export function focusTitle() {
-  document.querySelector('h1')?.focus({ preventScroll: true });
+  /** @type {HTMLElement | null} */
+  const target = document.querySelector('main [autofocus]') ?? document.querySelector('h1');
+  target?.focus({ preventScroll: true });
 }
 
 /** @param {Page} page */
@@ -45,22 +51,31 @@ export function shell(page) {
     h('div.row', h('h1', { tabindex: -1 }, page.title), page.badge),
     h('p.muted', page.subtitle),
   );
-  const header = h('header', heading, h('div.row', page.actions, page.isScoped && namespacePicker()));
+  const header = h('header', heading, h('div.row.actions', page.actions, page.isScoped && namespacePicker()));
   return [
     h('button.button.skip', { onclick: focusTitle }, 'Skip to content'),
-    sidebar(),
+    sidebar(page.section ?? route.path[0]),
     h('main', { key: route.path.join('/') }, header, offlineNote(), page.body),
     dialog(),
   ];
 }
 
-function sidebar() {
-  const links = visibleSections().map(({ path, title, icon: name }) =>
+/** @param {string} current The path of the current section. */
+function sidebar(current) {
+  const onclick = () => (isMenuOpen = false);
+  const groups = [...groupBy(visibleSections(), ({ group = '' }) => group)].map(([group, sections]) =>
     h(
-      'a',
-      { key: path, href: href([path]), 'aria-current': path === route.path[0] ? 'page' : undefined },
-      icon(name),
-      title,
+      'div.group',
+      { key: group },
+      group && h('p', group),
+      sections.map(({ path, title, icon: name }) =>
+        h(
+          'a',
+          { key: path, href: href([path]), 'aria-current': path === current ? 'page' : undefined, onclick },
+          icon(name),
+          title,
+        ),
+      ),
     ),
   );
   /** @type {(name: import('./icons.js').IconName, label: string, onclick: () => void) => Child} */
@@ -68,13 +83,22 @@ function sidebar() {
   const connection = badge(isOffline() ? { status: 'Reconnecting', tone: 'warn' } : { status: 'Live', tone: 'ok' });
   return h(
     'aside.sidebar',
+    { class: isMenuOpen ? 'open' : '' },
     h(
       'div.brand',
-      h('img', { src: 'icon.svg', alt: '', width: 26, height: 26 }),
-      'Kontiki',
-      h('span.muted', session.version),
+      h('img', { src: 'icon.svg', alt: '', width: 32, height: 32 }),
+      h(
+        'div.heading',
+        h('p.cluster', { title: `The cluster at ${session.server || location.origin}` }, clusterName()),
+        h('p.sub', `Kontiki ${session.version}`),
+      ),
+      h(
+        'button.tool.menu-button',
+        { 'aria-label': 'Menu', 'aria-expanded': isMenuOpen, onclick: () => (isMenuOpen = !isMenuOpen) },
+        icon('menu'),
+      ),
     ),
-    h('nav', { 'aria-label': 'Views' }, links),
+    h('nav', { 'aria-label': 'Views' }, groups),
     h(
       'footer',
       h('p.user', { title: session.user?.name }, session.user?.name),

@@ -10,6 +10,10 @@ let lastKey = '';
 /** @param {KeyboardEvent} event */
 export function onShortcut(event) {
   const isTyping = event.target instanceof Element && event.target.closest('input, textarea, select, dialog');
+  if (event.key === 'k' && (event.ctrlKey || event.metaKey) && !isTyping) {
+    event.preventDefault();
+    location.hash = href(['search']);
+  }
   if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
   const section = lastKey === 'g' && visibleSections().find(({ shortcut }) => shortcut === event.key);
   lastKey = event.key;
@@ -36,6 +40,7 @@ export function showShortcuts() {
     body: h(
       'dl.shortcuts',
       visibleSections().map(({ title, shortcut }) => row(title, 'g', shortcut)),
+      row('Search all kinds', 'Ctrl', 'K'),
       row('Filter the list', '/'),
       row('Plan a manifest', 'Ctrl', 'Enter'),
       row('Show this list', '?'),

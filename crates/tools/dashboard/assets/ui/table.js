@@ -28,7 +28,9 @@ export function table(columns, items, keyOf) {
     h(
       'tr',
       { key: keyOf(item), 'data-key': keyOf(item) },
-      shown.map((column) => h('td', { key: column.title, class: column.class }, column.cell(item))),
+      shown.map((column) =>
+        h('td', { key: column.title, class: column.class, 'data-label': column.title }, column.cell(item)),
+      ),
     );
   return h('div.scroll', h('table', h('thead', h('tr', shown.map(heading))), h('tbody', items.map(row))));
 }

@@ -1,16 +1,20 @@
-// One application: its rollout, why it does not run, its pods and its events.
+// One application: its rollout, why it does not run, its Services, its pods and its events.
 
 import { h } from '../lib/dom.js';
 import { number } from '../lib/format.js';
+import { href } from '../lib/router.js';
 import { applications } from '../model/applications.js';
 import { eventsOf } from '../model/events.js';
 import { kindId } from '../model/kinds.js';
 import { isUnwell } from '../model/pods.js';
-import { historyButton, logsButton } from '../ui/links.js';
+import { historyButton, logsButton, openButton, yamlButton } from '../ui/links.js';
 import { eventCard, podTable } from '../ui/lists.js';
 import { age, badge, card, facts, missing, note } from '../ui/parts.js';
 import { rolloutBar } from '../ui/rollout.js';
+import { deleteButton, workloadButtons } from './actions.js';
 import { explanationCard } from './explanation.js';
+import { referenceLinks } from './references.js';
+import { exposureOf } from './services.js';
 
 /**
  * @param {string} namespace
@@ -26,11 +30,19 @@ export function applicationPage(namespace, plural, name) {
   const { problem } = app;
   const stuck = problem && app.pods.find((pod) => isUnwell(pod) && !pod.isFinished);
   const pods = [...app.pods].sort((a, b) => Number(isUnwell(b)) - Number(isUnwell(a)));
+  const exposure = exposureOf(app);
   return {
     title: name,
     badge: badge(app),
     subtitle: `${app.kind} in ${namespace}`,
-    actions: [logsButton(namespace, app.id), historyButton(app, app)],
+    actions: [
+      openButton(exposure.urls[0]),
+      logsButton(namespace, app.id),
+      workloadButtons(app),
+      yamlButton(app, app),
+      historyButton(app, app),
+      deleteButton(app, app, href(['applications'])),
+    ],
     body: [
       problem && !stuck && note(app.tone, problem.text),
       h(
@@ -39,6 +51,7 @@ export function applicationPage(namespace, plural, name) {
           [app.schedule ? 'Schedule' : 'Rollout', rolloutBar(app)],
           ['Images', app.images.map((image) => h('p', image))],
           ['Part of', app.partOf],
+          ['Uses', referenceLinks(app)],
           ['Created', age(app.created, ' ago')],
         ]),
       ),
@@ -47,6 +60,7 @@ export function applicationPage(namespace, plural, name) {
           { kind: app.schedule ? 'pods' : kindId(app), namespace, name: app.schedule ? stuck.name : name },
           app,
         ),
+      exposure.card,
       pods.length > 0 &&
         card('Pods', h('span.muted', number(pods.length)), podTable(pods, { namespace: false, node: true })),
       eventCard(eventsOf(app.kind, app)),

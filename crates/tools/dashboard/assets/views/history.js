@@ -1,26 +1,21 @@
 // Selects the object whose history is shown. The parameters `kind`, `namespace` and `name` identify
 // the object.
 
-import { pathOf } from '../client/live.js';
-import { poll } from '../client/poll.js';
-import { may } from '../client/rights.js';
 import { h } from '../lib/dom.js';
 import { search } from '../lib/lists.js';
 import { href, param, setParams } from '../lib/router.js';
 import { kinds } from '../model/kinds.js';
-import { readMetadata } from '../model/objects.js';
 import { defaultNamespace, scope } from '../model/scope.js';
+import { objectTable } from '../model/tables.js';
 import { onSubmit, searchBox, select } from '../ui/controls.js';
-import { empty, failure, forbidden, loading } from '../ui/parts.js';
+import { empty, loading, unavailable } from '../ui/parts.js';
 import { slice } from '../ui/table.js';
 import { timeline } from './timeline.js';
 
 /** @import {Kind} from '../model/kinds.js' */
 
 const DEFAULT_KIND = 'deployments.apps';
-const MAX_LISTED = 500;
 const MAX_SHOWN = 50;
-const METADATA_ONLY = 'application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1';
 
 /** @returns {import('../ui/shell.js').Page} */
 export function historyPage() {
@@ -65,17 +60,11 @@ function typedName() {
  */
 function objectList(kind, selectedNamespace) {
   const within = kind.isNamespaced ? scope() : '';
-  const isAllowed = may('list', kind, within);
-  if (!isAllowed) return isAllowed === false ? h('div.card', forbidden(kind.plural)) : loading();
+  const objects = objectTable(kind, within);
+  const placeholder = unavailable(objects, kind.plural);
+  if (placeholder) return h('div.card', placeholder);
 
-  const { value, error } = poll(`${pathOf(kind, within)}?limit=${MAX_LISTED}`, {
-    everyMs: 5000,
-    accept: METADATA_ONLY,
-  });
-  if (!value) return error && !error.isTransient ? failure(error.message) : loading();
-  /** @type {ReturnType<typeof readMetadata>[]} */
-  const objects = (value.items ?? []).map(readMetadata);
-  const found = search(objects, param('q'), ({ namespace, name }) => `${namespace}/${name}`);
+  const found = search(objects.items, param('q'), ({ namespace, name }) => `${namespace}/${name}`);
   const links = slice(found, 0, MAX_SHOWN).map(({ uid, namespace, name }) => {
     const isCurrent = name === param('name') && namespace === selectedNamespace;
     const target = href(['history'], { kind: kind.id, namespace, name, q: param('q') });
@@ -86,7 +75,7 @@ function objectList(kind, selectedNamespace) {
       !within && h('span.muted', namespace),
     );
   });
-  const hasMore = found.length > MAX_SHOWN || value.metadata.continue;
+  const hasMore = found.length > MAX_SHOWN || objects.isPartial;
   return h(
     'nav.menu',
     { 'aria-label': 'Objects' },

@@ -3,14 +3,17 @@
 import { live } from '../client/live.js';
 import { h } from '../lib/dom.js';
 import { number } from '../lib/format.js';
+import { href } from '../lib/router.js';
 import { eventsOf } from '../model/events.js';
 import { NODES, nodeUsage } from '../model/nodes.js';
 import { PODS } from '../model/pods.js';
 import { maySeeAll, scope } from '../model/scope.js';
-import { historyButton } from '../ui/links.js';
+import { historyButton, yamlButton } from '../ui/links.js';
 import { eventCard, podTable } from '../ui/lists.js';
 import { age, badge, card, empty, facts, missing, note, unavailable } from '../ui/parts.js';
 import { usageMeters } from '../ui/usage.js';
+import { deleteButton } from './actions.js';
+import { drainButtons, drainCard } from './drain.js';
 
 /**
  * @param {string} name
@@ -36,10 +39,16 @@ export function nodePage(name) {
     title: name,
     badge: badge(node),
     subtitle: ['Node, joined ', age(node.created, ' ago')],
-    actions: historyButton(NODES, node),
+    actions: [
+      drainButtons(node),
+      yamlButton(NODES, node),
+      historyButton(NODES, node),
+      deleteButton(NODES, node, href(['nodes'])),
+    ],
     body: [
       node.problem && note(node.tone, node.problem),
       node.taints.length > 0 && note('idle', `Taints: ${node.taints.join(', ')}`),
+      drainCard(name),
       h(
         'div.columns',
         card('Usage', null, h('div.padded', usageMeters([node], unfinished, nodeUsage()))),

@@ -5,16 +5,18 @@ import { poll } from '../client/poll.js';
 import { may } from '../client/rights.js';
 import { h } from '../lib/dom.js';
 import { bytes, cores } from '../lib/format.js';
-import { queryString } from '../lib/router.js';
+import { href, queryString } from '../lib/router.js';
 import { eventsOf } from '../model/events.js';
 import { readAmounts } from '../model/objects.js';
 import { isUnwell, PODS } from '../model/pods.js';
 import { WORKLOADS } from '../model/workloads.js';
-import { historyButton, logsButton, nodeLink, objectLink } from '../ui/links.js';
+import { historyButton, logsButton, nodeLink, objectLink, yamlButton } from '../ui/links.js';
 import { eventCard } from '../ui/lists.js';
 import { age, badge, card, facts, missing } from '../ui/parts.js';
 import { table } from '../ui/table.js';
+import { deleteButton } from './actions.js';
 import { explanationCard } from './explanation.js';
+import { referenceLinks } from './references.js';
 
 /** @import {Json} from '../client/http.js' */
 /** @import {Child} from '../lib/dom.js' */
@@ -39,7 +41,12 @@ export function podPage(namespace, name) {
     title: name,
     badge: badge(pod),
     subtitle: `Pod in ${namespace}`,
-    actions: [logsButton(namespace, `pods/${name}`), historyButton(PODS, pod)],
+    actions: [
+      logsButton(namespace, `pods/${name}`),
+      yamlButton(PODS, pod),
+      historyButton(PODS, pod),
+      deleteButton(PODS, pod, href(['pods'])),
+    ],
     body: [
       h(
         'div.card.padded',
@@ -47,6 +54,7 @@ export function podPage(namespace, name) {
           ['Application', ownerKind && objectLink({ kind: ownerKind, namespace, name: ownerName })],
           ['Node', nodeLink(pod.node) || 'None yet'],
           ['Address', pod.address],
+          ['Uses', referenceLinks(pod)],
           ['Created', age(pod.created, ' ago')],
         ]),
       ),
