@@ -41,14 +41,22 @@ export async function userWithFewRightsSeesLessAndNoErrors({ open }) {
   };
   const sections = page.getByRole('navigation', { name: 'Views' }).getByRole('link');
   await eventually(async () =>
-    assert.deepEqual(await sections.allTextContents(), ['Overview', 'Applications', 'Pods', 'History']),
+    assert.deepEqual(await sections.allTextContents(), [
+      'Overview',
+      'Search',
+      'Applications',
+      'Pods',
+      'All kinds',
+      'History',
+    ]),
   );
   await see(region(page, 'Needs attention'), 'api', 'Insufficient cpu');
   await lacks(region(page, 'Leader'), region(page, 'Capacity'));
 
   await link(page, 'api').click();
   await see(region(page, 'Why it does not run'), 'Insufficient cpu');
-  await lacks(link(page, 'Logs'), region(page, 'Events'));
+  await link(page, 'YAML').waitFor();
+  await lacks(link(page, 'Logs'), region(page, 'Events'), page.getByRole('main').getByRole('button'));
 
   await link(page.getByRole('main'), 'History').click();
   await button(page, 'Compare').click();
@@ -60,11 +68,18 @@ export async function userWithFewRightsSeesLessAndNoErrors({ open }) {
     ['events', 'no access to events'],
     ['logs?of=team/deployments/api', 'no access to logs'],
     ['pods/default/other', 'no access to pods'],
+    ['services', 'no access to Services'],
+    ['ingresses', 'no access to Ingresses'],
+    ['secrets', 'no access to secrets'],
+    ['objects/secrets/team/keys', 'no access to secrets'],
+    ['objects', '2 kinds'],
+    ['search?q=api', /^Search2 objects(?! so far)/],
+    ['yaml/deployments.apps/team/api', 'replicas: 1'],
     ['apply', 'may not change anything'],
   ]) {
     await visit(page, route);
     await see(page.getByRole('main'), text);
-    await lacks();
+    await lacks(button(page, 'Edit'));
   }
 
   await link(page, 'Pods').click();

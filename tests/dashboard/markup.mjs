@@ -50,6 +50,17 @@ export async function markupInNamesAndLogsStaysText({ open }) {
   await button(page, 'Undo last change').click();
   await showsText(page.getByRole('dialog').locator('del'));
 
+  for (const route of [
+    'objects/configmaps/markup/notes',
+    'objects/roles.rbac.authorization.k8s.io',
+    'search?q=onerror',
+  ]) {
+    await visit(page, route);
+    await showsText(page.getByRole('main').locator('.card'));
+  }
+  await link(page, MARKUP).click();
+  await showsText(region(page, 'YAML'));
+
   await visit(page, 'apply');
   await page.getByLabel('YAML or JSON').fill(JSON.stringify(notes('other')));
   await button(page, 'Plan').click();

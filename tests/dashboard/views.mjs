@@ -10,14 +10,13 @@ import {
   deployment,
   event,
   eventually,
+  IDLE,
   kubectl,
   pendingPod,
   pod,
   podSpec,
   status,
 } from './support/cluster.mjs';
-
-const IDLE = 'exec /bin/busybox sleep 3600';
 
 export async function overviewShowsHealth({ open }) {
   const page = await open();

@@ -33,6 +33,7 @@ export async function newPage(browser, host) {
   page.on('response', (response) => response.status() === 403 && faults.push(`forbidden: ${response.url()}`));
   page.on('pageerror', (error) => faults.push(error.stack));
   page.on('dialog', (dialog) => {
+    if (dialog.type() === 'beforeunload') return dialog.accept();
     faults.push(`dialog: ${dialog.message()}`);
     return dialog.dismiss();
   });
@@ -72,4 +73,14 @@ export function button(page, name) {
 
 export function link(page, name) {
   return page.getByRole('link', { name, exact: true });
+}
+
+/** Presses a button of the page, and the button of the same name in its confirmation. */
+export async function confirm(page, name, prepare = async () => {}) {
+  const dialog = page.getByRole('dialog');
+  await button(page.getByRole('main'), name).click();
+  await dialog.waitFor();
+  await prepare(dialog);
+  await button(dialog, name).click();
+  await dialog.waitFor({ state: 'detached' });
 }

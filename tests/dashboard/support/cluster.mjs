@@ -12,6 +12,7 @@ const KUBECTL_FLAGS = ['--kubeconfig', KUBECONFIG];
 
 /** How long any condition may take. It only matters when a test fails. */
 export const PATIENCE_MS = 90_000;
+export const IDLE = 'exec /bin/busybox sleep 3600';
 export const IMAGE = 'kontiki-test-busybox:v1';
 
 async function run(program, args, input) {
@@ -27,6 +28,15 @@ export function kubectl(...args) {
 export function apply(...items) {
   const list = JSON.stringify({ apiVersion: 'v1', kind: 'List', items });
   return run(KUBECTL, [...KUBECTL_FLAGS, 'apply', '--server-side', '--validate=false', '-f', '-'], list);
+}
+
+/** Applies as `kubectl apply` does by default, which copies each object into an annotation. */
+export function applyClientSide(object) {
+  return run(KUBECTL, [...KUBECTL_FLAGS, 'apply', '-f', '-'], JSON.stringify(object));
+}
+
+export async function get(namespace, name) {
+  return JSON.parse(await kubectl('get', '-n', namespace, name, '-o', 'json'));
 }
 
 export async function createNamespace(name) {
@@ -115,4 +125,49 @@ export function configMap(namespace, name, data) {
 export function event(namespace, name, fields) {
   const involvedObject = { kind: 'Widget', namespace, name };
   return { apiVersion: 'v1', kind: 'Event', metadata: { namespace, name }, involvedObject, type: 'Normal', ...fields };
+}
+
+export function service(namespace, name, spec) {
+  return {
+    apiVersion: 'v1',
+    kind: 'Service',
+    metadata: { namespace, name },
+    spec: { selector: { app: name }, ...spec },
+  };
+}
+
+export function ingress(namespace, name, host, path = '/') {
+  const paths = [{ path, pathType: 'ImplementationSpecific', backend: { service: { name, port: { number: 80 } } } }];
+  return {
+    apiVersion: 'networking.k8s.io/v1',
+    kind: 'Ingress',
+    metadata: { namespace, name },
+    spec: { rules: [{ host, http: { paths } }] },
+  };
+}
+
+export function secret(namespace, name, stringData) {
+  return { apiVersion: 'v1', kind: 'Secret', metadata: { namespace, name }, stringData };
+}
+
+/** Defines the kind Kite, which has the column Colour, and no subresources. */
+export async function defineKites() {
+  const version = {
+    name: 'v1',
+    served: true,
+    storage: true,
+    schema: { openAPIV3Schema: { type: 'object', 'x-kubernetes-preserve-unknown-fields': true } },
+    additionalPrinterColumns: [{ name: 'Colour', type: 'string', jsonPath: '.spec.colour' }],
+  };
+  await apply({
+    apiVersion: 'apiextensions.k8s.io/v1',
+    kind: 'CustomResourceDefinition',
+    metadata: { name: 'kites.example.com' },
+    spec: { group: 'example.com', scope: 'Namespaced', names: { kind: 'Kite', plural: 'kites' }, versions: [version] },
+  });
+  await eventually(() => kubectl('get', 'kites'));
+}
+
+export function kite(namespace, name, fields) {
+  return { apiVersion: 'example.com/v1', kind: 'Kite', metadata: { namespace, name }, ...fields };
 }

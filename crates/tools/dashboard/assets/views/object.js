@@ -52,10 +52,10 @@ export function objectPage(id, names) {
   const [target, section, isSecret] = [{ namespace, name }, sectionOf(kind), id === 'secrets'];
   const page = { title: name, section, subtitle: namespace ? `${kind.kind} in ${namespace}` : kind.kind };
   const { row, columns, error } = objectRow(kind, target);
-  const whole = isSecret ? { value: { metadata: {} } } : poll(objectPath(kind, target), { everyMs: REFRESH_MS });
+  const whole = isSecret ? { value: { metadata: {} }, error: undefined } : poll(objectPath(kind, target), { everyMs: REFRESH_MS });
   /** @type {Json | undefined} */
   const object = whole.value;
-  if (!row || !object) return { ...page, body: unread(kind, error) };
+  if (!row || !object) return { ...page, body: unread(kind, error ?? whole.error) };
 
   const { metadata } = object;
   const details = isSecret
