@@ -81,8 +81,7 @@ export async function servicesAndRoutesLinkToTheApplication({ open }) {
   await see(page.getByRole('main'), '1 of 1 pod ready');
   await page.getByTitle('Healthy').click();
   await see(region(page, 'Services'), 'store.localhost', 'gate.localhost:28418', `localhost:${nodePort}`);
-  assert.match(await link(page, 'Open').getAttribute('href'), /^http:\/\/store\.localhost/);
-  await opensShop(link(page, 'Open'));
+  await opensShop(link(page, 'Open').and(page.locator('[href^="http://store.localhost"]')));
   await kubectl('delete', '-n', 'links', 'ingress/store', 'gateway/front');
 }
 

@@ -11,6 +11,7 @@ import {
   readGatewayRoute,
   SERVICES,
 } from '../../../crates/tools/dashboard/assets/model/network.js';
+import { NODES } from '../../../crates/tools/dashboard/assets/model/nodes.js';
 import { ruleUrls, serviceUrls } from '../../../crates/tools/dashboard/assets/model/urls.js';
 import { versionLine, without, yamlDifferences } from '../../../crates/tools/dashboard/assets/model/yaml.js';
 
@@ -31,6 +32,16 @@ test('a Service has a link for each port that a browser can reach', () => {
   assert.deepEqual(urls({ port: 8080 }, [{ ip: '192.0.2.9' }], true), ['http://localhost:8080/']);
   assert.deepEqual(urls({ port: 5432, nodePort: 30432 }), []);
   assert.deepEqual(urls({ port: 80, nodePort: 30080, protocol: 'UDP' }), []);
+});
+
+test('a node says where it has moved the ports of Ingresses', () => {
+  const ports = (message) =>
+    NODES.read({ metadata, status: { conditions: [{ type: 'kontiki.io/IngressServing', message }] } }).ingressPorts;
+  assert.equal(ports('listening on ports 80 and 443'), undefined);
+  assert.deepEqual(ports('listening on ports 81 and 82; Ingresses use port 82 for HTTP and 81 for HTTPS'), {
+    http: 82,
+    https: 81,
+  });
 });
 
 test('no host or path of an Ingress leads anywhere but to its host', () => {

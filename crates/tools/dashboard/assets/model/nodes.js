@@ -31,7 +31,7 @@ function readNode(node) {
     address: String(addresses.find(({ type }) => type === 'InternalIP')?.address ?? ''),
     externalAddress: String(addresses.find(({ type }) => type === 'ExternalIP')?.address ?? ''),
     isCordoned: Boolean(spec.unschedulable),
-    proxyPorts: proxyPorts(node),
+    ingressPorts: ingressPorts(node),
     allocatable: readAmounts(allocatable),
     maxPods: parseQuantity(allocatable?.pods),
     system: [nodeInfo.osImage, nodeInfo.architecture].filter(Boolean).join(', '),
@@ -42,13 +42,13 @@ function readNode(node) {
 }
 
 /**
- * The ports of the node's proxy for Ingresses and Gateways, in ascending order. The API has them
- * only in this message.
+ * The node's ports for Ingresses, unless they are 80 and 443. The API has them only in this message.
  * @param {Json} node
  */
-function proxyPorts(node) {
-  const listed = /^listening on ports? ([^;]*)/.exec(condition(node, 'kontiki.io/IngressServing')?.message ?? '');
-  return (listed?.[1].match(/\d+/g) ?? []).map(Number);
+function ingressPorts(node) {
+  const message = condition(node, 'kontiki.io/IngressServing')?.message ?? '';
+  const moved = /Ingresses use port (\d+) for HTTP and (\d+) for HTTPS/.exec(message);
+  return moved ? { http: Number(moved[1]), https: Number(moved[2]) } : undefined;
 }
 
 /**

@@ -18,23 +18,12 @@ const OTHER_PORTS = new Set([22, 25, 53, 1433, 1883, 3306, 4222, 5432, 5672, 637
 /** @returns {Access} */
 export function clusterAccess() {
   const nodes = live(NODES, '').items.filter((node) => node.isReady);
-  const node = nodes.find((it) => it.proxyPorts.length > 0) ?? nodes.at(0);
+  const node = nodes.find((it) => it.ingressPorts) ?? nodes.at(0);
   return {
     isLocal: isLocalCluster(),
     nodeAddress: node?.externalAddress || node?.address || '',
-    ingressPorts: ingressPorts(node?.proxyPorts ?? []),
+    ingressPorts: node?.ingressPorts ?? { http: 80, https: 443 },
   };
-}
-
-/**
- * A named local cluster serves Ingresses on other ports than 80 and 443, with HTTP on the lower one.
- * @param {number[]} open The ports of a node's proxy.
- */
-function ingressPorts(open) {
-  if (open.length === 0 || open.includes(80) || open.includes(443)) return { http: 80, https: 443 };
-  const ofGateways = live(GATEWAYS, '').items.flatMap(({ listeners }) => listeners.map(({ port }) => port));
-  const [http = 80, https = 443] = open.filter((port) => !ofGateways.includes(port));
-  return { http, https };
 }
 
 /**
