@@ -74,9 +74,9 @@ test("an HTTPRoute's links are those of the listeners that accept it", () => {
     const route = readGatewayRoute({ metadata, spec }, { kind: 'HTTPRoute' });
     return ruleUrls(route, route.rules[0], access, [gateway]);
   };
-  assert.deepEqual(urls(['x.a.test']), ['https://x.a.test/', 'http://x.a.test:8080/']);
+  assert.deepEqual(urls(['x.a.test']), ['https://x.a.test:8443/', 'http://x.a.test:8080/']);
   assert.deepEqual(urls(['x.b.test']), ['http://x.b.test:8080/']);
-  assert.deepEqual(urls(['x.a.test'], 'secure'), ['https://x.a.test/']);
+  assert.deepEqual(urls(['x.a.test'], 'secure'), ['https://x.a.test:8443/']);
   assert.deepEqual(urls([]), ['http://192.0.2.7:8080/']);
 });
 

@@ -103,7 +103,9 @@ export function ruleUrls(route, { host, path, isTls }, access, gateways = gatewa
         const narrower = matchesHost(hostname, host) ? host : matchesHost(host, hostname) ? hostname : undefined;
         if (narrower === undefined) return [];
         const hosts = narrower ? [narrower] : hostsOf(gateway?.addresses ?? [], access);
-        return hosts.flatMap((it) => urlOf(protocol === 'HTTPS', it, port, path));
+        // A node that moves the ports of Ingresses moves these two of Gateways too.
+        const actual = { 80: access.ingressPorts.http, 443: access.ingressPorts.https }[port] ?? port;
+        return hosts.flatMap((it) => urlOf(protocol === 'HTTPS', it, actual, path));
       });
   });
   return urls.sort((a, b) => Number(b.startsWith('https')) - Number(a.startsWith('https')));
