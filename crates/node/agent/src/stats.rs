@@ -7,6 +7,7 @@
 pub(crate) mod agent;
 pub(crate) mod background;
 pub(crate) mod disks;
+pub(crate) mod history;
 pub(crate) mod metrics;
 pub(crate) mod summary;
 pub(crate) mod traffic;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use background::BackgroundMeasurements;
 use disks::{Disks, VolumeUsage};
 use futures::{StreamExt as _, stream};
+use history::UsageHistory;
 use kontiki_runtime::{Container, ContainerState, Disk, Result, Runtime, Stats, labels};
 use tokio::time::Instant;
 use traffic::Traffic;
@@ -126,6 +128,7 @@ pub struct StatsSampler {
     /// Disks are measured less often.
     pub disks: Disks,
     pub background: BackgroundMeasurements,
+    pub history: parking_lot::Mutex<UsageHistory>,
 }
 
 impl StatsSampler {

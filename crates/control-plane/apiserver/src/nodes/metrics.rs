@@ -33,7 +33,8 @@ pub(crate) const GROUP: &str = "metrics.k8s.io";
 /// The timeout for one node, which takes two samples a second apart.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of nodes that are queried concurrently.
-const CONCURRENT_NODES: usize = 32;
+pub(super) const CONCURRENT_NODES: usize = 32;
+const SUMMARY_PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 /// Maximum size of a node's summary, enough for thousands of containers.
 const SUMMARY_BYTES: usize = 4 * 1024 * 1024;
 /// The reported window of CPU rates. Agents sample at least this often while they are being
@@ -77,7 +78,11 @@ impl ApiServer {
         nodes.sort();
         nodes.dedup();
         let requests = nodes.into_iter().map(|node| async move {
-            let summary = tokio::time::timeout(NODE_TIMEOUT, self.summary(&node)).await;
+            let summary = tokio::time::timeout(
+                NODE_TIMEOUT,
+                self.get_from_node(&node, SUMMARY_PATH, SUMMARY_BYTES),
+            )
+            .await;
             Some((node, summary.ok()?.ok()?))
         });
         let summaries = stream::iter(requests).buffer_unordered(CONCURRENT_NODES);
@@ -100,8 +105,13 @@ impl ApiServer {
         Ok(found)
     }
 
-    /// A node's `/stats/summary`.
-    async fn summary(&self, node: &str) -> Result<Value, Status> {
+    /// The JSON at one of a node's paths.
+    pub(super) async fn get_from_node(
+        &self,
+        node: &str,
+        path: &str,
+        max_bytes: usize,
+    ) -> Result<Value, Status> {
         let failed =
             |error: &dyn std::fmt::Display| Status::internal(format!("node {node:?}: {error}"));
         let tunnel = self.options().node_tunnel.open(node, None, NodeRequest::Http).await?;
@@ -111,13 +121,13 @@ impl ApiServer {
             // Errors of the connection are also reported by the request.
             let _ = connection.await;
         });
-        let request = Request::get("/stats/summary?only_cpu_and_memory=true")
+        let request = Request::get(path)
             .header("host", "node")
             .body(Empty::<Bytes>::new())
             .map_err(|error| failed(&error))?;
         let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
         let body =
-            read_body(response.into_body(), SUMMARY_BYTES).await.map_err(|error| failed(&error))?;
+            read_body(response.into_body(), max_bytes).await.map_err(|error| failed(&error))?;
         serde_json::from_slice(&body).map_err(|error| failed(&error))
     }
 }
