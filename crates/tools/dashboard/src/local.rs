@@ -167,8 +167,10 @@ impl State {
         let token = take_token(request.headers_mut());
         let is_logged_in = token.is_some_and(|token| self.login.accepts(&token));
         let endpoint = crate::endpoint_of(&request).map(str::to_owned);
-        let is_api =
-            matches!(request.uri().path().split('/').nth(1), Some("api" | "apis" | "version"));
+        let is_api = matches!(
+            request.uri().path().split('/').nth(1),
+            Some("api" | "apis" | "version" | "volumebackups")
+        );
         let answer = match endpoint.as_deref() {
             None if !is_api => return Ok(assets::serve(&request)),
             Some("login") => {
