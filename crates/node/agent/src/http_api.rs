@@ -31,6 +31,7 @@ use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 pub use crate::stats::StatsSampler;
 use crate::stats::agent;
+use crate::stats::history::Subject;
 use crate::traffic::Traffic;
 use crate::volumes::backup::BackupJobs;
 use crate::volumes::{VolumeManager, local_path};
@@ -96,6 +97,9 @@ impl HttpApi {
             "/metrics/slis" => (PROMETHEUS, agent::health_checks()),
             "/stats/summary" | "/metrics/resource" | "/metrics/cadvisor" => {
                 return self.usage(&path, &query).await;
+            }
+            "/stats/history" => {
+                (JSON, self.sampler.history.lock().report(&Subject::from_query(&query)).to_string())
             }
             "/configz" => return self.configz(),
             _ => return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),

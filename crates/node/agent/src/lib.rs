@@ -191,8 +191,8 @@ impl Agent {
     }
 }
 
-/// Starts the tasks that follow the machine's addresses and probe the pod network. A hollow node
-/// has neither.
+/// Starts the tasks that follow the machine's addresses, probe the pod network and record usage. A
+/// hollow node has none of them.
 fn watch_host(
     config: &AgentConfig,
     agent: &Components,
@@ -207,10 +207,18 @@ fn watch_host(
         Arc::clone(&agent.events),
         Arc::clone(pods),
     );
+    let usage = stats::history::record(
+        Arc::clone(&agent.node),
+        Arc::clone(&agent.runtime),
+        Arc::clone(&agent.cache),
+        Arc::clone(&agent.traffic),
+        Arc::clone(&agent.sampler),
+    );
     agent.status.reachability.send_replace(Some(Reachability::healthy()));
     vec![
         AbortOnDrop(spawn(TaskKind::Network, addresses)),
         AbortOnDrop(spawn(TaskKind::Network, agent.network_probe().run())),
+        AbortOnDrop(spawn(TaskKind::Housekeeping, usage)),
     ]
 }
 

@@ -197,6 +197,14 @@ impl Traffic {
         let (options, _) = self.started.get().filter(|(_, it)| *it != Launcher::Thread)?;
         kontiki_traffic::metrics(&options.data_dir).await
     }
+
+    /// Metrics that include the proxy's, whether it runs in a process or in a thread.
+    pub async fn proxy_metrics(&self) -> Option<String> {
+        match self.started.get()? {
+            (_, Launcher::Thread) => Some(kontiki_base::metrics::METRICS.render()),
+            _ => self.metrics().await,
+        }
+    }
 }
 
 /// Only the ports of Ingresses decide, because a false condition takes the node out of their

@@ -192,6 +192,7 @@ impl<'a> ResourceRequest<'a> {
                 Box::pin(history::of_collection(state, context, self.target(), query)).await
             }
             Method::GET if self.resource.is_collection() => Box::pin(self.list()).await,
+            Method::GET if self.query.flag("usage") => Box::pin(self.usage_history()).await,
             Method::GET => self.get().await,
             Method::DELETE => Box::pin(self.delete(request_body)).await,
             Method::PATCH => Box::pin(self.patch(request_body)).await,
@@ -208,6 +209,11 @@ impl<'a> ResourceRequest<'a> {
         let options = query::get_options(self.query);
         let result = self.state.api.get(&self.context, self.target(), &options).await?;
         Ok(self.encode(StatusCode::OK, &result))
+    }
+
+    async fn usage_history(&self) -> Result<Response, Status> {
+        let usage = self.state.api.usage_history(&self.context, self.target()).await?;
+        Ok(respond::with_body(StatusCode::OK, "application/json", usage.to_string().into()))
     }
 
     async fn list(&self) -> Result<Response, Status> {

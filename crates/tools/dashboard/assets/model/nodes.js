@@ -29,6 +29,9 @@ function readNode(node) {
     ...stateOf(node),
     isReady: condition(node, 'Ready')?.status === 'True',
     address: String(addresses.find(({ type }) => type === 'InternalIP')?.address ?? ''),
+    externalAddress: String(addresses.find(({ type }) => type === 'ExternalIP')?.address ?? ''),
+    isCordoned: Boolean(spec.unschedulable),
+    ingressPorts: ingressPorts(node),
     allocatable: readAmounts(allocatable),
     maxPods: parseQuantity(allocatable?.pods),
     system: [nodeInfo.osImage, nodeInfo.architecture].filter(Boolean).join(', '),
@@ -36,6 +39,16 @@ function readNode(node) {
     version: String(nodeInfo.kubeletVersion ?? ''),
     taints: taints.map(({ key, value, effect }) => `${key}${value ? `=${value}` : ''}:${effect}`),
   };
+}
+
+/**
+ * The node's ports for Ingresses, unless they are 80 and 443. The API has them only in this message.
+ * @param {Json} node
+ */
+function ingressPorts(node) {
+  const message = condition(node, 'kontiki.io/IngressServing')?.message ?? '';
+  const moved = /Ingresses use port (\d+) for HTTP and (\d+) for HTTPS/.exec(message);
+  return moved ? { http: Number(moved[1]), https: Number(moved[2]) } : undefined;
 }
 
 /**
