@@ -127,17 +127,12 @@ fn is_denied(error: &anyhow::Error) -> bool {
 /// this one reach it. `None` where that bridge is switched off or is in another network namespace
 /// (rootless engines).
 pub async fn bridge_address(host: &str) -> Option<Ipv4Addr> {
-    let bridge = bridge_name(host).await?;
+    let network = get_json(host, "/networks/bridge").await?;
+    let bridge = network["Options"]["com.docker.network.bridge.name"].as_str()?;
     nix::ifaddrs::getifaddrs()
         .ok()?
         .filter(|interface| interface.interface_name == bridge)
         .find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
-}
-
-/// The interface of Docker's default bridge; `None` if that bridge is switched off.
-pub(crate) async fn bridge_name(host: &str) -> Option<String> {
-    let network = get_json(host, "/networks/bridge").await?;
-    network["Options"]["com.docker.network.bridge.name"].as_str().map(String::from)
 }
 
 /// Whether containers keep running while the engine restarts; `None` if the engine does not say.

@@ -1,8 +1,9 @@
 //! Finds out whether a Docker Engine runs on the same machine as this process.
 //!
-//! An agent that is a plain process needs the engine's processes, files and network. It has none of
-//! them if the engine is in a virtual machine or behind a TCP port, or if the agent is in a
-//! container into which the engine's socket is mounted.
+//! An agent that is a plain process needs the engine's processes and files. It has neither if the
+//! engine is in a virtual machine or behind a TCP port, or if the agent is in a container into
+//! which the engine's socket is mounted. Another network namespace alone does not matter, because
+//! the agent sets up the pods' network itself.
 
 use std::path::Path;
 
@@ -11,8 +12,8 @@ use tokio::net::UnixStream;
 
 use crate::docker::{self, TCP_SCHEME};
 
-/// Whether the engine has other processes, files or networks than this process. An engine that does
-/// not respond counts as local, so that the checks for a local engine report it.
+/// Whether the engine has other processes or files than this process. An engine that does not
+/// respond counts as local, so that the checks for a local engine report it.
 pub async fn is_separate(host: &str) -> bool {
     if host.starts_with(TCP_SCHEME) {
         return true;
@@ -23,8 +24,7 @@ pub async fn is_separate(host: &str) -> bool {
     let Some(pid) = listening_process(host).await else {
         return true;
     };
-    let bridge = docker::bridge_name(host).await;
-    !shares_files(&info) || !shares_network(&info, pid, bridge.as_deref())
+    !shares_files(&info) || is_rootless_elsewhere(&info, pid)
 }
 
 /// `None` if the process that has opened the socket is outside of this PID namespace.
@@ -39,14 +39,11 @@ fn shares_files(info: &Value) -> bool {
         && info["DockerRootDir"].as_str().is_none_or(|dir| Path::new(dir).exists())
 }
 
-fn shares_network(info: &Value, pid: i32, bridge: Option<&str>) -> bool {
+/// A rootless engine has its own mounts, in a user namespace that only its own tools enter.
+fn is_rootless_elsewhere(info: &Value, pid: i32) -> bool {
     let mut options = info["SecurityOptions"].as_array().into_iter().flatten();
-    // The bridge of a rootless engine has the same name as that of the machine's own engine.
-    if options.any(|it| it == "name=rootless") {
-        let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/net")).ok();
-        return namespace(&pid.to_string()) == namespace("self");
-    }
-    bridge.is_none_or(|name| nix::net::if_::if_nametoindex(name).is_ok())
+    let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/user")).ok();
+    options.any(|it| it == "name=rootless") && namespace(&pid.to_string()) != namespace("self")
 }
 
 #[cfg(test)]
@@ -56,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn engine_is_local_only_if_its_directory_and_its_bridge_are_here() {
+    fn engine_is_local_only_if_its_files_are_here() {
         let info = |system, dir| json!({"OperatingSystem": system, "DockerRootDir": dir});
         assert!(shares_files(&info("Debian", "/usr")));
         assert!(!shares_files(&info("Debian", "/nonexistent")));
@@ -64,9 +61,8 @@ mod tests {
 
         let own = i32::try_from(std::process::id()).unwrap();
         let (usual, rootless) = (json!({}), json!({"SecurityOptions": ["name=rootless"]}));
-        assert!(shares_network(&usual, own, Some("lo")) && shares_network(&usual, own, None));
-        assert!(!shares_network(&usual, own, Some("no-such-link")));
-        assert!(shares_network(&rootless, own, Some("lo")));
-        assert!(!shares_network(&rootless, i32::MAX, Some("lo")));
+        assert!(!is_rootless_elsewhere(&usual, i32::MAX));
+        assert!(!is_rootless_elsewhere(&rootless, own));
+        assert!(is_rootless_elsewhere(&rootless, i32::MAX));
     }
 }
