@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use kontiki_runtime::docker::{Docker, SystemDetails, SystemMount};
 
-/// The variable that the release's image sets.
+/// The variable that the release's image sets to 1. Users' scripts may keep an image's name in it.
 const RELEASE_IMAGE: &str = "KONTIKI_IMAGE";
 
 /// Whether this process runs in a container of the release's image.
 pub fn is_in_release_image() -> bool {
-    std::env::var_os(RELEASE_IMAGE).is_some()
+    std::env::var_os(RELEASE_IMAGE).is_some_and(|value| value == "1")
 }
 
 /// This process's container; `None` if it has none, or if that belongs to another engine.
@@ -28,7 +28,7 @@ pub(super) async fn release_image(engine: &Docker) -> Result<Option<String>> {
         return Ok(None);
     }
     // A container that has joined the network of another one finds that one.
-    let has_variable = |it: &SystemDetails| it.env.iter().any(|it| it.starts_with(RELEASE_IMAGE));
+    let has_variable = |it: &SystemDetails| it.env.contains(&format!("{RELEASE_IMAGE}=1"));
     Ok(find(engine).await?.filter(has_variable).map(|it| it.image_id))
 }
 
