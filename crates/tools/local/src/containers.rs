@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result};
+use futures::future::try_join_all;
 use kontiki_local_engine::docker;
 use kontiki_runtime::compose::HOST_GATEWAY;
 use kontiki_runtime::docker::{Docker, SystemContainer};
@@ -29,6 +30,8 @@ use crate::settings::{ContainerSettings, Settings};
 
 /// The label of all Docker objects that this module creates. Its value is the cluster's id.
 const LABEL: &str = "kontiki.local-cluster";
+/// Each published port has a container, and `docker stop` leaves only seconds to remove them all.
+const CONCURRENT_REMOVALS: usize = 16;
 
 /// A local cluster's containers, network, volume and images in the Docker Engine.
 pub struct Containers {
@@ -155,6 +158,15 @@ impl Containers {
         self.engine.start(&container.name).await
     }
 
+    /// Removes the containers that have the cluster's id in this label.
+    async fn remove_labeled(&self, label: &'static str) -> Result<()> {
+        let found = self.engine.list(vec![(label, self.settings.cluster_id.clone())]).await?;
+        for batch in found.chunks(CONCURRENT_REMOVALS) {
+            try_join_all(batch.iter().map(|it| self.engine.remove(&it.id))).await?;
+        }
+        Ok(())
+    }
+
     /// Whether any of the cluster's own containers exists, running or not.
     pub async fn has_containers(&self) -> Result<bool> {
         let selector = vec![(LABEL, self.settings.cluster_id.clone())];
@@ -172,12 +184,8 @@ impl Containers {
     /// that are not the cluster's.
     pub async fn remove(&self, purge: bool) -> Result<()> {
         // Containers of pods only remain at this point if their node's data has been deleted.
-        for label in [labels::CLUSTER, LABEL] {
-            let selector = vec![(label, self.settings.cluster_id.clone())];
-            for container in self.engine.list(selector).await? {
-                self.engine.remove(&container.id).await?;
-            }
-        }
+        self.remove_labeled(labels::CLUSTER).await?;
+        self.remove_labeled(LABEL).await?;
         self.engine.remove_network(&self.name()).await?;
         if purge {
             self.engine.remove_volume(&self.name()).await?;

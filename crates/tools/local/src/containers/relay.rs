@@ -110,10 +110,7 @@ impl Containers {
         nodes: Ipv4Addr,
         api_ports: &Ports,
     ) -> Result<()> {
-        let selector = vec![(PUBLISHER, self.settings.cluster_id.clone())];
-        for left_over in self.engine.list(selector).await? {
-            self.engine.remove(&left_over.id).await?;
-        }
+        self.remove_labeled(PUBLISHER).await?;
         let mut ports = BTreeMap::new();
         let mut listed = Ports::new();
         loop {
