@@ -158,6 +158,7 @@ pub async fn run(args: Args) -> Result<()> {
     // Release the lock, so that another `up` can add nodes while this one stays in the foreground.
     drop(lock);
     println!("\nKontiki is up after {}.", progress.total());
+    config.print_notes(&layout, &settings);
     if let Some(supervisor) = supervisor {
         return supervisor.run(&layout, &settings, end).await;
     }
@@ -167,7 +168,6 @@ pub async fn run(args: Args) -> Result<()> {
             "Some processes run a different build. Run `kontiki down{flag}`, then `kontiki up{flag}`, to restart them."
         );
     }
-    config.print_notes(&layout, &settings);
     print_next_steps(&layout, &settings);
     if !args.detach {
         println!(

@@ -5,6 +5,8 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write as _};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -75,6 +77,7 @@ impl Supervisor {
         if let Some(problem) = kubeconfigs::deliver(layout).problem {
             eprintln!("note: {problem:#}");
         }
+        let _started = UnixDatagram::bind_addr(&started_address()?)?;
         let (api, (http, https)) =
             (loopback(settings.port), configs::ingress_ports(layout, settings));
         println!("The API is at https://{api}, and Ingresses use the ports {http} and {https}.");
@@ -122,6 +125,12 @@ fn pid_namespace() -> Result<String> {
     Ok(std::fs::read_link("/proc/self/ns/pid")?.to_string_lossy().into_owned())
 }
 
+/// The socket that the main process holds once it has started the cluster. Unlike a file, it cannot
+/// outlive the process.
+fn started_address() -> Result<SocketAddr> {
+    Ok(SocketAddr::from_abstract_name(format!("kontiki-started-{}", pid_namespace()?))?)
+}
+
 const IN_USE: &str =
     "another container runs a cluster in this volume; use `docker exec` with it, or stop it first";
 
@@ -164,7 +173,9 @@ pub async fn wait_for_main_process(layout: &Layout) -> Result<()> {
         let settings = kontiki_config::load::<Settings>(&layout.settings());
         settings.is_ok_and(|it| State::of(layout, &it) != State::Stopped) && layout.lock().is_ok()
     };
-    while !is_up() {
+    // The user may have stopped or deleted the cluster since the main process has started it.
+    let (probe, started) = (UnixDatagram::unbound()?, started_address()?);
+    while probe.connect_addr(&started).is_err() && !is_up() {
         ensure!(
             Instant::now() < deadline,
             "{} has not started within {} s; see `docker logs`",
