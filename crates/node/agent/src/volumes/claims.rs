@@ -77,6 +77,7 @@ pub fn host_path_of(
 
 pub fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> Result<(), Error> {
     let volume = volume(&volumes.cache, pod, claim)?;
+    local_path::check_not_moving(&volume)?;
     if let Some(handle) = local_path::handle(&volumes.node, &volume) {
         return local_path::ensure(volumes, pod, claim, &volume, handle);
     }

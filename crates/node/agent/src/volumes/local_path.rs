@@ -55,6 +55,14 @@ fn last_claim_path(node: &NodeInfo, handle: &str) -> PathBuf {
     node.data_dir.join(LAST_CLAIMS).join(handle)
 }
 
+/// Fails during `kontiki volume move`, which would lose what a pod writes meanwhile.
+pub(super) fn check_not_moving(volume: &PersistentVolume) -> Result<(), Error> {
+    if local_source(volume).is_some() && annotation(&volume.metadata, MOVING_TO).is_some() {
+        return Err(Error::Moving(volume.metadata.name.clone().unwrap_or_default()));
+    }
+    Ok(())
+}
+
 /// Prepares a volume's directory for a pod. A directory that is known to have existed is not
 /// created again, because a database would take the empty one for a new installation.
 pub(super) fn ensure(
@@ -66,9 +74,6 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let (node, path) = (&volumes.node, path(&volumes.node, handle));
     let name = volume.metadata.name.clone().unwrap_or_default();
-    if annotation(&volume.metadata, MOVING_TO).is_some() {
-        return Err(Error::Moving(name));
-    }
     if !path.try_exists().map_err(with_path(&path))? {
         let state = DirectoryState::of(volume);
         if state == DirectoryState::Created {
@@ -220,6 +225,18 @@ mod tests {
         assert_eq!(find("n1", "n2", "kubernetes.io/hostname"), None);
         assert_eq!(find("n1", "..", machine), None);
         assert_eq!(find("agent", "n2", machine), None);
+    }
+
+    #[test]
+    fn volume_of_any_node_is_refused_while_it_moves() {
+        let check = |annotations: Value| {
+            let source = json!({"driver": LOCAL_PATH, "volumeHandle": "data",
+                "volumeAttributes": {"node": "sibling"}});
+            let volume = json!({"metadata": {"annotations": annotations}, "spec": {"csi": source}});
+            check_not_moving(&serde_json::from_value(volume).unwrap())
+        };
+        check(json!({})).unwrap();
+        assert!(matches!(check(json!({MOVING_TO: "n2"})), Err(Error::Moving(_))));
     }
 
     #[tokio::test]
