@@ -94,12 +94,11 @@ pub struct AgentConfig {
     /// program uses.
     pub localhost_ports: bool,
     /// Whether other machines can reach the node's ports, Services and pods. Only a cluster on one
-    /// machine works without. The default is not written, so that older versions can read the file.
+    /// machine can turn this off. The default is not written, since older versions refuse the key.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub lan_access: bool,
     /// DNS names by which pods reach this machine, at the address `host-gateway`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub host_gateway_names: Vec<String>,
+    pub host_gateway_names: Option<Vec<String>>,
     /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open
     /// while there are routes to serve. If this or `ingress-https-port` is 0, the node serves
     /// neither.
@@ -170,7 +169,7 @@ impl Default for AgentConfig {
             cni_bin_dir: PathBuf::from("/opt/cni/bin"),
             localhost_ports: false,
             lan_access: true,
-            host_gateway_names: Vec::new(),
+            host_gateway_names: None,
             ingress_http_port: 80,
             ingress_https_port: 443,
             ingress_trusted_proxies: Vec::new(),

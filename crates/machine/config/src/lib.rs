@@ -9,6 +9,7 @@ mod duration;
 mod gateway;
 pub mod identity;
 mod inherited;
+mod local_cluster;
 pub mod memory;
 mod runtime;
 mod scheduling;
@@ -34,6 +35,7 @@ pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
 pub use self::inherited::{INHERITED, InheritedSettings};
+pub use self::local_cluster::LOCAL_CLUSTER_LABEL;
 pub use self::runtime::RuntimeKind;
 
 /// The directory of a replica's Raft log and state, below its data directory.

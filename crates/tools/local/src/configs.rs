@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_apimachinery::volumes::MACHINE_LABEL;
 use kontiki_client::kubeconfig;
 use kontiki_config::identity::{IDENTITY, Identity};
-use kontiki_config::{AgentConfig, ImageGc, MemberConfig, STORE, ServerConfig};
+use kontiki_config::{AgentConfig, LOCAL_CLUSTER_LABEL, MemberConfig, STORE, ServerConfig};
 use kontiki_io::files;
 use kontiki_local_engine::docker;
 use kontiki_pki::{API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Subject};
@@ -26,17 +26,6 @@ pub use self::generated::Generated;
 use super::clusters;
 use super::layout::Layout;
 use super::settings::{Settings, loopback};
-
-/// Free disk space below which pods are evicted. A percentage would stop all pods on a large disk
-/// that is full of the user's own files. Replicas refuse writes at half of this.
-const MIN_FREE_DISK: &str = "256Mi";
-const MIN_FREE_INODES: &str = "1000";
-/// Memory that pods leave to the replicas. The default of a quarter of the machine is meant for
-/// much larger clusters.
-const RESERVED_MEMORY: &str = "512Mi";
-/// The names of this machine for pods: ours, and those in manifests for minikube and Docker.
-const HOST_NAMES: [&str; 3] =
-    ["host.kontiki.internal", "host.minikube.internal", "host.docker.internal"];
 
 /// The configs of all processes, before they are written.
 #[derive(Debug)]
@@ -258,22 +247,6 @@ fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
         localhost_ports: true,
         ingress_http_port: settings.ingress_ports.0,
         ingress_https_port: settings.ingress_ports.1,
-        eviction_hard: [
-            ("nodefs.available", MIN_FREE_DISK),
-            ("nodefs.inodesFree", MIN_FREE_INODES),
-        ]
-        .into_iter()
-        .map(|(signal, amount)| (signal.to_owned(), amount.to_owned()))
-        .collect(),
-        system_reserved: [("memory".to_owned(), RESERVED_MEMORY.to_owned())].into(),
-        // Docker's images are the user's too, even those that a node has pulled. The built-in
-        // runtime's are not, but on a nearly full disk they would be pulled again and again.
-        image_gc: Some(if settings.runtime.is_some() {
-            ImageGc::DiskPressure
-        } else {
-            ImageGc::Off
-        }),
-        host_gateway_names: HOST_NAMES.map(String::from).into(),
         node_name,
         ..AgentConfig::default()
     }
@@ -282,8 +255,10 @@ fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
 /// Adds what a node needs whatever the user has set.
 fn complete_agent(config: &mut AgentConfig, settings: &Settings) {
     let machine = format!("{MACHINE_LABEL}={}", settings.cluster_id);
-    if !config.labels.contains(&machine) {
-        config.labels.push(machine);
+    for label in [LOCAL_CLUSTER_LABEL.to_owned(), machine] {
+        if !config.labels.contains(&label) {
+            config.labels.push(label);
+        }
     }
     // The relay only listens at 127.0.0.1, and its containers are outside the nodes' network.
     config.lan_access |= settings.containers.is_some();

@@ -226,7 +226,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
     if config.node_name.is_empty() {
         config.node_name = kontiki_config::host_name();
     }
-    Ok(config)
+    Ok(config.with_local_defaults())
 }
 
 fn certificate_files(config: &AgentConfig) -> CertificateFiles {
@@ -300,13 +300,13 @@ pub fn check_values(config: &AgentConfig) -> Result<()> {
 }
 
 fn host_gateway_names(config: &AgentConfig) -> Result<Vec<String>> {
-    let names = &config.host_gateway_names;
+    let names = config.host_gateway_names.clone().unwrap_or_default();
     let is_invalid =
         |name: &&String| !kontiki_apimachinery::names::dns1123_subdomain(name).is_empty();
     if let Some(name) = names.iter().find(is_invalid) {
         bail!("host-gateway-names: invalid name {name:?}: expected a DNS name in lower case");
     }
-    Ok(names.clone())
+    Ok(names)
 }
 
 /// `system-reserved`. Unless that key sets memory, the memory of this machine's replicas is

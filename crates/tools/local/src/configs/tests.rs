@@ -60,16 +60,13 @@ fn config_file_changes_single_keys_until_they_are_removed() {
     assert_eq!(cluster.server().event_ttl.as_deref(), Some("5m"));
     let (first, second) = (cluster.agent("node-1"), cluster.agent("node-2"));
     assert_eq!((first.log.as_str(), second.log.as_str()), ("warn", "debug"));
-    assert_eq!(second.labels, ["a=b", "storage.kontiki.io/machine=c"]);
+    assert_eq!(second.labels, ["a=b", LOCAL_CLUSTER_LABEL, "storage.kontiki.io/machine=c"]);
     assert_eq!(second.eviction_hard["nodefs.available"], "9Gi");
-    assert_eq!(second.eviction_hard["nodefs.inodesFree"], MIN_FREE_INODES);
 
     cluster.configure("");
     assert_eq!(cluster.start(), "");
     assert_eq!(cluster.server().event_ttl, None);
-    let agent = cluster.agent("node-2");
-    assert_eq!(agent.eviction_hard["nodefs.available"], MIN_FREE_DISK);
-    assert_eq!(agent.image_gc, Some(ImageGc::Off));
+    assert!(cluster.agent("node-2").eviction_hard.is_empty());
 }
 
 #[test]
@@ -124,22 +121,48 @@ fn edits_of_generated_configs_are_kept_or_saved() {
     assert!(error.contains("server-1.toml") && error.contains("store-quotas"), "{error}");
 }
 
+/// Rewrites the configs like the last release, which keeps only `store-quota`.
+fn start_earlier_release(cluster: &Cluster, store_quota: Option<u64>) {
+    let Cluster { layout, settings, .. } = cluster;
+    files::create_private_dir(&layout.configs()).unwrap();
+    let server = ServerConfig {
+        store_quota,
+        pod_listen: Some(loopback(1)),
+        ..server_config(layout, settings, 1)
+    };
+    let agent = AgentConfig { mtu: Some(1300), ..agent_config(layout, settings, 1) };
+    kontiki_config::save(&layout.config("server-1"), &server).unwrap();
+    kontiki_config::save(&layout.config("node-1"), &agent).unwrap();
+}
+
 #[test]
-fn configs_of_an_earlier_release_keep_their_edits_and_gain_the_defaults() {
+fn upgrade_and_rollback_keep_edits_and_invent_none() {
     let cluster = Cluster::new(1);
-    files::create_private_dir(&cluster.layout.configs()).unwrap();
-    for (name, text) in [
-        ("server-1", "name = 'server-1'\nstore-quota = 77\npod-listen = '192.0.2.1:6443'"),
-        ("node-1", "node-name = 'node-1'\nlabels = []\n[eviction-hard]"),
-    ] {
-        fs::write(cluster.layout.config(name), text).unwrap();
+    cluster.configure("[agent]\nlog = 'warn'");
+    for _ in 0..2 {
+        start_earlier_release(&cluster, Some(77));
+        for _ in 0..2 {
+            let notes = cluster.start();
+            assert!(notes.contains("of store-quota are kept") && !notes.contains('\n'), "{notes}");
+            assert_eq!(cluster.server().store_quota, Some(77));
+            let agent = cluster.agent("node-1");
+            assert_eq!((agent.log.as_str(), agent.mtu), ("warn", None));
+            assert_eq!(agent.with_local_defaults().eviction_hard["nodefs.available"], "256Mi");
+        }
     }
-    let notes = cluster.start();
-    assert!(notes.contains("edits of store-quota are kept") && !notes.contains('\n'), "{notes}");
-    assert!(cluster.server().local_certificates);
-    assert_eq!(cluster.agent("node-1").eviction_hard["nodefs.available"], MIN_FREE_DISK);
+}
+
+#[test]
+fn node_config_has_no_keys_that_the_last_release_refuses() {
+    let cluster = Cluster::new(1);
     cluster.start();
-    assert_eq!(cluster.server().store_quota, Some(77));
+    let text = fs::read_to_string(cluster.layout.config("node-1")).unwrap();
+    let known = "allowed-unsafe-sysctls cni-bin-dir data-dir docker-host hollow ingress-http-port \
+                 ingress-https-port labels localhost-ports log node-name servers \
+                 shutdown-grace-period";
+    let written = keys::flatten(toml::from_str(&text).unwrap());
+    let written: Vec<String> = written.keys().map(|key| key.join(".")).collect();
+    assert_eq!(written.join(" "), known);
 }
 
 #[test]
