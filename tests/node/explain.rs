@@ -112,6 +112,28 @@ async fn first_line_names_the_cause() {
         .await;
     }
 
+    // Only those who may forward ports learn where a pod listens.
+    let kubectl = cluster.kubectl();
+    let pods = kubectl.json(&["get", "pods", "-l", "app=loopback"]).await.unwrap();
+    let pod = pods["items"][0]["metadata"]["name"].as_str().unwrap();
+    let check = |object: &str| {
+        format!("/api/v1/namespaces/default/{object}/proxy?kontiki.io/check=connect")
+    };
+    let (of_pod, of_service) = (check(&format!("pods/{pod}:8000")), check("services/loopback:80"));
+    assert!(kubectl.run(&["get", "--raw", &of_pod, "--as=ann"]).await.is_err());
+    for (name, verb, listeners) in
+        [("proxy", "get", json!(null)), ("portforward", "create", json!(["127.0.0.1:8000"]))]
+    {
+        let (verb, resource) = (format!("--verb={verb}"), format!("--resource=pods/{name}"));
+        kubectl.run(&["create", "role", name, &verb, &resource]).await.unwrap();
+        kubectl.run(&["create", "rolebinding", name, "--role", name, "--user=ann"]).await.unwrap();
+        let answer = kubectl.run(&["get", "--raw", &of_pod, "--as=ann"]).await.unwrap();
+        let answer: Value = serde_json::from_str(&answer).unwrap();
+        assert_eq!(answer, json!({"outcome": "refused", "listeners": listeners}));
+    }
+    let error = kubectl.run(&["get", "--raw", &of_service]).await.unwrap_err().to_string();
+    assert!(error.contains("only a pod can be checked"), "{error}");
+
     let from = json!([{"podSelector": {"matchLabels": {"app": "loopback"}}}]);
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": {"name": "only-loopback"},

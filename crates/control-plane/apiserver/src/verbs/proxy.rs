@@ -11,11 +11,13 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kontiki_base::limits::OUTBOUND_CONNECT_TIMEOUT;
 use kontiki_base::status::{Reason, Status};
 use kontiki_outbound::insecure_client_config;
+use kontiki_scheme::kind::Subresource;
 use rustls::pki_types::ServerName;
 use serde_json::json;
 use tokio_rustls::TlsConnector;
 
 use super::connect::{NodeStreamRequest, node_of};
+use crate::authz::Attributes;
 use crate::extensions::outbound::{Address, Io, choose_endpoint, is_forbidden, service_port_name};
 use crate::nodes::kubelets;
 use crate::nodes::tunnel::{NodeRequest, PodPort, TunnelIo};
@@ -119,6 +121,19 @@ impl ApiServer {
         // The connection to an agent or kubelet is already encrypted.
         let is_agent = matches!(&way, ProxyRoute::Node(to) if to.request == NodeRequest::Http);
         Ok(ProxyTarget { route: way, is_tls: named.is_tls && !is_agent })
+    }
+
+    /// Whether the user may forward ports to the pod of a proxy request. Unlike the proxy, that
+    /// reaches all its ports, including those on its loopback interface.
+    pub fn may_forward_ports(&self, context: &Context, proxied_pod: &Target) -> bool {
+        named(&proxied_pod.name).is_some_and(|named| {
+            let pod = Target {
+                name: named.name.to_owned(),
+                subresource: Some(Subresource::PortForward),
+                ..proxied_pod.clone()
+            };
+            self.decide(&Attributes::new(&context.user, "create", &pod)).is_allowed()
+        })
     }
 
     /// A ready endpoint of a service.

@@ -58,7 +58,7 @@ pub async fn serve(
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if links.rest().is_empty() && is_read {
         return match parsed.query.get(PORT_CHECK) {
-            Some(mode) => port_check::serve(state, &context, &backend, mode).await,
+            Some(mode) => port_check::serve(state, &context, target, &backend, mode).await,
             None => Ok(redirect_with_slash(request.uri())),
         };
     }

@@ -1,7 +1,7 @@
 //! `GET /listeners/POD_UID`: the addresses of a pod's listening TCP sockets. They come from the
 //! kernel's tables, so the pod's image needs no tools.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
@@ -40,6 +40,10 @@ async fn sandbox_pid(api: &HttpApi, pod_uid: &str) -> Option<u32> {
 }
 
 fn read(pid: u32) -> io::Result<Vec<SocketAddr>> {
+    // The pid may be a hollow pod's, or may have been given to another process.
+    if fs::read_link(format!("/proc/{pid}/ns/net"))? == fs::read_link("/proc/self/ns/net")? {
+        return Err(io::Error::other("the pod has no network namespace of its own"));
+    }
     let mut listeners = parse(BufReader::new(File::open(format!("/proc/{pid}/net/tcp"))?));
     // A kernel without IPv6 has no such table.
     if let Ok(table) = File::open(format!("/proc/{pid}/net/tcp6")) {

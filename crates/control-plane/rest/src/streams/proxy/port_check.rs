@@ -11,7 +11,7 @@ use http_body_util::{BodyExt as _, Limited};
 use kontiki_apimachinery::port_check::{
     CONNECT, HEAD, LISTENERS_PATH, Outcome, PARAMETER, PortCheck, TIMEOUT,
 };
-use kontiki_apiserver::{Context, NodeRequest, NodeStreamRequest, ProxyRoute, ProxyTarget};
+use kontiki_apiserver::{Context, NodeRequest, NodeStreamRequest, ProxyRoute, ProxyTarget, Target};
 use kontiki_base::status::Status;
 use kontiki_base::task::TaskKind;
 use serde_json::json;
@@ -29,11 +29,12 @@ const MAX_LISTENERS_BYTES: usize = 64 * 1024;
 pub(super) async fn serve(
     state: &AppState,
     context: &Context,
+    target: &Target,
     backend: &ProxyTarget,
     mode: &str,
 ) -> Result<Response, Status> {
-    let ProxyRoute::Node(NodeStreamRequest { node, request: NodeRequest::DialPod(pod) }) =
-        &backend.route
+    let ("pods", ProxyRoute::Node(NodeStreamRequest { node, request: NodeRequest::DialPod(pod) })) =
+        (target.kind.plural(), &backend.route)
     else {
         return Err(Status::bad_request(format!("{PARAMETER}: only a pod can be checked")));
     };
@@ -42,7 +43,8 @@ pub(super) async fn serve(
     }
     let outcome = timeout(TIMEOUT, check(state, context, backend, mode == HEAD)).await;
     let outcome = outcome.unwrap_or(Outcome::TimedOut);
-    let listeners = if outcome == Outcome::Refused {
+    // The right to the proxy may cover a single port, and never those on the loopback interface.
+    let listeners = if outcome == Outcome::Refused && state.api.may_forward_ports(context, target) {
         let listing = listeners(state, context, node, &pod.pod_uid);
         timeout(LISTENERS_TIMEOUT, listing).await.ok().flatten()
     } else {
