@@ -41,10 +41,12 @@ pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protoc
         Err(error) => return not_made(name, port, &format!("{error:#}")),
     };
     let outcome = check.outcome;
-    let may_be_other_protocol = matches!(
-        outcome,
-        Outcome::ProtocolError { .. } | Outcome::Answered { status: BAD_REQUEST }
-    );
+    let may_be_other_protocol = match outcome {
+        Outcome::ProtocolError { .. } | Outcome::Answered { status: BAD_REQUEST } => true,
+        // A plain server may take the handshake for the start of a request, and wait for the rest.
+        Outcome::TimedOut => protocol == Protocol::Tls,
+        _ => false,
+    };
     if may_be_other_protocol && let Some(cause) = other_protocol(reader, pod, port, protocol).await
     {
         return Attempt::Failed(cause);
@@ -120,7 +122,7 @@ async fn other_protocol(
     Some(Cause::new(summary).remedy(remedy))
 }
 
-/// `listeners` is `None` if the pod's node does not report them.
+/// `listeners` is `None` if the pod's node does not report them, or the user may not see them.
 fn refusal(pod: &str, port: i32, listeners: Option<&[SocketAddr]>) -> Cause {
     let Some(listeners) = listeners else {
         return Cause::new(format!("Pod {pod} refuses connections to port {port}."))

@@ -110,6 +110,8 @@ impl Inspected {
         trace.pass("Service", format!("Port {number} of Service {name} leads to {target}."));
         let destinations = self.destinations(port, &mut trace);
         let Some(first) = destinations.first().copied() else {
+            let unready = self.explanation.pod.as_ref();
+            trace.causes.extend(unready.and_then(|pod| undeclared_target_port(name, port, pod)));
             return trace;
         };
         for destination in &destinations {
@@ -123,6 +125,7 @@ impl Inspected {
             let message =
                 format!("A {} port cannot be tried without sending data.", first.protocol);
             trace.unknown("Pod", message);
+            trace.causes.extend(undeclared_target_port(name, port, first.pod));
             return trace;
         }
         // The pods are tried even behind a policy that blocks, because they may fail as well.
