@@ -81,6 +81,7 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
         config("default", json!({"a": "2", "b": "2"})),
         {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}},
         config("shop", json!({})),
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "owner", "namespace": "shop"}},
         {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "shop"},
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}},
     ]));
@@ -89,6 +90,23 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
     let client = cluster.client();
     let (created, claim) =
         (format!("{SHOP}/configmaps/app"), format!("{SHOP}/persistentvolumeclaims/data"));
+
+    // The Secret owns a claim by way of another object.
+    let secret = format!("{SHOP}/secrets/owner");
+    let mut owner = get(&client, &secret).await.unwrap();
+    let claim_spec = get(&client, &claim).await.unwrap()["spec"].clone();
+    for mut owned in
+        [json!({"kind": "ConfigMap"}), json!({"kind": "PersistentVolumeClaim", "spec": claim_spec})]
+    {
+        let reference = json!({"apiVersion": "v1", "kind": owner["kind"],
+            "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"]});
+        owned["apiVersion"] = json!("v1");
+        owned["metadata"] =
+            json!({"name": "owned", "namespace": "shop", "ownerReferences": [reference]});
+        let create = ["create", "-f", "-", "-o", "json"];
+        let output = cluster.kubectl().run_with(&create, &owned.to_string()).await.unwrap();
+        owner = serde_json::from_str(&output).unwrap();
+    }
 
     let refused = cluster.kontiki(&["undo", "--apply", &revisions]);
     let plan = String::from_utf8_lossy(&refused.stdout);
@@ -100,7 +118,7 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
     let reverted = get(&client, "/api/v1/namespaces/default/configmaps/app").await.unwrap();
     assert_eq!(reverted["data"], json!({"a": "1", "c": "3"}));
     assert!(get(&client, &created).await.is_none());
-    for kept in [SHOP, claim.as_str()] {
+    for kept in [SHOP, claim.as_str(), secret.as_str()] {
         assert!(get(&client, kept).await.unwrap()["metadata"]["deletionTimestamp"].is_null());
     }
 

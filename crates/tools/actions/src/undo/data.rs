@@ -1,142 +1,302 @@
 //! Finds the users' data that taking back a change would delete. The history can bring back an
 //! object, but not the files of a volume.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use kontiki_apimachinery::meta::Meta;
-use kontiki_client::json::text;
+use kontiki_client::json::{items, text};
 use kontiki_client::objects::{ObjectClient, Resource};
 use serde_json::Value;
 
 use super::recreate::is_kind;
+use crate::apply::target::escape;
 
 const DATA_KINDS: [&str; 4] =
     ["PersistentVolumeClaim", "PersistentVolume", "VolumeSnapshot", "VolumeSnapshotContent"];
+/// Deleting an object of these kinds deletes the objects in it.
+const CONTAINER_KINDS: [&str; 2] = ["Namespace", "CustomResourceDefinition"];
 /// The cluster derives objects of these kinds from others.
 const DERIVED_KINDS: [&str; 3] = ["Event", "Endpoints", "PodMetrics"];
 /// The objects that every namespace has.
 const BUILT_IN: [(&str, &str); 2] =
     [("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")];
 const RETENTION_POLICY: &str = "persistentVolumeClaimRetentionPolicy";
+/// The most owners of data that are read, for a namespace or for the whole cluster.
+const MAX_OWNERS: usize = 10_000;
+
+/// The uids of the direct and indirect owners of data, each with one such object as
+/// `RESOURCE/NAME`.
+type Owners = BTreeMap<String, String>;
 
 /// Whether deleting an object of this resource deletes the objects in it.
 pub(super) fn is_container(resource: &str) -> bool {
     matches!(resource, "namespaces" | "customresourcedefinitions.apiextensions.k8s.io")
 }
 
-/// Why deleting an object would delete data. `deleted` has the uids of the objects that go anyway.
-/// What cannot be read counts as data.
-pub(super) async fn lost_by_deletion(
-    objects: &ObjectClient,
-    object: &Value,
-    deleted: &BTreeSet<String>,
-) -> Option<String> {
-    if DATA_KINDS.contains(&text(&object["kind"])) {
-        return Some("it may hold data".to_owned());
+/// Judges the steps of one rollback.
+pub(super) struct DataGuard<'a> {
+    objects: &'a ObjectClient,
+    /// The uids of the objects that have been deleted, or would be.
+    deleted: BTreeSet<String>,
+    /// By namespace, which is empty for the whole cluster. An error is kept as its message.
+    owners: BTreeMap<String, Result<Owners, String>>,
+}
+
+impl<'a> DataGuard<'a> {
+    pub fn new(objects: &'a ObjectClient) -> Self {
+        Self { objects, deleted: BTreeSet::new(), owners: BTreeMap::new() }
     }
-    if deletes_claims(object, "whenDeleted") {
-        return Some("deleting it deletes its claims".to_owned());
+
+    pub fn record_deletion(&mut self, uid: &str) {
+        self.deleted.insert(uid.to_owned());
     }
-    match dependent(objects, object, deleted).await {
-        Ok(found) => found.map(|it| format!("deleting it deletes {it}")),
-        Err(error) => Some(format!("what is deleted with it is unknown: {error:#}")),
+
+    /// Why deleting an object would delete data. What cannot be read counts as data.
+    pub async fn lost_by_deletion(&mut self, object: &Value) -> Option<String> {
+        let kind = text(&object["kind"]);
+        if DATA_KINDS.contains(&kind) {
+            return Some("it may hold data".to_owned());
+        }
+        if deletes_claims(object, "whenDeleted") {
+            return Some("deleting it deletes its claims".to_owned());
+        }
+        let is_custom = kontiki_kinds::by_gvk(text(&object["apiVersion"]), kind).is_none();
+        if is_custom && let Some(finalizer) = Meta::new(object).finalizers().first() {
+            return Some(format!("its finalizer {finalizer} may delete data"));
+        }
+        match self.dependent(object).await {
+            Ok(found) => found.map(|it| format!("deleting it deletes {it}")),
+            Err(error) => Some(format!("what is deleted with it is unknown: {error:#}")),
+        }
+    }
+
+    /// Why replacing an object would delete data, at once or later.
+    pub async fn lost_by_update(&mut self, current: &Value, new: &Value) -> Option<String> {
+        if let Some(reason) = lost_by_spec(current, new) {
+            return Some(reason.to_owned());
+        }
+        // If the owner is gone by now, the garbage collector deletes the object.
+        let is_current = |uid: &str| Meta::new(current).owner_uids().any(|it| it == uid);
+        if Meta::new(new).owner_uids().all(is_current) {
+            return None;
+        }
+        let lost = self.lost_by_deletion(current).await?;
+        Some(format!("it would be deleted with its former owner, and {lost}"))
+    }
+
+    /// One of the objects that a deletion would take along, as `RESOURCE/NAME`.
+    async fn dependent(&mut self, object: &Value) -> Result<Option<String>> {
+        let meta = Meta::new(object);
+        if let Some(content) = self.content(object).await? {
+            return Ok(Some(content));
+        }
+        // An object in a namespace can only own objects in the same namespace.
+        let namespace = meta.namespace();
+        if !self.owners.contains_key(namespace) {
+            let owners = owners_of_data(self.objects, namespace).await;
+            self.owners.insert(namespace.to_owned(), owners.map_err(|it| format!("{it:#}")));
+        }
+        match &self.owners[namespace] {
+            Ok(owners) => Ok(owners.get(meta.uid()).cloned()),
+            Err(message) => Err(anyhow!(message.clone())),
+        }
+    }
+
+    /// One of the objects in a namespace or of a definition that the rollback does not delete.
+    async fn content(&self, object: &Value) -> Result<Option<String>> {
+        if is_kind(object, "v1", "Namespace") {
+            return self.namespace_content(Meta::new(object).name()).await;
+        }
+        if !is_kind(object, "apiextensions.k8s.io/v1", "CustomResourceDefinition") {
+            return Ok(None);
+        }
+        let (group, plural) = (&object["spec"]["group"], &object["spec"]["names"]["plural"]);
+        let mut resources = self.objects.resources().iter();
+        let resource = resources
+            .find(|it| it.plural == text(plural) && group_of(&it.api_version) == text(group))
+            .context("its kind is not served")?;
+        self.find(resource, "", |_| true).await
+    }
+
+    async fn namespace_content(&self, namespace: &str) -> Result<Option<String>> {
+        for resource in distinct_resources(self.objects) {
+            let kind = resource.kind.as_str();
+            if !resource.is_namespaced || DERIVED_KINDS.contains(&kind) {
+                continue;
+            }
+            // Some resources, such as `bindings`, can only be created.
+            let first = format!("{}?limit=1", resource.path(namespace, ""));
+            if matches!(self.objects.send("GET", &first, None).await?.code, 404 | 405) {
+                continue;
+            }
+            let is_content = |object: &Value| {
+                let meta = Meta::new(object);
+                let is_derived = !meta.owners().is_empty() && !DATA_KINDS.contains(&kind);
+                !(is_derived || BUILT_IN.contains(&(kind, meta.name())))
+            };
+            if let Some(found) = self.find(resource, namespace, is_content).await? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first object that is wanted, and is not deleted anyway.
+    async fn find(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        is_wanted: impl Fn(&Value) -> bool + Send + Sync,
+    ) -> Result<Option<String>> {
+        let (path, mut found) = (resource.path(namespace, ""), None);
+        let visit = |object: &Value| {
+            let meta = Meta::new(object);
+            let is_deleted = meta.is_deleting() || self.deleted.contains(meta.uid());
+            if found.is_none() && !is_deleted && is_wanted(object) {
+                found = Some(format!("{}/{}", resource.plural, meta.name()));
+            }
+        };
+        self.objects.list(&path, visit).await?;
+        Ok(found)
     }
 }
 
-/// Why replacing an object would delete data.
-pub(super) fn lost_by_update(current: &Value, new: &Value) -> Option<String> {
-    let reclaims = |it: &Value| it["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
-    let replicas = |it: &Value| it["spec"]["replicas"].as_u64();
-    if is_kind(current, "v1", "PersistentVolume") && reclaims(new) && !reclaims(current) {
-        Some("its data would no longer be retained".to_owned())
-    } else if deletes_claims(new, "whenScaled") && replicas(new) < replicas(current) {
-        Some("scaling it down would delete claims".to_owned())
-    } else {
-        None
+/// Why a new spec of a PersistentVolume or a StatefulSet would delete data.
+fn lost_by_spec(current: &Value, new: &Value) -> Option<&'static str> {
+    let differs = |field: &str| new["spec"][field] != current["spec"][field];
+    if is_kind(current, "v1", "PersistentVolume") {
+        let policy = "persistentVolumeReclaimPolicy";
+        let is_lost = new["spec"][policy] != "Retain" && (differs(policy) || differs("claimRef"));
+        return is_lost.then_some("its data would not be retained");
     }
+    let starts_deleting = |when| deletes_claims(new, when) && !deletes_claims(current, when);
+    if starts_deleting("whenDeleted") || starts_deleting("whenScaled") {
+        return Some("its claims would no longer be retained");
+    }
+    let replicas = |it: &Value| it["spec"]["replicas"].as_u64();
+    let removes_pods = replicas(new) < replicas(current) || differs("ordinals");
+    (removes_pods && deletes_claims(new, "whenScaled"))
+        .then_some("the claims of its surplus pods would be deleted")
 }
 
 fn deletes_claims(object: &Value, when: &str) -> bool {
     object["spec"][RETENTION_POLICY][when] == "Delete"
 }
 
-/// One of the objects that a deletion would take along, as `RESOURCE/NAME`.
-async fn dependent(
-    objects: &ObjectClient,
-    object: &Value,
-    deleted: &BTreeSet<String>,
-) -> Result<Option<String>> {
-    let (meta, api_version) = (Meta::new(object), text(&object["apiVersion"]));
-    if is_kind(object, "v1", "Namespace") {
-        return namespace_content(objects, meta.name(), deleted).await;
-    }
-    if is_kind(object, "apiextensions.k8s.io/v1", "CustomResourceDefinition") {
-        let group = format!("{}/", text(&object["spec"]["group"]));
-        let plural = text(&object["spec"]["names"]["plural"]);
-        let mut resources = objects.resources().iter();
-        let resource = resources
-            .find(|it| it.plural == plural && it.api_version.starts_with(&group))
-            .context("its kind is not served")?;
-        return find(objects, resource, "", |it| !deleted.contains(Meta::new(it).uid())).await;
-    }
-    if kontiki_kinds::by_gvk(api_version, text(&object["kind"])).is_some() {
-        return Ok(None);
-    }
-    // An operator's resource may own claims, directly or through a StatefulSet.
-    let is_owned = |it: &Value| Meta::new(it).owner_uids().any(|uid| uid == meta.uid());
-    let claims = objects.resource_named("persistentvolumeclaims")?;
-    if let Some(claim) = find(objects, &claims, meta.namespace(), is_owned).await? {
-        return Ok(Some(claim));
-    }
-    let sets = objects.resource_named("statefulsets.apps")?;
-    let has_claims = |it: &Value| is_owned(it) && it["spec"]["volumeClaimTemplates"].is_array();
-    find(objects, &sets, meta.namespace(), has_claims).await
+/// An owner reference on the way from an object with data to its owners.
+struct Link {
+    reference: Value,
+    /// The namespace of the object that has the reference.
+    namespace: String,
+    /// The object with data, as `RESOURCE/NAME`.
+    data: String,
 }
 
-async fn namespace_content(
-    objects: &ObjectClient,
-    namespace: &str,
-    deleted: &BTreeSet<String>,
-) -> Result<Option<String>> {
-    let mut seen = BTreeSet::new();
-    for resource in objects.resources() {
-        let kind = resource.kind.as_str();
-        // All versions of a kind list the same objects.
-        let group = resource.api_version.split('/').next();
-        if !resource.is_namespaced || DERIVED_KINDS.contains(&kind) || !seen.insert((group, kind)) {
-            continue;
-        }
-        let is_content = |object: &Value| {
-            let meta = Meta::new(object);
-            let is_derived = !meta.owners().is_empty() && !DATA_KINDS.contains(&kind);
-            !(is_derived || deleted.contains(meta.uid()) || BUILT_IN.contains(&(kind, meta.name())))
-        };
-        // Some resources, such as `bindings`, can only be created.
-        let first = format!("{}?limit=1", resource.path(namespace, ""));
-        if matches!(objects.send("GET", &first, None).await?.code, 404 | 405) {
-            continue;
-        }
-        if let Some(found) = find(objects, resource, namespace, is_content).await? {
-            return Ok(Some(found));
-        }
-    }
-    Ok(None)
-}
-
-/// The first object that is wanted and is not being deleted.
-async fn find(
-    objects: &ObjectClient,
-    resource: &Resource,
-    namespace: &str,
-    is_wanted: impl Fn(&Value) -> bool + Send + Sync,
-) -> Result<Option<String>> {
-    let (path, mut found) = (resource.path(namespace, ""), None);
-    let visit = |object: &Value| {
-        if found.is_none() && !Meta::new(object).is_deleting() && is_wanted(object) {
-            found = Some(format!("{}/{}", resource.plural, Meta::new(object).name()));
-        }
+fn links(object: &Value, data: &str) -> Vec<Link> {
+    let meta = Meta::new(object);
+    let link = |reference: &Value| Link {
+        reference: reference.clone(),
+        namespace: meta.namespace().to_owned(),
+        data: data.to_owned(),
     };
-    objects.list(&path, visit).await?;
-    Ok(found)
+    meta.owners().iter().map(link).collect()
+}
+
+/// Follows the owner references of all data in a namespace, or in the cluster if it is empty.
+async fn owners_of_data(objects: &ObjectClient, namespace: &str) -> Result<Owners> {
+    let mut queue: Vec<Link> = Vec::new();
+    for resource in distinct_resources(objects) {
+        let kind = resource.kind.as_str();
+        let has_data = DATA_KINDS.contains(&kind) || CONTAINER_KINDS.contains(&kind);
+        if has_data && (resource.is_namespaced || namespace.is_empty()) {
+            let path = resource.path(namespace, "");
+            let visit = |object: &Value| {
+                let data = format!("{}/{}", resource.plural, Meta::new(object).name());
+                queue.extend(links(object, &data));
+            };
+            objects.list(&path, visit).await?;
+        }
+    }
+    let (mut owners, mut n_reads) = (Owners::new(), 0);
+    while let Some(link) = queue.pop() {
+        let uid = text(&link.reference["uid"]);
+        if owners.contains_key(uid) {
+            continue;
+        }
+        n_reads += 1;
+        ensure!(n_reads <= MAX_OWNERS, "more than {MAX_OWNERS} objects own volumes");
+        let owner = read_owner(objects, &link).await?.unwrap_or(Value::Null);
+        if !is_ephemeral_volume(&link.data, &owner) {
+            queue.extend(links(&owner, &link.data));
+            owners.insert(uid.to_owned(), link.data);
+        }
+    }
+    Ok(owners)
+}
+
+/// `None` if the owner or its kind no longer exists.
+async fn read_owner(objects: &ObjectClient, link: &Link) -> Result<Option<Value>> {
+    let field = |name: &str| text(&link.reference[name]);
+    let resource = objects.resources().iter().find(|it| {
+        it.kind == field("kind") && group_of(&it.api_version) == group_of(field("apiVersion"))
+    });
+    let Some(resource) = resource else {
+        return Ok(None);
+    };
+    let path = resource.path(&link.namespace, &escape(field("name")));
+    Ok(objects.get(&path).await?.filter(|it| Meta::new(it).uid() == field("uid")))
+}
+
+/// Like an `emptyDir`, the claim of an ephemeral volume is meant to end with its pod.
+fn is_ephemeral_volume(data: &str, owner: &Value) -> bool {
+    let pod = Meta::new(owner).name();
+    is_kind(owner, "v1", "Pod")
+        && items(&owner["spec"]["volumes"]).iter().any(|volume| {
+            volume["ephemeral"].is_object()
+                && data == format!("persistentvolumeclaims/{pod}-{}", text(&volume["name"]))
+        })
+}
+
+/// One version of each kind, because all its versions list the same objects.
+fn distinct_resources(objects: &ObjectClient) -> Vec<&Resource> {
+    let mut seen = BTreeSet::new();
+    let resources = objects.resources().iter();
+    resources.filter(|&it| seen.insert((group_of(&it.api_version), &it.kind))).collect()
+}
+
+fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn specs_that_delete_data_are_recognized() {
+        let set = |replicas: u64, start: u64, when_scaled: &str| {
+            json!({"spec": {"replicas": replicas, "ordinals": {"start": start},
+                RETENTION_POLICY: {"whenScaled": when_scaled}}})
+        };
+        let volume = |policy: &str, claim: &str| {
+            json!({"apiVersion": "v1", "kind": "PersistentVolume",
+                "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": claim}}})
+        };
+        for (current, new, is_lost) in [
+            (set(3, 0, "Delete"), set(1, 0, "Delete"), true),
+            (set(3, 0, "Delete"), set(3, 1, "Delete"), true),
+            (set(1, 0, "Retain"), set(1, 0, "Delete"), true),
+            (set(1, 0, "Delete"), set(3, 0, "Delete"), false),
+            (set(3, 0, "Delete"), set(1, 0, "Retain"), false),
+            (volume("Retain", "a"), volume("Delete", "a"), true),
+            (volume("Delete", "a"), volume("Delete", "b"), true),
+            (volume("Delete", "a"), volume("Delete", "a"), false),
+            (volume("Delete", "a"), volume("Retain", "b"), false),
+        ] {
+            assert_eq!(lost_by_spec(&current, &new).is_some(), is_lost, "{current} to {new}");
+        }
+    }
 }

@@ -15,8 +15,9 @@ use kontiki_client::history::{ChangeType, History, ObjectRef, Version};
 use kontiki_client::objects::ObjectClient;
 use serde_json::{Value, json};
 
+use super::data::{self, DataGuard};
 use super::revisions::{MAX_REVISIONS, Revisions};
-use super::{data, reverted, write};
+use super::{reverted, write};
 use crate::apply::last_applied;
 use crate::apply::target::escape;
 
@@ -29,7 +30,7 @@ const MAX_NAMED_FIELDS: usize = 3;
 pub struct RollbackOptions {
     /// Also overwrite or delete what has been changed since the apply.
     pub force: bool,
-    /// Also delete claims, volumes, and namespaces and definitions that have contents.
+    /// Also take the steps that may delete data.
     pub delete_data: bool,
 }
 
@@ -95,7 +96,7 @@ impl Rollback {
         is_dry_run: bool,
         mut report: impl FnMut(RollbackStep),
     ) {
-        let mut undoer = Undoer { objects, options, is_dry_run, deleted: BTreeSet::new() };
+        let mut undoer = Undoer { objects, options, is_dry_run, guard: DataGuard::new(objects) };
         let mut has_failed = false;
         for change in &self.changes {
             let is_container =
@@ -117,8 +118,7 @@ struct Undoer<'a> {
     objects: &'a ObjectClient,
     options: RollbackOptions,
     is_dry_run: bool,
-    /// The uids of the objects that have been deleted, or would be.
-    deleted: BTreeSet<String>,
+    guard: DataGuard<'a>,
 }
 
 impl Undoer<'_> {
@@ -190,7 +190,7 @@ impl Undoer<'_> {
         if meta.is_deleting() {
             return Ok(RollbackOutcome::AlreadyUndone);
         }
-        let lost = data::lost_by_deletion(self.objects, &current.object, &self.deleted).await;
+        let lost = self.guard.lost_by_deletion(&current.object).await;
         if let Some(reason) = lost.clone().filter(|_| !self.options.delete_data) {
             return Ok(RollbackOutcome::Kept(reason));
         }
@@ -209,13 +209,13 @@ impl Undoer<'_> {
         if response.code != 404 {
             response.check()?;
         }
-        self.deleted.insert(meta.uid().to_owned());
+        self.guard.record_deletion(meta.uid());
         Ok(RollbackOutcome::Deleted(lost))
     }
 
     /// `since` has the version that the apply has written, and all later ones.
     async fn revert(
-        &self,
+        &mut self,
         path: &str,
         before: &Version,
         since: &[Version],
@@ -230,8 +230,8 @@ impl Undoer<'_> {
         if !merge.conflicts.is_empty() && !self.options.force {
             return Ok(conflict(&merge.conflicts, since));
         }
-        if let Some(reason) = data::lost_by_update(&current.object, &content)
-            && !self.options.delete_data
+        if !self.options.delete_data
+            && let Some(reason) = self.guard.lost_by_update(&current.object, &content).await
         {
             return Ok(RollbackOutcome::Kept(reason));
         }
