@@ -73,7 +73,7 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
         std::fs::write(&path, list.to_string()).unwrap();
         let output = cluster.kontiki(&["apply", "-f", path.to_str().unwrap()]);
         let hint = String::from_utf8(output.stderr).unwrap();
-        hint.split_once("--apply ").expect(&hint).1.split('`').next().unwrap().to_owned()
+        hint.split_once("--apply ").expect(&hint).1.split_whitespace().next().unwrap().to_owned()
     };
     let config = |namespace: &str, data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "app", "namespace": namespace}, "data": data});
     apply(json!([config("default", json!({"a": "1"}))]));

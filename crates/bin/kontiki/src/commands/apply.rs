@@ -53,13 +53,20 @@ pub async fn run(args: Args) -> Result<()> {
     let applied =
         apply_recording(&objects, &manifests, &namespace, index, &mut written, report).await;
     if !written.is_empty() {
-        eprintln!("To take this back, run `kontiki undo --apply {written}` on the same cluster.");
+        eprintln!("To take this back: {}", undo_command(&written, &args.kubeconfig)?);
     }
     applied?;
     if n_rejected > 0 {
         bail!("failed to apply {n_rejected} of {n_objects} objects");
     }
     only_error.map_or(Ok(()), Err)
+}
+
+/// The command line that takes an apply back on the same cluster.
+fn undo_command(written: &Revisions, kubeconfig: &KubeconfigArgs) -> Result<String> {
+    let flags = kubeconfig.to_args();
+    let flags = shlex::try_join(flags.iter().map(String::as_str))?;
+    Ok(format!("kontiki undo --apply {written} {flags}").trim_end().to_owned())
 }
 
 /// Reads the manifests of `plan` or `apply`, and warns about input and flags that have no effect.

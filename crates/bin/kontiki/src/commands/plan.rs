@@ -109,7 +109,7 @@ fn print(changes: &[Change], forecast: &Forecast) {
     }
     print_section("New pods", &forecast.placements);
     print_section("Pods that would be preempted", &forecast.preempted);
-    print_section("Rejected by quota", &forecast.rejected);
+    print_section("Rejected by quota or admission", &forecast.rejected);
 }
 
 fn print_difference(difference: &Difference) {
