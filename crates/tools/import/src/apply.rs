@@ -3,6 +3,9 @@
 //! Each object is written in two steps. The first stores its content and status. The second adds
 //! its owners and restores its field managers, which a create assigns to its own client. It waits
 //! until all owners have their copies, so the garbage collector never sees a missing owner.
+//!
+//! Most objects have no owner and one field manager. They are created in that manager's name and
+//! need no second step, which nearly halves the requests of an import.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,12 +14,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, stream};
 use kontiki_client::https::Response;
 use kontiki_client::json::{items, text, true_condition};
-use kontiki_client::secrets::mask_error;
+use kontiki_client::secrets::{mask_error, mask_text};
 use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::data::Copier;
-use crate::object::{CLAIM, CRD, Key, Object, SECRET, SERVICE, escape, members};
+use crate::object::{CLAIM, CRD, Key, NETWORKING, Object, SECRET, SERVICE, escape, members};
 use crate::plan::{Item, Stage};
 use crate::portable::{is_cluster_finalizer, portable, remove};
 use crate::record::{self, Action, COPY_DIGEST, SOURCE_DIGEST, SOURCE_UID};
@@ -38,12 +41,16 @@ pub struct Outcome {
     /// The claims whose files were copied, each with the size of its archive.
     pub copied: Vec<(Key, u64)>,
     pub failures: Vec<(Key, String)>,
+    /// The target's warnings, such as about a field that it has dropped, each with its objects.
+    pub warnings: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// A copy after the first step.
 struct Stored {
     uid: String,
     digest: String,
+    is_complete: bool,
+    warnings: Vec<String>,
 }
 
 struct Importer<'a> {
@@ -103,7 +110,12 @@ impl<'a> Importer<'a> {
             match result {
                 Ok(stored) => {
                     self.uids.insert(item.source.uid(), stored.uid.clone());
-                    self.unfinished.push((item, stored));
+                    self.add_warnings(item.source, &stored.warnings);
+                    if stored.is_complete {
+                        self.outcome.written += 1;
+                    } else {
+                        self.unfinished.push((item, stored));
+                    }
                 }
                 Err(error) => self.fail(item, error),
             }
@@ -137,6 +149,20 @@ impl<'a> Importer<'a> {
         }
     }
 
+    fn add_warnings(&mut self, object: &Object, warnings: &[String]) {
+        // The plan has shown the problems of Ingresses.
+        if object.kind() == (NETWORKING, "Ingress") {
+            return;
+        }
+        for warning in warnings {
+            let warning = match object.kind() {
+                SECRET => mask_text(warning.clone(), &object.json),
+                _ => warning.clone(),
+            };
+            self.outcome.warnings.entry(warning).or_default().insert(object.key.to_string());
+        }
+    }
+
     fn fail(&mut self, item: &Item<'_>, error: anyhow::Error) {
         if let Err(error) = mask_error::<()>(Err(error), &item.source.json) {
             self.outcome.failures.push((item.source.key.clone(), format!("{error:#}")));
@@ -147,10 +173,11 @@ impl<'a> Importer<'a> {
 /// The first step.
 async fn store(api: &Api, item: &Item<'_>) -> Result<Stored> {
     wait_for_webhook_pods(api, item.source).await?;
+    let mut warnings = Vec::new();
     let copy = match (item.action, item.existing) {
         (Action::Resume, Some(existing)) => existing.clone(),
         (_, Some(existing)) => update(api, item, existing).await?,
-        (_, None) => create(api, item).await?,
+        (_, None) => create(api, item, &mut warnings).await?,
     };
     let path = item.source.path();
     // After the first import, the status belongs to this cluster's controllers.
@@ -177,10 +204,30 @@ async fn store(api: &Api, item: &Item<'_>) -> Result<Stored> {
             "it is not established; `kubectl describe crd` says why"
         );
     }
-    Ok(Stored { uid: copy.uid().to_owned(), digest: record::copy_digest(&copy) })
+    // An interrupted copy may have been edited since, so its content is not recorded as imported.
+    let digest = match item.action {
+        Action::Resume => record::digest(&item.desired),
+        _ => record::copy_digest(&copy),
+    };
+    let is_complete = copy.annotation(COPY_DIGEST) == Some(digest.as_str());
+    Ok(Stored { uid: copy.uid().to_owned(), digest, is_complete, warnings })
 }
 
-async fn create(api: &Api, item: &Item<'_>) -> Result<Object> {
+/// The query of a create that leaves nothing for the second step, if the object allows one.
+pub fn single_step_query(item: &Item<'_>) -> Option<String> {
+    if !item.owners.is_empty() || item.status.is_some() || item.source.kind() == CRD {
+        return None;
+    }
+    match item.managed_fields.as_slice() {
+        [] => Some(FIELD_MANAGER.to_owned()),
+        [entry] if entry["operation"] == "Update" && entry["subresource"].is_null() => {
+            Some(format!("?fieldManager={}", escape(text(&entry["manager"]))))
+        }
+        _ => None,
+    }
+}
+
+async fn create(api: &Api, item: &Item<'_>, warnings: &mut Vec<String>) -> Result<Object> {
     let source = item.source;
     let mut body = item.desired.clone();
     record_source(&mut body, item);
@@ -193,11 +240,19 @@ async fn create(api: &Api, item: &Item<'_>) -> Result<Object> {
     if let Some(status) = item.status.as_ref().filter(|_| source.is_custom()) {
         body["status"] = status.clone();
     }
-    let path = source.resource.collection(&source.key.namespace) + FIELD_MANAGER;
+    let query = single_step_query(item);
+    if query.is_some() {
+        // If the target stores something else, such as a new default, a second step corrects this.
+        let annotations = &mut body["metadata"]["annotations"];
+        annotations[COPY_DIGEST] = annotations[SOURCE_DIGEST].clone();
+    }
+    let query = query.as_deref().unwrap_or(FIELD_MANAGER);
+    let path = source.resource.collection(&source.key.namespace) + query;
     let mut response = api.send("POST", &path, Some(&body)).await?;
     while source.kind() == SERVICE && release_refused_port(&mut body, &response) {
         response = api.send("POST", &path, Some(&body)).await?;
     }
+    warnings.append(&mut response.warnings);
     if response.code != 409 {
         return to_object(item, response.json()?);
     }
@@ -208,7 +263,7 @@ async fn create(api: &Api, item: &Item<'_>) -> Result<Object> {
     let existing = to_object(item, existing)?;
     match Action::decide(&item.desired, source.uid(), &existing, false) {
         Action::Update => update(api, item, &existing).await,
-        Action::Resume => Ok(existing),
+        _ if existing.annotation(SOURCE_UID) == Some(source.uid()) => Ok(existing),
         _ => bail!("something else created an object of this name during the import"),
     }
 }
@@ -244,7 +299,12 @@ async fn update(api: &Api, item: &Item<'_>, planned: &Object) -> Result<Object> 
     record_source(&mut to, item);
     let mut patch = record::merge_patch(&from, &to);
     patch["metadata"]["annotations"][COPY_DIGEST] = Value::Null;
+    patch["metadata"]["resourceVersion"] = planned.json["metadata"]["resourceVersion"].clone();
     for _ in 0..MAX_UPDATE_ATTEMPTS {
+        let response = api.send("PATCH", &format!("{path}{FIELD_MANAGER}"), Some(&patch)).await?;
+        if response.code != 409 {
+            return to_object(item, response.json()?);
+        }
         let current = api.get(&path).await?.context("it was deleted during the import")?;
         let current = to_object(item, current)?;
         if current.annotation(SOURCE_UID) == Some(item.source.uid())
@@ -255,10 +315,6 @@ async fn update(api: &Api, item: &Item<'_>, planned: &Object) -> Result<Object> 
         }
         ensure!(portable(&current) == portable(planned), "it was edited during the import");
         patch["metadata"]["resourceVersion"] = current.json["metadata"]["resourceVersion"].clone();
-        let response = api.send("PATCH", &format!("{path}{FIELD_MANAGER}"), Some(&patch)).await?;
-        if response.code != 409 {
-            return to_object(item, response.json()?);
-        }
     }
     bail!("it keeps changing")
 }

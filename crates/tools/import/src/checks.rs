@@ -1,11 +1,11 @@
 //! Predicts what will not work in the target as it did in the old cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kontiki_apimachinery::volumes::LOCAL_PATH;
+use kontiki_apimachinery::volumes::{LOCAL_PATH, MACHINE_LABEL};
 use kontiki_client::json::{items, text};
 use kontiki_client::secrets::mask_text;
 use kontiki_client::typed::Decode;
@@ -71,7 +71,11 @@ pub fn run(inventory: &Inventory, selection: &Selection<'_>, target: &Target, pl
         target.objects.iter().map(|(key, object)| (key, &object.json)).collect();
     let written = || items.iter().filter(|it| it.action.writes());
     objects.extend(written().map(|it| (&it.source.key, &it.desired)));
-    let forecast = Forecast { objects, nodes: target.all(("", "Node")).collect() };
+    let forecast = Forecast {
+        objects,
+        nodes: target.all(("", "Node")).collect(),
+        local_images: local_images(&inventory.objects),
+    };
     for item in written() {
         forecast.check(item, findings);
     }
@@ -85,6 +89,7 @@ pub fn run(inventory: &Inventory, selection: &Selection<'_>, target: &Target, pl
 struct Forecast<'a> {
     objects: BTreeMap<&'a Key, &'a Value>,
     nodes: Vec<&'a Object>,
+    local_images: BTreeSet<&'a str>,
 }
 
 impl Forecast<'_> {
@@ -105,7 +110,7 @@ impl Forecast<'_> {
         let (object, key, spec) = (item.source, &item.source.key, &item.desired["spec"]);
         if let Some(pod) = object.pod_spec().filter(|_| !object.is_finished()) {
             self.check_placement(object, pod, findings);
-            check_images(key, pod, findings);
+            check_images(key, pod, &self.local_images, findings);
             for volume in items(&pod["volumes"]) {
                 self.check_volume(key, volume, findings);
             }
@@ -195,17 +200,23 @@ impl Forecast<'_> {
             );
         };
         let is_shared = items(&spec["accessModes"]).iter().any(|it| text(it).ends_with("Many"));
-        let problem = match (class["provisioner"] == LOCAL_PATH, spec["volumeMode"] == "Block") {
-            (true, true) => "A local volume is a directory, and cannot be a block device.",
-            (true, false) if is_shared && self.nodes.len() > 1 => {
-                "A local volume is on one node, so pods on several nodes cannot share it."
-            }
-            _ => return,
-        };
-        let remedy = format!(
-            "Install a CSI driver, and create the StorageClass {name} for it before you import."
-        );
-        findings.add(Topic::Volume, key, problem, &remedy);
+        let can_share = self.nodes.iter().any(|it| it.label(MACHINE_LABEL).is_some());
+        let driver = format!("provide the StorageClass {name} with a CSI driver");
+        match (class["provisioner"] == LOCAL_PATH, spec["volumeMode"] == "Block") {
+            (true, true) => findings.add(
+                Topic::Volume,
+                key,
+                "A local volume is a directory, and cannot be a block device.",
+                &format!("Before you import, {driver}."),
+            ),
+            (true, false) if is_shared && !can_share => findings.add(
+                Topic::Volume,
+                key,
+                "Nodes here cannot share a local volume, so the claim stays pending.",
+                &format!("Before you import, {driver}. Or give one node the label {MACHINE_LABEL}=ITS_NAME, to run all pods of the claim there."),
+            ),
+            _ => {}
+        }
     }
 
     fn check_persistent_volume(&self, key: &Key, spec: &Value, findings: &mut Findings) {
@@ -340,12 +351,30 @@ fn is_met(requirement: &Value, value: Option<&str>) -> bool {
     }
 }
 
-fn check_images(key: &Key, pod: &Value, findings: &mut Findings) {
+/// The images that the old cluster's pods run without having pulled them. The ID of a built or
+/// loaded image names no repository, or one that containerd has made up.
+fn local_images(objects: &[Object]) -> BTreeSet<&str> {
+    let mut images = BTreeSet::new();
+    for pod in objects.iter().filter(|it| it.kind() == POD) {
+        for list in ["containerStatuses", "initContainerStatuses"] {
+            for status in items(&pod.json["status"][list]) {
+                let id = text(&status["imageID"]);
+                if !id.is_empty() && (!id.contains('@') || id.contains("library/import-")) {
+                    let container = containers(pod.spec()).find(|it| it["name"] == status["name"]);
+                    images.extend(container.map(|it| text(&it["image"])));
+                }
+            }
+        }
+    }
+    images
+}
+
+fn check_images(key: &Key, pod: &Value, local_images: &BTreeSet<&str>, findings: &mut Findings) {
     for container in containers(pod) {
         let image = text(&container["image"]);
         let is_local =
             ["localhost:", "localhost/", "127.0.0.1:"].iter().any(|it| image.starts_with(it));
-        if is_local || container["imagePullPolicy"] == "Never" {
+        if is_local || local_images.contains(image) || container["imagePullPolicy"] == "Never" {
             findings.add(
                 Topic::Image,
                 key,

@@ -11,12 +11,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_client::json::{items, text};
 use serde_json::{Value, json};
 
-use self::helper::{HELPER_LABEL, HelperPod};
+pub use self::helper::HELPER_LABEL;
+use self::helper::HelperPod;
 use crate::Options;
 use crate::api::Api;
 use crate::apply::{FIELD_MANAGER, Outcome};
 use crate::findings::{Findings, Topic};
-use crate::object::{CLAIM, Key, Object, POD, VOLUME, containers};
+use crate::object::{CLAIM, Key, NAMESPACE, Object, POD, VOLUME, containers};
 use crate::plan::Item;
 use crate::record::{Action, DATA_COPIED, SOURCE_UID};
 use crate::source::Source;
@@ -25,6 +26,7 @@ use crate::source::Source;
 /// for replicas that avoid each other.
 const MAX_HELPER_PODS: usize = 16;
 const LOST_AND_FOUND: &str = "lost+found";
+const POD_SECURITY_LEVEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// A directory of a running container that shows a claim, or a part of it.
 #[derive(Debug, PartialEq, Eq)]
@@ -77,6 +79,12 @@ pub fn plan<'a>(
         })
         .map(|it| it.key.name.as_str())
         .collect();
+    let restricted: BTreeSet<&str> = imported
+        .iter()
+        .map(|it| it.existing.unwrap_or(it.source))
+        .filter(|it| it.kind() == NAMESPACE && it.label(POD_SECURITY_LEVEL) == Some("restricted"))
+        .map(|it| it.key.name.as_str())
+        .collect();
     let users = users_of_claims(source);
     let mut copies = Vec::new();
     for item in claims() {
@@ -120,6 +128,14 @@ pub fn plan<'a>(
                     "Stop the writes first. Or scale it to zero there, add --source-helper-pods, and scale it up here.",
                 );
             }
+            if restricted.contains(key.namespace.as_str()) {
+                warn(
+                    "The namespace has the Pod Security level restricted, which refuses the pod that writes the files.",
+                    &format!(
+                        "Label the namespace here with {POD_SECURITY_LEVEL}=baseline until the files are copied."
+                    ),
+                );
+            }
             copies.push(ClaimCopy { claim, user: users.first().copied(), reader });
         }
     }
@@ -144,7 +160,7 @@ fn is_running(pod: &Object) -> bool {
 
 /// The pods and workloads that use each claim, running pods first.
 fn users_of_claims(objects: &[Object]) -> BTreeMap<Key, Vec<&Object>> {
-    let claims = || objects.iter().filter(|it| it.kind() == CLAIM);
+    let claims = Vec::from_iter(objects.iter().filter(|it| it.kind() == CLAIM).map(|it| &it.key));
     let mut users: BTreeMap<Key, Vec<&Object>> = BTreeMap::new();
     for object in objects.iter().filter(|it| !it.is_finished() && it.label(HELPER_LABEL).is_none())
     {
@@ -159,8 +175,7 @@ fn users_of_claims(objects: &[Object]) -> BTreeMap<Key, Vec<&Object>> {
                 key.namespace == *namespace
                     && key.name.strip_prefix(&prefix).is_some_and(|it| it.parse::<u32>().is_ok())
             };
-            names
-                .extend(claims().map(|it| &it.key).filter(is_generated).map(|it| it.name.as_str()));
+            names.extend(claims.iter().copied().filter(is_generated).map(|it| it.name.as_str()));
         }
         for name in names {
             users.entry(Key::new(CLAIM, namespace, name)).or_default().push(object);

@@ -177,6 +177,9 @@ fn report_conflict(object: &Object, conflict: Conflict, findings: &mut Findings)
             ("This cluster has another object of that name, which is kept.", OVERWRITE)
         }
         Conflict::Edited => ("The copy was changed in this cluster, and is kept.", OVERWRITE),
+        Conflict::Stopped => {
+            ("The original is scaled to zero or suspended, and the copy keeps running.", OVERWRITE)
+        }
         Conflict::JobFinished => (
             "The Job has finished in the old cluster since it was imported.",
             "Delete the copy, so that it does not run, and import again.",

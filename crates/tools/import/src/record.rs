@@ -1,7 +1,8 @@
 //! The annotations in which a copy records its import, and what a later run concludes from them.
 //!
 //! A copy is created with [`SOURCE_UID`] and [`SOURCE_DIGEST`]. It gets [`COPY_DIGEST`] together
-//! with its owners and field managers, so a copy without it belongs to an interrupted import.
+//! with its owners and field managers, so a copy without it belongs to an interrupted import. Such
+//! a copy counts as edited unless it is exactly what was sent.
 
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
@@ -36,6 +37,8 @@ pub enum Conflict {
     Edited,
     /// The original Job has finished since it was imported.
     JobFinished,
+    /// The original was scaled to zero or suspended, as users do when they switch over.
+    Stopped,
 }
 
 impl Action {
@@ -59,7 +62,9 @@ impl Action {
         let recorded = existing.annotation(COPY_DIGEST);
         let is_current =
             is_copy && existing.annotation(SOURCE_DIGEST) == Some(digest(desired).as_str());
-        let is_edited = recorded.is_some_and(|it| it != copy_digest(existing));
+        let is_edited = recorded
+            .or(existing.annotation(SOURCE_DIGEST))
+            .is_some_and(|it| it != copy_digest(existing));
         let is_equivalent = contains(&existing.json, desired);
         if is_current && recorded.is_none() {
             Self::Resume
@@ -69,12 +74,18 @@ impl Action {
             && existing.spec()["managedBy"] != desired["spec"]["managedBy"]
         {
             Self::Keep(if is_copy { Conflict::JobFinished } else { Conflict::NotImported })
+        } else if is_copy && !overwrites && is_stopped(desired) && !is_stopped(&existing.json) {
+            Self::Keep(Conflict::Stopped)
         } else if overwrites || (is_copy && !is_edited) || existing.is_plain_default_account() {
             Self::Update
         } else {
             Self::Keep(if is_copy { Conflict::Edited } else { Conflict::NotImported })
         }
     }
+}
+
+fn is_stopped(workload: &Value) -> bool {
+    workload["spec"]["replicas"] == 0 || workload["spec"]["suspend"] == true
 }
 
 pub fn digest(json: &Value) -> String {

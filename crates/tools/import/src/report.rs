@@ -117,6 +117,10 @@ impl Report<'_> {
             json!({"topic": it.topic.name(), "problem": it.problem, "remedy": it.remedy, "objects": subjects})
         });
         let copied = outcome.copied.iter().map(|(key, bytes)| entry(key, "bytes", *bytes));
+        let warnings = outcome
+            .warnings
+            .iter()
+            .map(|(text, objects)| json!({"warning": text, "objects": objects}));
         let failures =
             outcome.failures.iter().map(|(key, error)| entry(key, "error", error.as_str()));
         json!({
@@ -132,6 +136,7 @@ impl Report<'_> {
             "written": outcome.written,
             "postponed": outcome.postponed,
             "copiedClaims": Value::from_iter(copied),
+            "warnings": Value::from_iter(warnings),
             "failures": Value::from_iter(failures),
         })
     }
@@ -141,6 +146,10 @@ pub fn print_outcome(outcome: &Outcome) {
     println!("\nObjects imported: {}", outcome.written);
     for (key, bytes) in &outcome.copied {
         println!("Files of {} copied: {}", name(key), output::size(*bytes));
+    }
+    for (warning, objects) in &outcome.warnings {
+        let objects = abridge(objects.iter().cloned());
+        println_styled!(Style::Warning.of(format!("! {objects}: {}", single_line(warning))));
     }
     for (key, error) in &outcome.failures {
         println_styled!(Style::Bad.of(single_line(&format!("! {key} failed: {error}"))));

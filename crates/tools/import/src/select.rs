@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use kontiki_client::json::{items, text};
 use serde_json::Value;
 
+use crate::data::HELPER_LABEL;
 use crate::object::{
     ADMISSION, CLAIM, CRD, GroupKind, JOB, Key, NAMESPACE, Object, POD, RBAC, SERVICE,
     SERVICE_ACCOUNT, STORAGE_CLASS, VOLUME, group_of, members,
@@ -155,7 +156,8 @@ fn is_deleted(object: &Object) -> bool {
 /// The copy of a released volume would be bound by a new claim with the name of its old one.
 fn has_ended(object: &Object) -> bool {
     match object.kind() {
-        POD => object.is_finished(),
+        // A killed import can leave its helper pod behind.
+        POD => object.is_finished() || object.label(HELPER_LABEL).is_some(),
         VOLUME => matches!(text(&object.json["status"]["phase"]), "Released" | "Failed"),
         _ => false,
     }

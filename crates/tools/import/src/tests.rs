@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use crate::apply::{final_patch, with_generation};
+use crate::apply::{final_patch, single_step_query, with_generation};
 use crate::data::{self, Reader};
 use crate::object::{Object, Resource};
 use crate::plan::{Item, Plan, Stage};
@@ -136,6 +136,7 @@ fn applications_come_with_what_they_need_and_without_the_old_cluster() {
             json!({"metadata": owned_by("apps/v1 ReplicaSet shop/web-1")}),
         ),
         object("v1 Pod shop/done", json!({"status": {"phase": "Succeeded"}})),
+        object("v1 Pod shop/helper", json!({"metadata": {"labels": {data::HELPER_LABEL: "true"}}})),
         object("v1 Secret shop/ci-token-x7k2p", token),
         object(
             "v1 Secret shop/leaving",
@@ -243,6 +244,7 @@ fn operators_start_after_their_resources_and_owners_are_only_named_once_they_exi
         assert_eq!(Vec::from_iter(titles.iter().map(|it| item(plan, it).stage)), Stage::ALL);
         let owned = item(plan, "StatefulSet shop/db");
         assert!(owned.desired["metadata"]["ownerReferences"].is_null());
+        assert_eq!(single_step_query(owned), None);
         assert_eq!(final_patch(owned, "digest", &BTreeMap::new()), None);
         let patch =
             final_patch(owned, "digest", &BTreeMap::from([(DATABASE, "new".to_owned())])).unwrap();
@@ -265,6 +267,9 @@ fn later_runs_continue_and_update_but_keep_what_is_not_theirs() {
     copy.json["metadata"]["annotations"] =
         json!({SOURCE_UID: "uid", SOURCE_DIGEST: record::digest(&original)});
     assert_eq!(decide(&original, &copy), Action::Resume);
+    let mut edited = copy.clone();
+    edited.json["data"]["c"] = "added after an interruption".into();
+    assert_eq!(decide(&changed, &edited), Action::Keep(Conflict::Edited));
     let digest = record::copy_digest(&copy);
     copy.json["metadata"]["annotations"][COPY_DIGEST] = digest.into();
     copy.json["status"] = json!({"written": "by a controller"});
@@ -280,6 +285,55 @@ fn later_runs_continue_and_update_but_keep_what_is_not_theirs() {
     assert_eq!(decide(&original, &copy), Action::Keep(Conflict::Edited));
     assert_eq!(decide(&changed, &copy), Action::Keep(Conflict::Edited));
     assert_eq!(Action::decide(&changed, "uid", &copy, true), Action::Update);
+}
+
+#[test]
+fn later_runs_stop_nothing_that_runs_here() {
+    let imported = |title: &str, spec: Value| {
+        let mut copy = object(title, json!({"spec": spec}));
+        let digest = record::copy_digest(&copy);
+        copy.json["metadata"]["annotations"] =
+            json!({SOURCE_UID: title, SOURCE_DIGEST: digest, COPY_DIGEST: digest});
+        copy
+    };
+    let originals = vec![
+        object("apps/v1 Deployment shop/web", json!({"spec": {"replicas": 0}})),
+        object("batch/v1 CronJob shop/stopped", json!({"spec": {"suspend": true}})),
+        object("batch/v1 CronJob shop/started", json!({"spec": {"suspend": false}})),
+    ];
+    let copies = vec![
+        imported("apps/v1 Deployment shop/web", json!({"replicas": 2})),
+        imported("batch/v1 CronJob shop/stopped", json!({"suspend": false})),
+        imported("batch/v1 CronJob shop/started", json!({"suspend": false})),
+    ];
+    with_plan(originals, copies, &Options::default(), |_, plan| {
+        assert_eq!(item(plan, "Deployment shop/web").action, Action::Keep(Conflict::Stopped));
+        assert_eq!(item(plan, "CronJob shop/stopped").action, Action::Keep(Conflict::Stopped));
+        assert_eq!(item(plan, "CronJob shop/started").action, Action::Unchanged);
+    });
+}
+
+#[test]
+fn shared_claims_need_a_node_that_can_share_its_directories() {
+    for (labels, is_pending) in
+        [(json!({}), true), (json!({"storage.kontiki.io/machine": "a"}), false)]
+    {
+        let claim =
+            json!({"spec": {"storageClassName": "standard", "accessModes": ["ReadWriteMany"]}});
+        let existing = vec![
+            object("v1 Node n1", json!({"metadata": {"labels": labels}})),
+            plain("v1 Node n2"),
+            object(
+                "storage.k8s.io/v1 StorageClass standard",
+                json!({"provisioner": "local-path.kontiki.io"}),
+            ),
+        ];
+        let objects = vec![object("v1 PersistentVolumeClaim shop/files", claim)];
+        with_plan(objects, existing, &Options::default(), |_, plan| {
+            let found = problems(plan, "PersistentVolumeClaim shop/files");
+            assert_eq!(found.contains("stays pending"), is_pending, "{found}");
+        });
+    }
 }
 
 #[test]
@@ -300,6 +354,13 @@ fn findings_name_what_the_target_lacks() {
         object("apps/v1 Deployment shop/web", workload(pod)),
         object("apps/v1 Deployment shop/fine", workload(json!({"nodeSelector": {"disk": "ssd"}}))),
         object("networking.k8s.io/v1 Ingress shop/web", ingress),
+        object(
+            "v1 Pod shop/images",
+            json!({
+            "spec": {"containers": [{"name": "a", "image": "built:1"}, {"name": "b", "image": "pulled:1"}]},
+            "status": {"containerStatuses": [{"name": "a", "imageID": "docker://sha256:1"},
+                {"name": "b", "imageID": "docker-pullable://pulled@sha256:2"}]}}),
+        ),
     ];
     let node = object("v1 Node n1", json!({"metadata": {"labels": {"disk": "ssd"}}}));
     with_plan(objects, vec![node], &Options::default(), |_, plan| {
@@ -308,6 +369,10 @@ fn findings_name_what_the_target_lacks() {
             assert!(found.contains(cause), "{cause} is not in {found}");
         }
         assert_eq!(problems(plan, "Deployment shop/fine"), "");
+        assert_eq!(
+            problems(plan, "Pod shop/images"),
+            "The image built:1 may exist only in the old cluster."
+        );
         assert!(problems(plan, "Ingress shop/web").contains("answers all requests with 503"));
     });
 }

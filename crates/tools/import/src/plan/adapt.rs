@@ -76,7 +76,7 @@ impl<'a> Adapter<'a> {
                 }
             }
             JOB if object.is_finished() => copy["spec"]["managedBy"] = FINISHED_JOB_MANAGER.into(),
-            JOB | CRON_JOB if !self.starts_jobs && object.spec()["suspend"] != true => {
+            JOB | CRON_JOB if self.suspends(object) => {
                 copy["spec"]["suspend"] = true.into();
                 findings.add(
                     Topic::Job,
@@ -94,6 +94,14 @@ impl<'a> Adapter<'a> {
             remove_if_empty(&mut copy, "/metadata", "annotations");
         }
         copy
+    }
+
+    /// A Job or CronJob that was started here is not suspended again.
+    fn suspends(&self, job: &Object) -> bool {
+        let is_active = |it: &Object| it.spec()["suspend"] != true;
+        !self.starts_jobs
+            && is_active(job)
+            && !self.target.objects.get(&job.key).is_some_and(is_active)
     }
 
     /// Clients know a Service's node ports, so it keeps those that are free.
