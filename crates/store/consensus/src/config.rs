@@ -62,6 +62,28 @@ pub struct Timing {
     /// If syncing the log takes longer than this, the process exits, so that a replica with a
     /// stalled disk does not stay leader.
     pub stalled_sync: Duration,
+    /// The interval between two checks of the contact with the leader. Idle connections to peers
+    /// are pinged half as often.
+    pub contact_check: Duration,
+    /// If set, a replica that has no leader asks for a pre-vote after one to two times this
+    /// duration, instead of waiting for the election time-out (`election::leaderless`).
+    pub leaderless_election: Option<Duration>,
+}
+
+impl Timing {
+    /// For replicas that share one machine, where idle ones should use little CPU time. openraft
+    /// ticks five times per heartbeat. A killed leader is replaced as fast as with the default, but
+    /// a paused one only after five to six seconds.
+    pub fn relaxed() -> Self {
+        Self {
+            heartbeat: Duration::from_secs(1),
+            election_min: Duration::from_millis(2300),
+            election_max: Duration::from_secs(3),
+            contact_check: Duration::from_secs(4),
+            leaderless_election: Some(Duration::from_millis(300)),
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for Timing {
@@ -71,6 +93,8 @@ impl Default for Timing {
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(800),
             stalled_sync: Duration::from_secs(10),
+            contact_check: Duration::from_secs(1),
+            leaderless_election: None,
         }
     }
 }

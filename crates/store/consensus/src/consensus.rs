@@ -85,7 +85,9 @@ impl Consensus {
         let listener = grpc::bind(config.peer_listen).await?;
         let address = listener.local_addr().map_err(|e| StartError::Network(e.to_string()))?;
         let (disk, dir) = files::open(&config)?;
-        let client = grpc::Client::new(&config.cluster_id, Arc::clone(&keys), dir.clone());
+        let keepalive = 2 * config.timing.contact_check;
+        let client =
+            grpc::Client::new(&config.cluster_id, Arc::clone(&keys), dir.clone(), keepalive);
         let mut consensus = Self::start_with_disk(config, Arc::new(client?), disk).await?;
         replica_ids::serve(&consensus);
         let server = grpc::Server {

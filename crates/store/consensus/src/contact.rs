@@ -1,7 +1,7 @@
 //! Monitors whether this replica is in contact with a leader that has a quorum.
 //!
 //! Raft's own state does not say so: with pre-vote, a follower that is cut off keeps the leader it
-//! knew last. So the replica asks for a read index once a second, and checks that its state keeps
+//! knew last. So the replica asks for a read index periodically, and checks that its state keeps
 //! moving towards that index.
 
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use tokio::time::{sleep, timeout};
 use crate::replica::Replica;
 use crate::{Consensus, reads, start};
 
-const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a check may fail before the contact counts as lost. It is well above the time of an
 /// election.
 const LOST_AFTER: Duration = Duration::from_secs(3);
@@ -55,7 +54,7 @@ async fn monitor(replica: Arc<Replica>, contact: watch::Sender<Contact>) {
         }
         set(Contact::Confirmed);
         reached = Some(replica.machine.progress.borrow().next_index);
-        sleep(CHECK_PERIOD).await;
+        sleep(replica.config.timing.contact_check).await;
     }
 }
 

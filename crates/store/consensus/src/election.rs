@@ -2,5 +2,6 @@
 //! later if disks or links are slow. This affects only availability, never safety.
 
 pub(crate) mod fast_failover;
+pub(crate) mod leaderless;
 pub(crate) mod lease_release;
 pub(crate) mod pre_vote;

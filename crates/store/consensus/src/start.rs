@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::disk::Disk;
 use crate::election::pre_vote::PreVotes;
-use crate::election::{fast_failover, lease_release};
+use crate::election::{fast_failover, leaderless, lease_release};
 use crate::log::RaftLog;
 use crate::machine::Machine;
 use crate::network::{AwaitedCommits, Network, RoundTrips};
@@ -57,7 +57,8 @@ async fn start(
     let metrics = Arc::new(std::sync::OnceLock::new());
     let awaited_commits = Arc::new(AwaitedCommits::default());
     let id = config.replica_id;
-    let pre_votes = Arc::new(PreVotes::new(id, config.timing.election_min));
+    let election_min = config.timing.leaderless_election.unwrap_or(config.timing.election_min);
+    let pre_votes = Arc::new(PreVotes::new(id, election_min));
     let round_trips = Arc::new(RoundTrips::default());
     let network = Network {
         transport: Arc::clone(&transport),
@@ -121,6 +122,9 @@ fn start_tasks(
     until_stopped(replica, TaskKind::Peer, leadership);
     until_stopped(replica, TaskKind::Peer, fast_failover::run(handle(), broken_connections));
     until_stopped(replica, TaskKind::Peer, lease_release::run(handle()));
+    if let Some(min_pause) = replica.config.timing.leaderless_election {
+        until_stopped(replica, TaskKind::Peer, leaderless::run(handle(), min_pause));
+    }
     if let Some(files) = replica.files.clone() {
         until_stopped(replica, TaskKind::Storage, encryption::run(handle(), files));
     }

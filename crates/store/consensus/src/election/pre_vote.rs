@@ -29,7 +29,7 @@ const ELECTION_SYNCS: u32 = 3;
 /// Decides whether this replica takes part in a pre-vote.
 pub(crate) struct PreVotes {
     id: ReplicaId,
-    /// openraft's own shortest election time-out.
+    /// The shortest time between two attempts at an election.
     election_min: Duration,
     state: Mutex<State>,
 }

@@ -39,8 +39,7 @@ use crate::transport::{Messages, Peer, Request, RequestKind, Transport, Transpor
 pub(super) type PeerClient = PeerServiceClient<Channel>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A dead connection is noticed after the sum of these two.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// A dead connection is noticed after the keep-alive interval plus this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes in flight on one stream and on one connection.
 const WINDOW_BYTES: u32 = 4 << 20;
@@ -56,6 +55,7 @@ pub(crate) struct Client {
     cluster_id: MetadataValue<Ascii>,
     keys: Arc<Keys>,
     dir: DataDir,
+    keepalive_interval: Duration,
     connections: Mutex<HashMap<(Peer, Traffic), Connection>>,
     /// Raft's runtime. Connections run on it, whichever task opens them.
     runtime: Handle,
@@ -74,7 +74,12 @@ struct Connection {
 struct NotConnected(String);
 
 impl Client {
-    pub(crate) fn new(cluster_id: &str, keys: Arc<Keys>, dir: DataDir) -> Result<Self, StartError> {
+    pub(crate) fn new(
+        cluster_id: &str,
+        keys: Arc<Keys>,
+        dir: DataDir,
+        keepalive_interval: Duration,
+    ) -> Result<Self, StartError> {
         let invalid =
             |_| StartError::Config(format!("cluster id {cluster_id:?} must be printable ASCII"));
         let cluster_id = cluster_id.parse().map_err(invalid)?;
@@ -82,6 +87,7 @@ impl Client {
             cluster_id,
             keys,
             dir,
+            keepalive_interval,
             connections: Mutex::default(),
             runtime: Handle::current(),
         })
@@ -103,7 +109,8 @@ impl Client {
             connections.retain(|(peer, _), _| peer.id != to.id || peer.endpoint == to.endpoint);
         }
         let _runtime = self.runtime.enter();
-        let client = PeerServiceClient::new(channel(to, Arc::clone(&self.keys)))
+        let channel = channel(to, Arc::clone(&self.keys), self.keepalive_interval);
+        let client = PeerServiceClient::new(channel)
             .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
             .max_encoding_message_size(limits::RPC_MESSAGE_BYTES);
         let exchange = Exchange::new(client.clone(), self.cluster_id.clone());
@@ -277,7 +284,7 @@ impl futures::Stream for AppendStream {
     }
 }
 
-fn channel(to: &Peer, keys: Arc<Keys>) -> Channel {
+fn channel(to: &Peer, keys: Arc<Keys>, keepalive_interval: Duration) -> Channel {
     let (endpoint, id) = (to.endpoint.clone(), to.id);
     let connector = tower::service_fn(move |_: Uri| {
         let (endpoint, tls) = (endpoint.clone(), TlsConnector::from(keys.client()));
@@ -288,7 +295,7 @@ fn channel(to: &Peer, keys: Arc<Keys>) -> Channel {
         }
     });
     Endpoint::from_static("http://kontiki-peer")
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .http2_keep_alive_interval(keepalive_interval)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)

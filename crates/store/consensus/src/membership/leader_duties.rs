@@ -12,6 +12,7 @@ use crate::MembershipError;
 use crate::replica::Replica;
 
 /// Short, because writes are rejected from when the disk fills up until leadership is transferred.
+/// A longer heartbeat interval takes its place.
 const PERIOD: Duration = Duration::from_millis(250);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -49,6 +50,6 @@ pub(crate) async fn run(replica: Arc<Replica>) {
                 }
             }
         }
-        sleep(PERIOD).await;
+        sleep(PERIOD.max(replica.config.timing.heartbeat)).await;
     }
 }

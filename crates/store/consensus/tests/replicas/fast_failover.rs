@@ -1,4 +1,5 @@
-//! A leader whose process has exited is replaced immediately, however long its lease.
+//! A leader whose process has exited is replaced immediately, however long its lease. A cluster
+//! that restarts need not wait for an election time-out either.
 
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ const NO_TIMEOUTS: Timing = Timing {
     election_min: Duration::from_secs(3600),
     election_max: Duration::from_secs(7200),
     stalled_sync: Duration::from_secs(60),
+    contact_check: Duration::from_secs(1),
+    leaderless_election: None,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,5 +58,45 @@ async fn stopping_a_follower_does_not_change_the_leader() {
     for replica in cluster.running() {
         let now = *replica.leadership().borrow();
         assert_eq!((now.term, now.leader), (before.term, Some(1)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_cluster_elects_a_leader_without_an_election_timeout() {
+    let leaderless_election = Timing::relaxed().leaderless_election;
+    let mut cluster = Cluster::empty(Timing { leaderless_election, ..NO_TIMEOUTS });
+    for id in 1..=3 {
+        cluster.launch(id).await;
+    }
+    cluster.bootstrap().await;
+    cluster.write(1, "before").await.unwrap();
+    for id in 1..=3 {
+        cluster.stop(id).await;
+    }
+    // The first attempt of the first replica finds nobody.
+    for id in 1..=3 {
+        cluster.launch(id).await;
+    }
+    let leader = cluster.leader().await;
+    cluster.write(leader, "after").await.unwrap();
+    assert!(cluster.contains(leader, "before"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_follower_with_relaxed_timing_does_not_change_the_leader() {
+    let mut cluster = Cluster::empty(Timing::relaxed());
+    for id in 1..=3 {
+        cluster.launch(id).await;
+    }
+    cluster.bootstrap().await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let term = cluster.get(leader).leadership().borrow().term;
+    cluster.stop(follower).await;
+    // Its log is complete, so only the others' leases make them refuse its pre-vote.
+    cluster.launch(follower).await;
+    cluster.write(follower, "after").await.unwrap();
+    for replica in cluster.running() {
+        let now = *replica.leadership().borrow();
+        assert_eq!((now.term, now.leader), (term, Some(leader)));
     }
 }
