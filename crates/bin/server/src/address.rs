@@ -15,6 +15,8 @@ use kontiki_replication::Member;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::ticks;
+
 /// How often the machine's address is compared with the membership.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Pause after the recorded endpoints turned out to work, although they are not the detected ones.
@@ -100,6 +102,7 @@ pub async fn run(config: ServerConfig, consensus: Consensus) {
     };
     loop {
         match tracker.step().await {
+            Ok(pause) if pause == PERIOD => ticks::next(PERIOD).await,
             Ok(pause) => sleep(pause).await,
             Err(reason) => {
                 tracing::error!(

@@ -13,14 +13,19 @@ use kontiki_base::metrics::METRICS;
 use kontiki_config::ServerConfig;
 use kontiki_io::files;
 
+use crate::ticks;
+
 /// Time between two reads of a file.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
+/// The same with `relaxed-timing`, as long as no file has changed.
+const RELAXED_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 /// The accepted bearer tokens and OIDC issuers, and the files that they come from.
 pub struct Authentication {
     pub tokens: Arc<Tokens>,
     pub oidc: Arc<OidcIssuers>,
     files: Vec<WatchedFile>,
+    poll_period: Duration,
 }
 
 impl Authentication {
@@ -41,13 +46,18 @@ impl Authentication {
             };
             watched.push(WatchedFile::load("authentication-config", path, Box::new(apply))?);
         }
-        Ok(Self { tokens, oidc, files: watched })
+        let poll_period = if config.relaxed_timing { RELAXED_POLL_PERIOD } else { POLL_PERIOD };
+        Ok(Self { tokens, oidc, files: watched, poll_period })
     }
 
     /// Applies changes of the files until aborted.
     pub async fn follow(mut self) {
         while !self.files.is_empty() {
-            tokio::time::sleep(POLL_PERIOD).await;
+            if self.files.iter().any(|file| file.previous != file.handled) {
+                tokio::time::sleep(POLL_PERIOD).await;
+            } else {
+                ticks::next(self.poll_period).await;
+            }
             for file in &mut self.files {
                 let path = file.path.clone();
                 if let Ok(content) = tokio::task::spawn_blocking(move || read(&path)).await {

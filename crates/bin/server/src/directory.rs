@@ -37,6 +37,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use virtual_ip::Holder;
 
+use crate::ticks;
+
 /// The name of the setting.
 const NAME: &str = "replicas";
 /// How often the leader asks for reports, and the holder renews the virtual IP.
@@ -211,13 +213,15 @@ impl Tasks {
         let quota = quota::Updater::new(config, consensus, reporter.clone())?;
         let (sender, list) = watch::channel(client_list(consensus));
         let kind = TaskKind::Housekeeping;
+        // Whether a replica serves changes no more often than it checks its contact.
+        let settled_period = crate::timing(config).contact_check;
         let holder = Holder::new(consensus, reporter.clone(), config.listen, connections);
         let (stop, stopped) = oneshot::channel();
         Ok(Self {
             list,
             virtual_ip: (stop, spawn(kind, holder.run(stopped))),
             others: [
-                spawn(kind, coordinator::run(consensus.clone())),
+                spawn(kind, coordinator::run(consensus.clone(), settled_period)),
                 spawn(kind, reporter.clone().run(config.clone(), consensus.clone())),
                 spawn(kind, publish(consensus.clone(), sender)),
                 spawn(kind, quota.run()),
@@ -253,6 +257,14 @@ impl Ticker {
     }
 
     async fn tick(&self) {
+        tokio::select! {
+            () = self.changed.notified() => {}
+            () = ticks::next(PERIOD) => {}
+        }
+    }
+
+    /// Like `tick`, but waits for a whole period unless a setting changes.
+    async fn pause(&self) {
         let _ = timeout(PERIOD, self.changed.notified()).await;
     }
 }

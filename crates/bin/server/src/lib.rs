@@ -25,6 +25,7 @@ mod runtime;
 mod scheduling;
 mod setting;
 mod successor;
+mod ticks;
 mod upgrades;
 mod watch_history;
 
@@ -46,7 +47,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::identity::Identity;
 use kontiki_config::{InheritedSettings, PKI, STORE, ServerConfig};
 pub use kontiki_consensus::KEYRING_FILE;
-use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig};
+use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig, Timing};
 use kontiki_dispatcher::Dispatcher;
 use kontiki_io::files;
 use kontiki_io::signal::shutdown_signal;
@@ -353,10 +354,14 @@ fn consensus_config(
         advertise_peer: config.advertise_peer.clone(),
         advertise_api: config.advertise.clone(),
         peer_tls: authorities.peer_tls(identity.replica_id)?,
-        timing: kontiki_consensus::Timing::default(),
+        timing: timing(config),
         retention: kontiki_consensus::Retention::default(),
         encryption: encryption_config(config)?,
     })
+}
+
+fn timing(config: &ServerConfig) -> Timing {
+    if config.relaxed_timing { Timing::relaxed() } else { Timing::default() }
 }
 
 /// Which resources a replica encrypts on its disk, and with which keyring.

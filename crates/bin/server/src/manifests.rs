@@ -26,6 +26,8 @@ use kontiki_replication::Leadership;
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::ticks;
+
 /// The folder below the data directory.
 const FOLDER: &str = "manifests";
 /// How often the folder is scanned, and failed files are retried.
@@ -66,7 +68,7 @@ pub async fn run(data_dir: PathBuf, mut leadership: watch::Receiver<Leadership>)
                 tracing::debug!("failed to create an event: {error:#}");
             }
         }
-        tokio::time::sleep(PERIOD).await;
+        ticks::next(PERIOD).await;
     }
 }
 

@@ -13,6 +13,8 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Contact;
 use tokio::sync::watch;
 
+use crate::ticks;
+
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// A longer time without a check counts as a pause. It is a third of the shortest grace period.
 const PAUSE_MS: u64 = 5_000;
@@ -32,7 +34,7 @@ impl Outages {
         let weak = Arc::downgrade(&outages);
         spawn(TaskKind::Housekeeping, async move {
             while weak.upgrade().map(|outages| outages.check()).is_some() {
-                tokio::time::sleep(CHECK_PERIOD).await;
+                ticks::next(CHECK_PERIOD).await;
             }
         });
         outages

@@ -3,12 +3,13 @@
 
 use kontiki_apiserver::ApiServer;
 use kontiki_state::TRIM_INTERVAL;
-use tokio::time::sleep;
+
+use crate::ticks;
 
 /// Runs until it is aborted.
 pub(crate) async fn trim(api: ApiServer) {
     loop {
         api.trim_watch_history();
-        sleep(TRIM_INTERVAL).await;
+        ticks::next(TRIM_INTERVAL).await;
     }
 }

@@ -15,7 +15,7 @@ use kontiki_state::Snapshot;
 use tokio::time::{Instant, timeout};
 
 use super::{Authorities, rotation};
-use crate::setting;
+use crate::{setting, ticks};
 
 /// How often dates are checked.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -79,7 +79,7 @@ impl Authorities {
                 tracing::error!("failed to repair the certificate authorities: {error:#}");
                 retry_at = Instant::now() + RETRY;
             }
-            tokio::time::sleep(PERIOD).await;
+            ticks::next(PERIOD).await;
         }
     }
 

@@ -42,8 +42,9 @@ impl PollResult {
     }
 }
 
-/// Maintains the directory while this replica is the leader.
-pub async fn run(consensus: Consensus) {
+/// Maintains the directory while this replica is the leader. `settled_period` replaces `PERIOD`
+/// while all replicas serve.
+pub async fn run(consensus: Consensus, settled_period: Duration) {
     let mut leadership = consensus.leadership();
     loop {
         let leading = leadership.wait_for(|now| now.is_leader).await;
@@ -51,13 +52,13 @@ pub async fn run(consensus: Consensus) {
             return;
         };
         tokio::select! {
-            () = lead(&consensus, term) => {}
+            () = lead(&consensus, term, settled_period) => {}
             _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => {}
         }
     }
 }
 
-async fn lead(consensus: &Consensus, term: Term) {
+async fn lead(consensus: &Consensus, term: Term, settled_period: Duration) {
     let mut n_misses = BTreeMap::new();
     loop {
         let started = Instant::now();
@@ -80,7 +81,9 @@ async fn lead(consensus: &Consensus, term: Term) {
         let is_missed = |(_, result): &(Member, PollResult)| matches!(result, PollResult::Missed);
         let is_unsettled = has_changed || results.iter().any(is_missed);
         let soon = Instant::now() + SHORT_PERIOD;
-        sleep_until(if is_unsettled { soon } else { started + PERIOD }).await;
+        let is_settled = next == *current && next.replicas.iter().all(|entry| entry.serving);
+        let period = if is_settled { settled_period } else { PERIOD };
+        sleep_until(if is_unsettled { soon } else { started + period }).await;
     }
 }
 

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{PERIOD, SharedAddress};
+use crate::ticks;
 
 /// The name of the call.
 pub const METHOD: &str = "serving";
@@ -104,7 +105,7 @@ impl Reporter {
                 Ok(is_disconnected) => self.state().is_disconnected = is_disconnected,
                 Err(error) => tracing::debug!(%error, "failed to check the replica's link"),
             }
-            tokio::time::sleep(PERIOD).await;
+            ticks::next(PERIOD).await;
         }
     }
 

@@ -113,7 +113,8 @@ impl Holder {
                 warn_of_conflict(&directory, &self.reporter.shared);
             }
             self.step(&directory).await;
-            ticker.tick().await;
+            // A probe of the address needs a whole period for its responses.
+            if shared.virtual_ip.is_some() { ticker.pause().await } else { ticker.tick().await }
         }
     }
 
