@@ -109,6 +109,10 @@ pub struct ServerConfig {
     /// long as the setting `certificate-issuer` is absent. `kontiki up` turns this on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_certificates: bool,
+    /// Whether Raft's heartbeats and time-outs are several times slower, which saves CPU time if
+    /// all replicas share one machine. `kontiki up` turns this on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub relaxed_timing: bool,
     /// Bearer tokens: CSV of token,user,uid,"group,group".
     pub token_auth_file: Option<PathBuf>,
     /// OIDC providers: an `AuthenticationConfiguration` of `apiserver.config.k8s.io` in YAML.
@@ -205,6 +209,7 @@ impl Default for ServerConfig {
             event_ttl: None,
             allow_loopback_extensions: false,
             local_certificates: false,
+            relaxed_timing: false,
             token_auth_file: None,
             authentication_config: None,
             allow_service_external_ips: false,
