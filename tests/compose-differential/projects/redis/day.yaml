@@ -1,0 +1,13 @@
+subject: queue
+listens: {queue: 6379}
+folders: {queue: [/data]}
+requests:
+  job: {port: 8103, send: "ltrim results 1 0\r\nrpush jobs job\r\nblpop results 2\r\nquit\r\n"}
+expected:
+  job from *: +OK :1 ?2 $7 results $8 finished +OK
+expected_without_subject:
+  job from *: refused
+allowed:
+  - fact: "queue: files in /data"
+    kontiki: "*"
+    note: the files in /data, a VOLUME of the image, are lost when the container is replaced
