@@ -52,7 +52,7 @@ def settled_facts(session: Session, step: Step) -> Facts:
         check_expected(session, step, previous)
         return previous if previous == earlier else None
 
-    return host.wait_for(settled, f"the step {step.name!r} to settle on Docker Compose", interval=0.1)
+    return host.wait_for(settled, f"the step {step.name!r} to settle on Docker Compose", POLL_SECONDS)
 
 
 class Comparison:

@@ -71,7 +71,7 @@ WATCHED_FILES = {"sync": "site/page", "sync+restart": "settings/greeting", "rebu
 
 def watch_day(session: Session) -> Iterator[Step]:
     def step(name: str, answer: str) -> Step:
-        return Step(name, expected={"page from *": f"200 *{answer}*"})
+        return Step(name, expected={"page from *": f"200 *{answer}*"}, keeps_address=name in WATCHED_FILES)
 
     session.start_watching()
     yield step("watch", "files began page")

@@ -98,7 +98,12 @@ def start_neighbour() -> None:
     threading.Thread(target=deny_all_names, args=[resolver], daemon=True).start()
     threading.Thread(target=accept_all, args=[server], daemon=True).start()
     (WORK / "resolv.conf").write_text(f"nameserver {NEIGHBOUR}\noptions timeout:1\n")
-    run("mount", "--bind", WORK / "resolv.conf", "/etc/resolv.conf")
+    # With systemd-resolved, the file is a link into /run, which is empty in this namespace.
+    target = Path("/etc/resolv.conf").resolve()
+    if not target.exists():
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.touch()
+    run("mount", "--bind", WORK / "resolv.conf", target)
 
 
 def start(images: set[str]) -> None:

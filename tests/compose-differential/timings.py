@@ -32,6 +32,7 @@ def report(project: Project, tools: tuple[Tool, Tool]) -> None:
             request = Request(project.requests["page"].port + index)
             session.save(".env", f"PORT={request.port}\n")
             session.start_watching()
+            seconds_to_answer(session, request, WATCHED_FILES["sync"], "warm-up")
             watches.append((session, request))
         print(f"seconds from saving a file to the new answer: the median of {ROUNDS} (the least to the most)")
         for action, file in WATCHED_FILES.items():
