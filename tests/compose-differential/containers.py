@@ -15,12 +15,10 @@ echo "user=$(id -u):$(id -g), groups $(id -G | tr ' ' '\\n' | sort -nu | xargs),
 env | sed '/^HOSTNAME=/d; s/^/$/'
 """
 PROBE_FUNCTIONS = """
+# Unlike nslookup, ping resolves as other programs do. With a name, nc would not tell a slow resolver from a dropped connection.
 by_name() {
-    case $(nc -w 1 "$2" "$3" -e true 2>&1 && echo connected) in
-        connected) echo "$1=connects" ;;
-        *'bad address'*) echo "$1=does not resolve" ;;
-        *) echo "$1=resolves, but does not connect" ;;
-    esac
+    address=$(ping -4 -c 1 -W 1 "$2" 2>/dev/null | sed -n '1s/^PING [^(]*(\\([0-9.]*\\)).*/\\1/p')
+    if [ -z "$address" ]; then echo "$1=does not resolve"; else by_address "$1" "$3" "$address"; fi
 }
 by_address() {
     key=$1 port=$2

@@ -97,7 +97,7 @@ def start_neighbour() -> None:
     server.listen()
     threading.Thread(target=deny_all_names, args=[resolver], daemon=True).start()
     threading.Thread(target=accept_all, args=[server], daemon=True).start()
-    (WORK / "resolv.conf").write_text(f"nameserver {NEIGHBOUR}\noptions timeout:1\n")
+    (WORK / "resolv.conf").write_text(f"nameserver {NEIGHBOUR}\noptions timeout:1 attempts:1\n")
     # With systemd-resolved, the file is a link into /run, which is empty in this namespace.
     target = Path("/etc/resolv.conf").resolve()
     if not target.exists():
