@@ -94,12 +94,15 @@ impl Responder {
         let mut reply = Reply::new(query, 0);
         let mut name = query.name().to_vec();
         for n_aliases in 0..ALIASES {
-            match self.look_up(&name, request.kind) {
-                Some((_, Answer::Alias(target))) => {
+            let short_name =
+                || self.zone.compose_short_name(&name.to_ascii_lowercase(), request.kind, client);
+            let answer = self.look_up(&name, request.kind).map(|(_, it)| it).or_else(short_name);
+            match answer {
+                Some(Answer::Alias(target)) => {
                     reply.push_alias(&target);
                     name = target;
                 }
-                Some((_, answer)) => {
+                Some(answer) => {
                     self.fill(&mut reply, answer);
                     break;
                 }

@@ -310,6 +310,26 @@ async fn compose_names_resolve_on_shared_networks_only() {
 }
 
 #[tokio::test]
+async fn compose_services_resolve_short_names_without_the_search_list() {
+    let on = |network: &str, name: &str, ip: &str| Service {
+        networks: Some(Box::new(Networks {
+            names: [(network.into(), [name.into(), format!("{name}.example")].into())].into(),
+            ..Networks::default()
+        })),
+        ..Service::for_test(name, HEADLESS, &[ip], 80)
+    };
+    let server = server(vec![
+        on("front", "proxy", &HOME.to_string()),
+        on("front", "api", "10.244.1.2"),
+        on("back", "db", "10.244.1.3"),
+    ]);
+    for (name, is_known) in [("API", true), ("db", false), ("api.example", false)] {
+        let answer = answer_text(&ask(&server, name, TYPE::A).await);
+        assert_eq!(answer.starts_with("10.244."), is_known, "{name}: {answer}");
+    }
+}
+
+#[tokio::test]
 async fn srv_answer_names_the_addresses_of_its_targets() {
     let server = server(vec![service("db", HEADLESS, 1)]);
     let answer = ask(&server, "_http._tcp.db.shop.svc.cluster.local", TYPE::SRV).await;

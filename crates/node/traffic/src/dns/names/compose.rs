@@ -3,10 +3,36 @@
 //! Docker answers a container from the networks that it is attached to. Here, the pods of the
 //! Service `web` have `web.NAMESPACE.compose` in their search list, so the queried name identifies
 //! the client's Service. Names may contain dots and underscores.
+//!
+//! The resolvers of HAProxy and nginx ignore the search list. For names without a dot, the client's
+//! address therefore identifies its Service too.
 
-use super::{Answer, Lookup, dashed};
-use crate::dns::message::kind;
+use std::net::IpAddr;
+
+use super::{Answer, Lookup, Zone, dashed};
+use crate::dns::message::{self, kind};
 use crate::service::{Catalog, Service};
+
+impl Zone {
+    /// Looks up a name of one label, in lower case, for the pod at `client`. Longer names are left
+    /// out, so that whoever lists that address in a Service cannot redirect public names.
+    pub fn compose_short_name(&self, name: &[u8], wanted: u16, client: IpAddr) -> Option<Answer> {
+        let mut labels = message::labels(name);
+        let label = labels.next().filter(|_| labels.next().is_none())?;
+        let catalog = self.catalog.read();
+        let mut services = catalog.at(client).filter(|service| service.networks.is_some());
+        let own = services.next().filter(|_| services.next().is_none())?;
+        let peers = peers(&catalog, str::from_utf8(label).ok()?, &own.name, &own.namespace);
+        let ips = peers.iter().flat_map(|peer| peer.hosts()).map(|host| host.ip);
+        let lookup = Lookup { zone: self, catalog: &catalog, wanted };
+        match lookup.addresses(ips) {
+            Answer::NoName if peers.is_empty() => None,
+            // The cluster's SOA record says nothing about this name.
+            Answer::NoData => Some(Answer::Records(Vec::new())),
+            answer => Some(answer),
+        }
+    }
+}
 
 impl Lookup<'_> {
     /// Looks up a name for the pods of the Service `client`.
