@@ -22,6 +22,9 @@ pub const LIFECYCLE_ANNOTATION: &str = "kontiki.io/compose-lifecycle";
 /// Among the `declaredFeatures` of a node whose agent follows [`Lifecycles`], and keeps the address
 /// of a service for its next pod.
 pub const LIFECYCLE_FEATURE: &str = "KontikiComposeLifecycle";
+/// The prefix of the label that a pod has for each of its networks. The NetworkPolicy of a network
+/// selects the pods with its label, and admits them to each other.
+pub const NETWORK_LABEL_PREFIX: &str = "compose-network.kontiki.io/";
 /// The waiting reason of a container that a user has stopped.
 pub const STOPPED: &str = "Stopped";
 /// The waiting reason of a container that has exited, and that its policy does not restart.

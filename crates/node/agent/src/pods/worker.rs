@@ -13,6 +13,7 @@
 //! record from the pod's checkpoint and its status.
 
 pub mod checkpoint;
+mod compose_networks;
 mod execute;
 mod history;
 mod hooks;

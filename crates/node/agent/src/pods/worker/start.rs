@@ -41,6 +41,9 @@ impl Worker {
         if !self.prepare_volumes(spec).await || self.start_again(spec).await? {
             return Ok(());
         }
+        if !self.await_network_policies(spec).await? {
+            return Ok(());
+        }
         let Some(image) = self.provide_image(spec, &sandbox).await else {
             return Ok(());
         };
