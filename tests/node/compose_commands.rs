@@ -91,7 +91,7 @@ async fn one_off_containers_other_users_and_the_foreground() {
     let project = Project::new(&format!(
         "x-base: &base {{image: '{IMAGE}', entrypoint: [/bin/busybox], stop_grace_period: 0s}}
 services:
-  db: {{<<: *base, command: [sh, -c, 'echo serving; exec /bin/busybox sleep 1000']}}
+  db: {{<<: *base, user: '1000', command: [sh, -c, 'echo serving; exec /bin/busybox sleep 1000']}}
   task: {{<<: *base, command: [sh, -c, 'echo failing; exit 5'], depends_on: [db]}}"
     ));
 

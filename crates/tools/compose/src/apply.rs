@@ -22,9 +22,9 @@ use crate::lifecycle::{Request, Target};
 use crate::names::{MANAGED_BY, PART_OF, hash, label_of, name_of};
 use crate::progress::{start, wait};
 use crate::project::Project;
-use crate::published;
 use crate::service::Condition;
 use crate::workload::{mounted, retry_in_place};
+use crate::{published, security};
 
 /// Annotation of pods with the versions of their configs and secrets. A mounted file never changes,
 /// so a new version needs new pods.
@@ -51,7 +51,8 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
     published::prepare(cluster, project).await?;
     let project = &*project;
     check_sources(cluster, project).await?;
-    let nodes::Nodes { exist: has_nodes, have_lifecycle } = nodes::check(cluster, project).await?;
+    let nodes::Nodes { exist: has_nodes, have_lifecycle, are_one_docker_host } =
+        nodes::check(cluster, project).await?;
     // Outdated objects are removed first, because they may hold ports and volumes.
     remove::outdated(cluster, project, options.keep_orphans).await?;
     let mut versions = BTreeMap::new();
@@ -90,6 +91,10 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
         }
         if have_lifecycle {
             retry_in_place(&mut workload);
+        }
+        // Larger clusters may have policies that rely on `runAsUser`, or kubelets.
+        if are_one_docker_host {
+            security::allow_other_users(&mut workload)?;
         }
         let pods = cluster.pods(&workload).await?;
         let follows = have_lifecycle && !service.record.restarts_with.is_disjoint(&replaced);

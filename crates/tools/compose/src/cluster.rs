@@ -11,7 +11,8 @@ use kontiki_client::typed::{self, Decode as _};
 use serde_json::Value;
 
 use crate::names::{
-    MANAGED_BY, MANAGER, NAME, PART_OF, PROJECT, is_workload, label_of, name, name_of, unique_name,
+    MANAGED_BY, MANAGER, NAME, ONE_OFF, PART_OF, PROJECT, is_workload, label_of, name, name_of,
+    unique_name,
 };
 use crate::workload::Record;
 
@@ -70,7 +71,7 @@ impl Existing {
             }
             if is_managed(&object) {
                 existing.of_other_projects.insert((kind, name));
-            } else if kind == "NetworkPolicy" {
+            } else if kind == "NetworkPolicy" && label_of(&object, ONE_OFF).is_empty() {
                 existing.has_other_policies = true;
             }
         }

@@ -7,15 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_client::json::{items, text};
-use kontiki_runtime::compose::{NETWORKS_ANNOTATION, Networks};
+use kontiki_runtime::compose::{NETWORK_LABEL_PREFIX, NETWORKS_ANNOTATION, Networks};
 use serde_json::{Value, json};
 
 use crate::mapping::Warnings;
 use crate::names::{NAME, Names, PART_OF, PUBLISHED, label_of, name_of, unique_name};
 use crate::service::Service;
 
-/// The prefix of the label that a pod has for each of its networks.
-const NETWORK_LABEL_PREFIX: &str = "compose-network.kontiki.io/";
 /// Label of the pods that have no network with a way out.
 const INTERNAL: &str = "kontiki.io/compose-internal";
 
@@ -119,8 +117,9 @@ fn reach_members(network: &str, names: &Names<'_>) -> Value {
     policy(names, &format!("to/{network}"), labels, spec)
 }
 
-/// `None` if the service publishes no port.
-fn admit_to_published_ports(service: &Service, names: &Names<'_>) -> Option<Value> {
+/// The spec of a policy that admits everybody to a service's published ports, without its
+/// selector; `None` if there are no such ports.
+pub fn open_published_ports(service: &Service) -> Option<Value> {
     let port = |number: &Value, of: &Value| {
         let protocol = text(&of["protocol"]);
         (format!("{number}/{protocol}"), json!({"port": number, "protocol": protocol}))
@@ -136,11 +135,13 @@ fn admit_to_published_ports(service: &Service, names: &Names<'_>) -> Option<Valu
         .map(|it| port(&it["targetPort"], it))
         .chain(on_host.map(|it| port(&it["containerPort"], it)))
         .collect();
-    if ports.is_empty() {
-        return None;
-    }
+    let ports = Vec::from_iter(ports.into_values());
+    (!ports.is_empty()).then(|| json!({"policyTypes": ["Ingress"], "ingress": [{"ports": ports}]}))
+}
+
+fn admit_to_published_ports(service: &Service, names: &Names<'_>) -> Option<Value> {
+    let spec = open_published_ports(service)?;
     let label = label_of(&service.workload, NAME);
-    let spec = json!({"policyTypes": ["Ingress"], "ingress": [{"ports": Vec::from_iter(ports.into_values())}]});
     let purpose = format!("{}{PUBLISHED}", name_of(&service.workload));
     let mut policy = policy(names, &purpose, json!({NAME: label}), spec);
     // With this label, the policy stays while a profile leaves its service alone.
@@ -152,6 +153,7 @@ fn admit_to_published_ports(service: &Service, names: &Names<'_>) -> Option<Valu
 mod tests {
     use super::*;
     use crate::Project;
+    use crate::names::ONE_OFF;
     use crate::tests::{converted, converted_in};
 
     const TIERS: &str = "services:
@@ -220,5 +222,9 @@ networks: {front: {}, back: {internal: true}}";
         let (project, notes) = converted_in("shop", TIERS, vec![other]);
         assert_eq!(policies_of(&project).count(), 0);
         assert!(notes[0].contains("are not kept apart"), "{notes:?}");
+
+        let metadata = json!({"name": "run", "labels": {ONE_OFF: "pod"}});
+        let of_one_off = json!({"kind": "NetworkPolicy", "metadata": metadata});
+        assert_eq!(converted_in("shop", TIERS, vec![of_one_off]).1, [""; 0]);
     }
 }

@@ -60,6 +60,7 @@ impl Mounts<'_> {
                 );
             }
         }
+        let n_earlier = items(&self.pod.spec["volumes"]).len();
         let mut host_paths = Vec::new();
         for mount in service.mappings("volumes")? {
             host_paths.extend(self.volume(mount).with_context(|| service.path("volumes"))?);
@@ -83,6 +84,11 @@ impl Mounts<'_> {
                 }
             }
             self.add_memory(target, size);
+        }
+        let volumes = items(&self.pod.spec["volumes"]);
+        if volumes[n_earlier..].iter().any(|it| it["emptyDir"]["medium"] == "Memory") {
+            service
+                .note("tmpfs", "its files stay when the container restarts, until it is replaced");
         }
         if let Some(size) = service.size("shm_size")? {
             self.add_memory("/dev/shm", Some(size));

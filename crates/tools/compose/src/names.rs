@@ -17,6 +17,8 @@ pub const PART_OF: &str = "app.kubernetes.io/part-of";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The value of that label.
 pub const MANAGER: &str = "kontiki-compose";
+/// Label of the pod of `run` and of the objects for its ports, with the name of the pod.
+pub const ONE_OFF: &str = "kontiki.io/compose-one-off";
 /// Annotation with the project's name as Compose spells it. Objects of earlier versions lack it.
 pub const PROJECT: &str = "kontiki.io/compose-project";
 

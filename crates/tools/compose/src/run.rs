@@ -31,7 +31,7 @@ use crate::names::name_of;
 use crate::project::Project;
 use crate::service::Service;
 use crate::signals::{INTERRUPTED, Signals};
-use crate::{Warnings, build, progress, up};
+use crate::{Warnings, build, progress, published, up};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
@@ -102,6 +102,7 @@ pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &RunArgs) -
     let (cluster, project) = up::plan(target, loaded, &Warnings::default()).await?;
     let api = target.api().await?;
     let one_off = convert(&cluster, loaded, args)?;
+    let is_isolated = project.shared.iter().any(is_policy);
     let service = {
         let _diverted = DivertedStdout::new(args.quiet)?;
         prepare(&cluster, &api, project, one_off, args).await?
@@ -114,7 +115,7 @@ pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &RunArgs) -
     let mut signals = Signals::new()?;
     let pod = OneOff::create(&cluster, &service, args.name.as_deref(), streams).await?;
     let starting = async {
-        pod.publish(&service).await?;
+        pod.publish(&service, is_isolated).await?;
         session::start(&pod, &api, streams, args.timeout()).await
     };
     let started = tokio::select! {
@@ -142,6 +143,10 @@ pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &RunArgs) -
     outcome.and_then(|code| cleaned.map(|()| code))
 }
 
+fn is_policy(object: &Value) -> bool {
+    object["kind"] == "NetworkPolicy"
+}
+
 /// The project with only the one-off container, to which the flags have been applied.
 fn convert(cluster: &Cluster, loaded: &Loaded, args: &RunArgs) -> Result<Project> {
     let (name, warnings) = (args.service(), Warnings::default());
@@ -165,12 +170,14 @@ async fn prepare(
 ) -> Result<Service> {
     let name = args.service();
     build::run(&mut one_off, args.build, api).await?;
+    published::prepare(cluster, &mut one_off).await?;
     let service = one_off.services.pop().with_context(|| format!("{name} has no container"))?;
     project.select(&[name.to_owned()], !args.no_deps);
     for own in project.services.extract_if(.., |it| args.no_deps || it.name == name) {
         project.untouched.extend(own.record.services.into_keys());
     }
-    for object in one_off.shared {
+    // The one-off's policies would open its ports in the service's own pods.
+    for object in one_off.shared.into_iter().filter(|it| !is_policy(it)) {
         let is_same = |it: &Value| it["kind"] == object["kind"] && name_of(it) == name_of(&object);
         if !project.shared.iter().any(is_same) {
             project.shared.push(object);

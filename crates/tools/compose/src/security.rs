@@ -4,8 +4,8 @@
 use anyhow::Result;
 use kontiki_apimachinery::names::{is_sysctl, unix_id};
 use kontiki_apimachinery::volumes::clean_path;
-use kontiki_client::json::items;
-use kontiki_runtime::compose::{HostDevice, ULIMITS, is_device_path};
+use kontiki_client::json::{items, text};
+use kontiki_runtime::compose::{HostDevice, POD_ANNOTATION, PodOptions, ULIMITS, is_device_path};
 use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, append, set};
@@ -94,6 +94,23 @@ fn users(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) ->
             None => container.options.groups.push(group),
         }
     }
+    Ok(())
+}
+
+/// Gives a workload's numeric users by the option `user`, like names. With `runAsUser`, agents
+/// refuse `exec --user` for all other users.
+pub fn allow_other_users(workload: &mut Value) -> Result<()> {
+    let template = &mut workload["spec"]["template"];
+    let annotation = text(&template["metadata"]["annotations"][POD_ANNOTATION]);
+    let mut options: PodOptions = serde_json::from_str(annotation)?;
+    for container in template["spec"]["containers"].as_array_mut().into_iter().flatten() {
+        let name = text(&container["name"]).to_owned();
+        let Some(context) = container["securityContext"].as_object_mut() else { continue };
+        let Some(uid) = context.remove("runAsUser") else { continue };
+        let group = context.remove("runAsGroup").map(|gid| format!(":{gid}")).unwrap_or_default();
+        options.containers.entry(name).or_default().user = Some(format!("{uid}{group}"));
+    }
+    template["metadata"]["annotations"][POD_ANNOTATION] = json!(options).to_string().into();
     Ok(())
 }
 

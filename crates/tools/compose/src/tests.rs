@@ -278,3 +278,14 @@ fn unlimited_locked_memory_shows_as_a_capability() {
     assert_eq!(added("memlock: -1"), json!(["IPC_LOCK"]));
     assert_eq!(added("memlock: 65536, nofile: 65536"), Value::Null);
 }
+
+#[test]
+fn numeric_users_can_move_into_the_options() {
+    let (mut project, _) = converted(
+        "services: {a: {image: a, user: '7:8'}, b: {image: a, user: '9', network_mode: 'service:a'}}",
+    );
+    security::allow_other_users(&mut project.services[0].workload).unwrap();
+    assert!(!template(&project)["spec"].to_string().contains("runAs"));
+    let options = annotation(template(&project), POD_ANNOTATION);
+    assert_eq!(["a", "b"].map(|name| text(&options["containers"][name]["user"])), ["7:8", "9"]);
+}

@@ -16,3 +16,7 @@ expected:
   "site: user": 1000:1000, groups 1000 2000 3000, in /public
 expected_without_subject:
   page from *: refused
+allowed:
+  - fact: "site: files in /memory"
+    kontiki: "*"
+    note: its files stay when the container restarts

@@ -26,6 +26,8 @@ pub struct Nodes {
     pub exist: bool,
     /// Whether all schedulable nodes follow the lifecycles of containers.
     pub have_lifecycle: bool,
+    /// Whether all nodes are current agents with Docker Engine on one machine, as in a local cluster.
+    pub are_one_docker_host: bool,
 }
 
 /// The list of nodes; `None` if the user may not read it.
@@ -53,7 +55,7 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<Nodes> {
         eprintln!(
             "note: you may not list nodes, so it was not checked that they are new enough for this project"
         );
-        return Ok(Nodes { exist: true, have_lifecycle: true });
+        return Ok(Nodes { exist: true, have_lifecycle: true, are_one_docker_host: false });
     };
     let nodes = Node::decode_items(&list)?;
     check_options(&nodes, project)?;
@@ -75,7 +77,17 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<Nodes> {
             "note: unlike under Compose, a container that starts again on containerd is a new one, without its earlier log and its files outside of volumes"
         );
     }
-    Ok(Nodes { exist: !nodes.is_empty(), have_lifecycle: older.is_empty() })
+    Ok(Nodes {
+        exist: !nodes.is_empty(),
+        have_lifecycle: older.is_empty(),
+        are_one_docker_host: unsupported.is_empty()
+            && !nodes.iter().any(has_containerd)
+            && nodes.iter().map(boot_id).collect::<BTreeSet<_>>().len() == 1,
+    })
+}
+
+fn boot_id(node: &Node) -> Option<&str> {
+    Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.as_str())
 }
 
 fn has_containerd(node: &Node) -> bool {

@@ -13,12 +13,10 @@ use kontiki_runtime::compose::{LIFECYCLE_ANNOTATION, POD_ANNOTATION, PodOptions}
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::names::{self, NAME, PART_OF, name_of, unique_name};
-use crate::ps;
+use crate::names::{self, NAME, ONE_OFF, PART_OF, name_of, unique_name};
 use crate::service::Service;
+use crate::{isolation, ps};
 
-/// Label of a one-off pod and its Services, with the name of the pod.
-const ONE_OFF: &str = "kontiki.io/compose-one-off";
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of attempts to read a Service's address, which it gets shortly after its creation.
 const ADDRESS_POLLS: usize = 50;
@@ -82,18 +80,29 @@ impl<'a> OneOff<'a> {
         Pod::decode(&pod.with_context(|| format!("the pod {} was deleted", self.name))?)
     }
 
-    /// Creates copies of the service's published Services that lead to this pod.
-    pub async fn publish(&self, service: &Service) -> Result<()> {
+    /// The metadata of an object that is deleted with the pod. It lacks the label of the manager, so
+    /// that `up` does not take it for outdated.
+    fn owned_metadata(&self, purpose: &str) -> Value {
+        json!({
+            "name": unique_name(&format!("run-{}-{purpose}", self.name)),
+            "labels": {PART_OF: self.cluster.existing.label, ONE_OFF: self.name},
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": self.name, "uid": self.uid()}],
+        })
+    }
+
+    /// Creates copies of the service's published Services that lead to this pod. `is_isolated` means
+    /// that the project has NetworkPolicies, which would block their clients.
+    pub async fn publish(&self, service: &Service, is_isolated: bool) -> Result<()> {
         let cluster = self.cluster;
+        if let Some(mut spec) = isolation::open_published_ports(service).filter(|_| is_isolated) {
+            spec["podSelector"] = json!({"matchLabels": {ONE_OFF: self.name}});
+            let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+                "metadata": self.owned_metadata(self.uid()), "spec": spec});
+            cluster.objects.apply(&policy, &cluster.namespace).await?;
+        }
         for object in service.services.iter().filter(|it| it["spec"]["clusterIP"] != "None") {
             let mut object = object.clone();
-            let name = unique_name(&format!("run-{}-{}", self.name, name_of(&object)));
-            let metadata = &mut object["metadata"];
-            metadata["name"] = name.into();
-            // Without the label of the manager, `up` does not take it for an outdated Service.
-            metadata["labels"] = json!({PART_OF: cluster.existing.label, ONE_OFF: self.name});
-            metadata["ownerReferences"] =
-                json!([{"apiVersion": "v1", "kind": "Pod", "name": self.name, "uid": self.uid()}]);
+            object["metadata"] = self.owned_metadata(name_of(&object));
             object["spec"]["selector"] = json!({ONE_OFF: self.name});
             object["spec"]["publishNotReadyAddresses"] = true.into();
             cluster.objects.apply(&object, &cluster.namespace).await?;
