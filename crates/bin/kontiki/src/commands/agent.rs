@@ -16,6 +16,7 @@ use kontiki_agent::{
     Agent, AgentConfig as Node, Capacity, Grace, ImageGc, NetworkConfig, StaticPodConfig,
     Threshold, Thresholds,
 };
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -287,26 +288,32 @@ fn node(config: &AgentConfig) -> Result<Node> {
     })
 }
 
-/// Fails for the values that an agent would refuse after its preflight checks.
+/// Fails for the values that an agent or the API server would refuse after the preflight checks.
 pub fn check_values(config: &AgentConfig) -> Result<()> {
     pod_network::check(config)?;
     ingress::check(config)?;
     kontiki_agent::external_addresses(&config.node_external_addresses)?;
     kontiki_agent::parse_registration(&config.taints, &config.roles)?;
-    labels(&config.labels)?;
+    for (key, value) in labels(&config.labels)? {
+        let problems = [names::qualified_name(&key), names::label_value(&value)].concat();
+        if !problems.is_empty() {
+            bail!(
+                "labels: invalid label {key:?} with the value {value:?}: {}",
+                problems.join("; ")
+            );
+        }
+    }
     reserved(&config.system_reserved)?;
     host_gateway_names(config)?;
     thresholds(&config.eviction_hard).map(drop)
 }
 
 fn host_gateway_names(config: &AgentConfig) -> Result<Vec<String>> {
-    let names = config.host_gateway_names.clone().unwrap_or_default();
-    let is_invalid =
-        |name: &&String| !kontiki_apimachinery::names::dns1123_subdomain(name).is_empty();
-    if let Some(name) = names.iter().find(is_invalid) {
+    let hosts = config.host_gateway_names.clone().unwrap_or_default();
+    if let Some(name) = hosts.iter().find(|name| !names::dns1123_subdomain(name).is_empty()) {
         bail!("host-gateway-names: invalid name {name:?}: expected a DNS name in lower case");
     }
-    Ok(names)
+    Ok(hosts)
 }
 
 /// `system-reserved`. Unless that key sets memory, the memory of this machine's replicas is
@@ -385,6 +392,15 @@ mod tests {
     fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         pairs.iter().map(owned).collect()
+    }
+
+    #[test]
+    fn label_that_the_api_would_refuse_is_named() {
+        let check = |label: &str| {
+            check_values(&AgentConfig { labels: vec![label.into()], ..AgentConfig::default() })
+        };
+        check("example.com/disk=ssd").unwrap();
+        assert!(check("a b=c").unwrap_err().to_string().contains("invalid label \"a b\""));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use kontiki_config::AgentConfig;
+use kontiki_config::{AgentConfig, ServerConfig};
 use kontiki_io::files;
 use toml::{Table, Value};
 
@@ -53,6 +53,28 @@ impl Role {
             Self::Server => "server",
             Self::Agent => "agent",
         }
+    }
+
+    fn key_names(self) -> &'static [&'static str] {
+        match self {
+            Self::Server => keys::names::<ServerConfig>(),
+            Self::Agent => keys::names::<AgentConfig>(),
+        }
+    }
+
+    /// Fails if the config of this role has no such key or table.
+    pub fn check_known(self, key: &Key) -> Result<()> {
+        let (name, known) = (key[0].as_str(), self.key_names());
+        if known.contains(&name) {
+            return Ok(());
+        }
+        let letters = |text: &str| text.replace(['-', '_'], "").to_lowercase();
+        if let Some(similar) = known.iter().find(|it| letters(it) == letters(name)) {
+            bail!("unknown key {name:?}; did you mean {similar}?");
+        }
+        let other = if self == Self::Server { Self::Agent } else { Self::Server };
+        ensure!(!other.key_names().contains(&name), "{name} belongs below [{}]", other.section());
+        bail!("unknown key {name:?}; docs/configuration.md lists the keys")
     }
 
     /// What a user can do instead, if `kontiki up` has to set this key itself.
@@ -124,6 +146,7 @@ impl ConfigFile {
         for (section, keys) in &self.sections {
             let role = role_of(section, settings)?;
             for (key, value) in keys {
+                role.check_known(key).with_context(|| format!("[{section}]"))?;
                 check_key(role, key, value, settings)
                     .with_context(|| format!("{} in [{section}]", key.join(".")))?;
             }

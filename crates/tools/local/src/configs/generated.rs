@@ -64,6 +64,9 @@ impl<T: Serialize + DeserializeOwned> Generated<T> {
             chosen.contains_key(key) || role.advice_if_reserved(key).is_some()
         });
         for (key, value) in &kept {
+            if value.is_some() {
+                role.check_known(key).with_context(invalid_edit)?;
+            }
             match value {
                 Some(value) => merged.insert(key.clone(), value.clone()),
                 None => merged.remove(key),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use toml::{Table, Value};
 
 /// The names of the enclosing tables, followed by the key's own name. Never empty.
@@ -44,11 +44,41 @@ pub fn decode<T: DeserializeOwned>(keys: &Keys) -> Result<T> {
         insert(&mut root, key, value);
     }
     Value::Table(root).try_into().map_err(|error: toml::de::Error| {
-        let message = error.to_string();
-        // The list of all known keys would bury the unknown one.
-        let message = message.split(", expected one of").next().unwrap_or(&message);
-        anyhow!(message.split_whitespace().collect::<Vec<_>>().join(" "))
+        anyhow!(error.to_string().split_whitespace().collect::<Vec<_>>().join(" "))
     })
+}
+
+/// The top-level keys of a config struct, including those without a default value.
+pub fn names<T: DeserializeOwned>() -> &'static [&'static str] {
+    let mut names: &[&str] = &[];
+    // The struct passes its keys to the deserializer, which then always fails.
+    let _ = T::deserialize(FieldNames(&mut names));
+    names
+}
+
+struct FieldNames<'a>(&'a mut &'static [&'static str]);
+
+impl<'de> Deserializer<'de> for FieldNames<'_> {
+    type Error = de::value::Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
+        Err(de::Error::custom("there are no values"))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        *self.0 = fields;
+        self.deserialize_any(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
 }
 
 /// A plain value in the place of a table stays, so that decoding reports its type.
