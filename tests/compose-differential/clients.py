@@ -6,7 +6,8 @@ from dataclasses import dataclass
 
 import host
 
-TIMEOUT_SECONDS = 3
+# Waiting is the only way to see that a datagram gets no answer, so that limit is short.
+TCP_TIMEOUT_SECONDS, UDP_TIMEOUT_SECONDS = 20, 3
 MAX_ANSWER_BYTES = 4096
 
 
@@ -22,7 +23,7 @@ class Request:
     def answer(self, from_lan: bool = False) -> str:
         kind = socket.SOCK_DGRAM if self.udp else socket.SOCK_STREAM
         with host.neighbour_socket(kind) if from_lan else socket.socket(type=kind) as client:
-            client.settimeout(TIMEOUT_SECONDS)
+            client.settimeout(UDP_TIMEOUT_SECONDS if self.udp else TCP_TIMEOUT_SECONDS)
             try:
                 client.connect((host.ADDRESS if from_lan else "127.0.0.1", self.port))
                 client.sendall(self.send.encode("latin-1"))

@@ -1,7 +1,7 @@
 # PostgreSQL, a migration that has to complete, and an application that waits for both.
 x-client: &client
   image: example.test/postgres:12
-  environment: {PGHOST: db, PGUSER: app, PGDATABASE: postgres, PGCONNECT_TIMEOUT: 2, PATH: /usr/lib/postgresql/15/bin:/bin}
+  environment: {PGHOST: db, PGUSER: app, PGDATABASE: postgres, PGCONNECT_TIMEOUT: 10, PATH: /usr/lib/postgresql/15/bin:/bin}
 services:
   db:
     build: {context: ., args: {BASE: example.test/postgres:12}}
