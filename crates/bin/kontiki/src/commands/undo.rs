@@ -24,10 +24,10 @@ pub struct Args {
     #[arg(long, value_name = "REVISIONS", conflicts_with_all = ["object", "namespace", "to"])]
     apply: Option<Revisions>,
     /// With --apply: also overwrite later changes, and go on if some objects cannot be undone
-    #[arg(long, conflicts_with = "object")]
+    #[arg(long, requires = "apply", conflicts_with = "object")]
     force: bool,
     /// With --apply: also delete claims and volumes, their owners, and namespaces and CRDs with contents
-    #[arg(long, conflicts_with = "object")]
+    #[arg(long, requires = "apply", conflicts_with = "object")]
     delete_data: bool,
     /// The revision to restore, from `kontiki history` [default: take back the last change by a
     /// user]

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::{items, text};
 use kontiki_client::objects::{ObjectClient, Resource};
+use kontiki_routes::issuance::{ISSUER_ANNOTATION, stand_in_name};
 use serde_json::Value;
 
 use super::recreate::is_kind;
@@ -133,7 +134,9 @@ impl<'a> DataGuard<'a> {
             let is_content = |object: &Value| {
                 let meta = Meta::new(object);
                 let is_derived = !meta.owners().is_empty() && !DATA_KINDS.contains(&kind);
-                !(is_derived || BUILT_IN.contains(&(kind, meta.name())))
+                !(is_derived
+                    || is_local_certificate(meta)
+                    || BUILT_IN.contains(&(kind, meta.name())))
             };
             if let Some(found) = self.find(resource, namespace, is_content).await? {
                 return Ok(Some(found));
@@ -178,6 +181,11 @@ fn lost_by_spec(current: &Value, new: &Value) -> Option<&'static str> {
     let removes_pods = replicas(new) < replicas(current) || differs("ordinals");
     (removes_pods && deletes_claims(new, "whenScaled"))
         .then_some("the claims of its surplus pods would be deleted")
+}
+
+/// A local cluster issues such a Secret for an Ingress, and issues it again if it is missing.
+fn is_local_certificate(meta: Meta<'_>) -> bool {
+    meta.name().ends_with(&stand_in_name("")) && meta.annotation(ISSUER_ANNOTATION).is_some()
 }
 
 fn deletes_claims(object: &Value, when: &str) -> bool {
