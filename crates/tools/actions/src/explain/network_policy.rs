@@ -77,7 +77,7 @@ pub async fn check(
     match client {
         Client::Pod(from) => {
             let (client, peer) = (name_of(*from), Peer::of_pod(reader, from).await);
-            let is_own_node = is_host_network(from) && node_name(from) == node_name(to.pod);
+            let is_own_node = is_host_network(from) && host_ip(from) == host_ip(to.pod);
             if is_own_node || ingress.allows(&peer, to) {
                 return trace.pass(STAGE, format!("Pod {client} is admitted to port {port}."));
             }
@@ -147,9 +147,12 @@ async fn check_proxy(
         let label = node.metadata.labels.as_ref().and_then(|it| it.get(NODE_LABEL));
         label.is_none_or(|it| it != "false")
     };
-    let others = Vec::from_iter(
-        nodes.iter().filter(|node| has_proxy(node) && node_name(to.pod) != Some(name_of(*node))),
-    );
+    // The nodes of a local cluster may share one machine.
+    let is_local = |node: &Node| {
+        node_name(to.pod) == Some(name_of(node))
+            || host_ip(to.pod).is_some_and(|it| Peer::of_node(node).address == Some(it))
+    };
+    let others = Vec::from_iter(nodes.iter().filter(|node| has_proxy(node) && !is_local(node)));
     match others.iter().find(|node| !ingress.allows(&Peer::of_node(node), to)) {
         Some(node) => {
             let summary = format!("No NetworkPolicy admits the proxy to port {port} of pod {name}.");
@@ -164,10 +167,14 @@ async fn check_proxy(
         }
         None if others.is_empty() => trace.pass(
             STAGE,
-            "The proxy is only admitted because it is on the pod's node; another node's would not be.",
+            "The proxy is only admitted because it is on the pod's machine; another machine's would not be.",
         ),
         None => trace.pass(STAGE, admitted),
     }
+}
+
+fn host_ip(pod: &Pod) -> Option<IpAddr> {
+    ip::parse(pod.status.as_ref()?.host_ip.or_empty())
 }
 
 fn is_host_network(pod: &Pod) -> bool {
