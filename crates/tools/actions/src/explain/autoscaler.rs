@@ -43,10 +43,13 @@ pub async fn explain(reader: &Reader<'_>, autoscaler: &HorizontalPodAutoscaler) 
         causes.extend(conditions.iter().filter_map(|it| condition_cause(autoscaler, it)));
     }
     let current = status.and_then(|it| it.current_replicas).unwrap_or(0);
-    let desired = status.map_or(0, |it| it.desired_replicas);
+    // Without metrics, the desired number has never been computed, or is out of date.
+    let desired =
+        status.filter(|_| is_active).map(|it| format!(" and wants {}", it.desired_replicas));
+    let desired = desired.unwrap_or_default();
     let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
     let state = format!(
-        "horizontalpodautoscalers/{name} scales {kind} {target_name} from {min} to {max} pods; it has {current} and wants {desired}"
+        "horizontalpodautoscalers/{name} scales {kind} {target_name} from {min} to {max} pods; it has {current}{desired}"
     );
     Explanation::of_state(state, causes)
 }
@@ -130,7 +133,7 @@ fn condition_cause(
 ) -> Option<Cause> {
     let max = autoscaler.spec.max_replicas;
     let cause = match (condition.type_.as_str(), condition.reason.or_empty()) {
-        (_, "TooManyReplicas") => Cause::new(format!("It is at its limit of {max} pods."))
+        (_, "TooManyReplicas") => Cause::new(format!("It is at its `maxReplicas` of {max}."))
             .remedy("Raise `maxReplicas`, or the pods' requests."),
         (_, "ScaleDownStabilized") => Cause::new("It waits before it scales down.")
             .remedy("To scale sooner, lower `behavior.scaleDown.stabilizationWindowSeconds`; the default is 300."),

@@ -102,7 +102,7 @@ async fn missed_run(
     jobs: &[Job],
 ) -> Option<Cause> {
     let (namespace, spec) = (namespace_of(cron_job), &cron_job.spec);
-    let due_ms = first_due_ms(cron_job, schedule).filter(|it| it + TOLERANCE_MS < reader.now_ms)?;
+    let due_ms = first_due_ms(cron_job, schedule).filter(|it| *it < reader.now_ms)?;
     let due = schedule.format_rfc3339(due_ms)?;
     if spec.concurrency_policy.or_empty() == "Forbid"
         && let Some(job) = jobs.iter().find(|job| !is_finished(job))
@@ -113,6 +113,9 @@ async fn missed_run(
         return Some(Cause::new(summary).detail("Its `concurrencyPolicy` is Forbid.").remedy(format!(
             "Wait, or run `kubectl delete job -n {namespace} {name}`; `activeDeadlineSeconds` limits a Job's time."
         )));
+    }
+    if reader.now_ms - due_ms < TOLERANCE_MS {
+        return None;
     }
     let events = reader.events(&cron_job.metadata).await;
     let warning = newest(&events, |it| is_warning(it) && last_seen_ms(it) >= Some(due_ms));
