@@ -44,6 +44,7 @@ pub use kontiki_scheduler::{NodeReport, Report};
 use serde_json::{Value, json};
 
 pub use self::cause::Cause;
+use self::locate::UrlRequest;
 use self::network_policy::Client;
 use self::reader::Reader;
 use self::service::Inspected;
@@ -99,7 +100,7 @@ impl Explanation {
         now_ms: u64,
     ) -> Result<Self> {
         let found = locate::locate(objects, url, namespace).await?;
-        Self::of_object(objects, &found.resource, &found.object, Some(found.rule), from, now_ms)
+        Self::of_object(objects, &found.resource, &found.object, Some(&found.request), from, now_ms)
             .await
     }
 
@@ -107,7 +108,7 @@ impl Explanation {
         objects: &ObjectClient,
         resource: &Resource,
         object: &Value,
-        only_rule: Option<usize>,
+        url: Option<&UrlRequest>,
         from: Option<&ObjectRef>,
         now_ms: u64,
     ) -> Result<Self> {
@@ -134,10 +135,10 @@ impl Explanation {
             ("", "Node") => node::explain(&Node::decode(object)?, now_ms),
             ("networking.k8s.io", "Ingress") => {
                 let ingress = Ingress::decode(object)?;
-                Box::pin(ingress::explain(&reader, &ingress, only_rule, &client)).await?
+                Box::pin(ingress::explain(&reader, &ingress, url, &client)).await?
             }
             (route::GROUP, "HTTPRoute" | "GRPCRoute") => {
-                Box::pin(route::explain(&reader, resource, object, only_rule, &client)).await?
+                Box::pin(route::explain(&reader, resource, object, url, &client)).await?
             }
             ("batch", "CronJob") => {
                 let cron_job = CronJob::decode(object)?;
@@ -168,6 +169,12 @@ impl Explanation {
             }
         }
         self.traces.extend(traces);
+    }
+
+    /// Whether a URL's requests have reached their Services, so that a missing one is another
+    /// rule's.
+    fn has_reached_services(&self, url: Option<&UrlRequest>) -> bool {
+        url.is_some() && self.traces.iter().all(|it| !it.has_failed_at("Service"))
     }
 
     /// Adds the causes of a Service that is a backend of an Ingress or a route.

@@ -83,9 +83,9 @@ pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protoc
                 &format!("it accepts connections, but the handshake failed: {message}"),
             )
         }
-        Outcome::ProtocolError { message } => failed(
+        Outcome::ProtocolError { .. } => failed(
             format!("Pod {name} accepts connections on port {port}, but does not answer HTTP."),
-            &message,
+            "It closes the connection, or speaks another protocol.",
         ),
         Outcome::Unreachable { message } => not_made(name, port, &message),
     }

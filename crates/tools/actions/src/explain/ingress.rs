@@ -15,6 +15,7 @@ use kontiki_routes::{Host, NODE_LABEL, Port, ProblemKind, Rule, issuance};
 
 use super::backends::{self, Hop};
 use super::connection::Protocol;
+use super::locate::UrlRequest;
 use super::network_policy::Client;
 use super::reader::{Lookup, Reader, core};
 use super::trace::Trace;
@@ -23,12 +24,12 @@ use super::{Cause, Explanation, certificates, service};
 pub const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
 const STAGE: &str = "Ingress";
 
-/// Follows the rule with the index `only_rule` among [`rules`], or else all rules. `controller` is
-/// the client of the pods if another controller serves the Ingress.
+/// Follows the rule of a URL, or else all rules. `controller` is the client of the pods if another
+/// controller serves the Ingress.
 pub async fn explain(
     reader: &Reader<'_>,
     ingress: &Ingress,
-    only_rule: Option<usize>,
+    url: Option<&UrlRequest>,
     controller: &Client<'_>,
 ) -> Result<Explanation> {
     let name = name_of(ingress);
@@ -42,6 +43,7 @@ pub async fn explain(
 
     let mut causes = Vec::new();
     let mut ignored = Vec::new();
+    let mut missing: Vec<Cause> = Vec::new();
     let mut hosts = Vec::new();
     if references.is_complete {
         if addresses.is_empty() {
@@ -50,6 +52,7 @@ pub async fn explain(
         for problem in ingress::problems(ingress, &references) {
             match problem.kind {
                 ProblemKind::Ignored => ignored.push(Cause::new(problem.message)),
+                ProblemKind::Missing if url.is_some() => missing.push(Cause::new(problem.message)),
                 _ => causes.push(Cause::new(problem.message)),
             }
         }
@@ -74,17 +77,20 @@ pub async fn explain(
     let mut explanation = Explanation::of_state(state, causes);
     explanation.workload.extend(hosts);
 
-    let hops = backends::select(reader, hops(ingress, &references, &addresses, only_rule));
+    let hops = backends::select(reader, hops(ingress, &references, &addresses, url));
     let is_own = references.has_classes && ingress::claim(ingress, &references).is_some();
     let proxy = if is_own { Some(backends::proxy(reader, controller).await) } else { None };
     let client = proxy.as_ref().unwrap_or(controller);
     // The Services beyond those that are tried are still checked for their endpoints.
     let mut others = references.services.clone();
-    others.retain(|name, _| only_rule.is_none() && hops.iter().all(|it| it.service != *name));
+    others.retain(|name, _| url.is_none() && hops.iter().all(|it| it.service != *name));
     backends::follow(reader, hops, client, "Ingress", &mut explanation).await?;
     for service in others.into_values() {
         let inspected = service::inspect(reader, Arc::unwrap_or_clone(service)).await?;
         explanation.add_backend_causes(&inspected, "Ingress");
+    }
+    if !explanation.has_reached_services(url) {
+        explanation.causes.extend(missing);
     }
     explanation.causes.extend(ignored);
     Ok(explanation)
@@ -102,7 +108,7 @@ fn hops(
     ingress: &Ingress,
     references: &References,
     addresses: &str,
-    only_rule: Option<usize>,
+    url: Option<&UrlRequest>,
 ) -> Vec<Hop> {
     let claim = ingress::claim(ingress, references).filter(|_| references.has_classes);
     let routes = ingress::translate(ingress, claim.unwrap_or(Claim::Own), references).routes;
@@ -113,9 +119,13 @@ fn hops(
         Some(BackendProtocol::Https | BackendProtocol::Grpcs) => Protocol::Tls,
         _ => Protocol::Tcp,
     };
+    let has_certificate = |host: &str| {
+        ingress::certificates(ingress).iter().flat_map(|it| &it.1).any(|it| it.covers(host))
+    };
+    let uncertified = url.filter(|it| it.is_tls && !has_certificate(&it.host));
     let mut hops = Vec::new();
     for (idx, rule) in rules(ingress).iter().enumerate() {
-        if only_rule.is_some_and(|only| only != idx) {
+        if url.is_some_and(|it| it.rule != idx) {
             continue;
         }
         for backend in rule.backends.iter().filter(|it| !it.service.is_empty()) {
@@ -134,6 +144,12 @@ fn hops(
                     format!("The Ingress is served at {addresses}, but only to some clients."),
                 ),
                 _ => trace.pass(STAGE, format!("The Ingress is served at {addresses}.")),
+            }
+            if let Some(UrlRequest { host, .. }) = uncertified {
+                let message = format!(
+                    "Its `tls` has no entry for {host}, so HTTPS fails without a default certificate."
+                );
+                trace.unknown(STAGE, message);
             }
             hops.push(Hop {
                 trace,

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::backends::{self, Hop};
 use super::connection::Protocol;
+use super::locate::UrlRequest;
 use super::network_policy::Client;
 use super::reader::{Lookup, Reader, core};
 use super::trace::Trace;
@@ -19,35 +20,42 @@ use super::{Cause, Explanation};
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Follows the rule with the index `only_rule`, or else all rules. `controller` is the client of
-/// the pods if another controller serves the route.
+/// Follows the rule of a URL, or else all rules. `controller` is the client of the pods if another
+/// controller serves the route.
 pub async fn explain(
     reader: &Reader<'_>,
     resource: &Resource,
     route: &Value,
-    only_rule: Option<usize>,
+    url: Option<&UrlRequest>,
     controller: &Client<'_>,
 ) -> Result<Explanation> {
     let (namespace, name) = (Meta::new(route).namespace(), Meta::new(route).name());
     let stage = if resource.kind == "HTTPRoute" { "HTTPRoute" } else { "GRPCRoute" };
     let parents = items(&route["status"]["parents"]);
-    let accepting = Vec::from_iter(parents.iter().filter(|it| {
-        condition(it, "Accepted").is_some_and(|condition| condition["status"] == "True")
-    }));
+    let accepting = accepting_parents(route);
     let gateways = Vec::from_iter(accepting.iter().map(|it| text(&it["parentRef"]["name"])));
     let state = match gateways.join(", ").as_str() {
         "" => format!("{}/{name} is accepted by no Gateway", resource.plural),
         gateways => format!("{}/{name} is accepted by {gateways}", resource.plural),
     };
-    let mut explanation = Explanation::of_state(state, status_causes(stage, name, parents));
+    let mut explanation = Explanation::of_state(state, Vec::new());
+    let no_listener = url.filter(|it| !it.is_served && !accepting.is_empty()).map(|url| {
+        let (protocol, host) = (url.protocol(), &url.host);
+        Cause::new(format!("The route is attached to no {protocol} listener for {host}."))
+            .remedy("Add one to the Gateway, or correct `sectionName` in the route's `parentRefs`.")
+    });
+    explanation.causes.extend(no_listener.clone());
     let is_own = accepting.iter().any(|it| it["controllerName"] == CONTROLLER);
     let proxy = if is_own { Some(backends::proxy(reader, controller).await) } else { None };
     let client = proxy.as_ref().unwrap_or(controller);
 
     let mut hops = Vec::new();
     for (idx, rule) in items(&route["spec"]["rules"]).iter().enumerate() {
-        if only_rule.is_some_and(|only| only != idx) {
+        if url.is_some_and(|it| it.rule != idx) {
             continue;
+        }
+        if items(&rule["filters"]).iter().any(|it| it["type"] == "RequestRedirect") {
+            explanation.workload.push(format!("  rule {} answers with a redirect", idx + 1));
         }
         for backend in items(&rule["backendRefs"]) {
             let is_service = matches!(text(&backend["kind"]), "" | "Service");
@@ -61,6 +69,8 @@ pub async fn explain(
             let mut trace = Trace::new(format!("rule {} to {service}:{port}", idx + 1));
             if accepting.is_empty() {
                 trace.stop(stage, "No Gateway has accepted the route.");
+            } else if let Some(cause) = &no_listener {
+                trace.stop(stage, cause.summary.as_str());
             } else if target != namespace && accepting.iter().any(|it| lacks_grant(it)) {
                 trace.stop(stage, format!("No ReferenceGrant in namespace {target} allows it."));
             } else {
@@ -85,7 +95,16 @@ pub async fn explain(
         }
     }
     backends::follow(reader, hops, client, "route", &mut explanation).await?;
-    Ok(explanation)
+    let mut causes = status_causes(stage, name, parents, explanation.has_reached_services(url));
+    causes.append(&mut explanation.causes);
+    Ok(Explanation { causes, ..explanation })
+}
+
+/// The entries of a route's status whose Gateways have accepted it.
+pub fn accepting_parents(route: &Value) -> Vec<&Value> {
+    let is_accepted =
+        |parent: &&Value| condition(parent, "Accepted").is_some_and(|it| it["status"] == "True");
+    items(&route["status"]["parents"]).iter().filter(is_accepted).collect()
 }
 
 fn condition<'a>(parent: &'a Value, type_: &str) -> Option<&'a Value> {
@@ -96,7 +115,7 @@ fn lacks_grant(parent: &Value) -> bool {
     condition(parent, "ResolvedRefs").is_some_and(|it| it["reason"] == "RefNotPermitted")
 }
 
-fn status_causes(kind: &str, name: &str, parents: &[Value]) -> Vec<Cause> {
+fn status_causes(kind: &str, name: &str, parents: &[Value], has_backends: bool) -> Vec<Cause> {
     if parents.is_empty() {
         let cause = Cause::new(format!("No Gateway has taken up {kind} {name}."));
         return vec![cause.remedy("Compare its `parentRefs` with `kubectl get gateways -A`.")];
@@ -107,7 +126,9 @@ fn status_causes(kind: &str, name: &str, parents: &[Value]) -> Vec<Cause> {
         for (type_, problem) in
             [("Accepted", "does not accept"), ("ResolvedRefs", "cannot resolve a reference of")]
         {
-            if let Some(failed) = condition(parent, type_).filter(|it| it["status"] == "False") {
+            if let Some(failed) = condition(parent, type_).filter(|it| it["status"] == "False")
+                && !(has_backends && failed["reason"] == "BackendNotFound")
+            {
                 let reason = text(&failed["reason"]);
                 let summary = format!("Gateway {gateway} {problem} {kind} {name}: {reason}");
                 causes.push(Cause::new(summary).detail(text(&failed["message"])));

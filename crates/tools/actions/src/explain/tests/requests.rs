@@ -25,18 +25,21 @@ fn ingress() -> Value {
 async fn explain_url(responses: &[(&'static str, Value)]) -> Explanation {
     let mut all = vec![
         ("/ingresses", json!([ingress()])),
+        ("/httproutes", json!([])),
         service("web", &json!(8080)),
         ("/pods", json!([ready_pod()])),
     ];
     all.extend_from_slice(responses);
     let objects = client(&all).await;
     assert!(Explanation::for_url(&objects, "http://other.test", "", None, NOW_MS).await.is_err());
-    let mut explanation =
+    let explanation =
         Explanation::for_url(&objects, "http://shop.test/api/1", "", None, NOW_MS).await.unwrap();
     assert_eq!(explanation.traces.len(), 1);
     assert_eq!(explanation.traces[0].request, "shop.test/api to web:80");
     // The other rule's Service is missing.
-    explanation.causes.retain(|it| !it.summary.contains("shop/front"));
+    assert!(explanation.causes.iter().all(|it| !it.summary.contains("shop/front")));
+    let secure = Explanation::for_url(&objects, "https://shop.test/api", "", None, NOW_MS).await;
+    assert_eq!(outcomes(&secure.unwrap())[1], ("Ingress", StepOutcome::Unknown));
     explanation
 }
 
@@ -73,6 +76,34 @@ async fn tls_port_behind_a_plain_rule_is_found() {
     .await;
     let expected = "Pod web speaks TLS on port 8080, but plain HTTP is expected.";
     assert_eq!(explanation.causes[0].summary, expected);
+}
+
+#[tokio::test]
+async fn url_leads_to_the_route_of_its_listener() {
+    let route = |listener: &str| {
+        let parent = json!({"parentRef": {"name": "public", "sectionName": listener},
+            "conditions": [{"type": "Accepted", "status": "True"}]});
+        named(listener, json!({"spec": {"rules": [{}]}, "status": {"parents": [parent]}}))
+    };
+    let listeners = json!([
+        {"name": "plain", "protocol": "HTTP"},
+        {"name": "secure", "protocol": "HTTPS", "hostname": "*.shop.test"},
+    ]);
+    let objects = client(&[
+        ("/ingresses", json!([])),
+        ("/httproutes", json!([route("plain"), route("secure")])),
+        ("gateways/public", json!({"spec": {"listeners": listeners}})),
+    ])
+    .await;
+    for (url, route, n_causes) in [
+        ("http://a.shop.test", "plain", 0),
+        ("https://a.shop.test", "secure", 0),
+        ("https://other.test", "plain", 1),
+    ] {
+        let explanation = Explanation::for_url(&objects, url, "", None, NOW_MS).await.unwrap();
+        assert_eq!(explanation.workload, [format!("httproutes/{route} is accepted by public")]);
+        assert_eq!(explanation.causes.len(), n_causes, "{url}");
+    }
 }
 
 #[tokio::test]
