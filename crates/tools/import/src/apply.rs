@@ -250,6 +250,7 @@ async fn create(api: &Api, item: &Item<'_>, warnings: &mut Vec<String>) -> Resul
     let path = source.resource.collection(&source.key.namespace) + query;
     let mut response = api.send("POST", &path, Some(&body)).await?;
     while source.kind() == SERVICE && release_refused_port(&mut body, &response) {
+        warnings.push("a node port was refused, so the copy has another".to_owned());
         response = api.send("POST", &path, Some(&body)).await?;
     }
     warnings.append(&mut response.warnings);
@@ -277,8 +278,7 @@ fn release_refused_port(service: &mut Value, response: &Response) -> bool {
         // Such as `spec.ports[0].nodePort`.
         let pointer =
             format!("/{}", text(&cause["field"]).replace(['.', '['], "/").replace(']', ""));
-        let Some((holder, field @ ("nodePort" | "healthCheckNodePort"))) = pointer.rsplit_once('/')
-        else {
+        let Some((holder, field @ "nodePort")) = pointer.rsplit_once('/') else {
             return false;
         };
         let is_set = service.pointer(&pointer).is_some();

@@ -107,6 +107,10 @@ pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
 
 async fn import(args: Args) -> Result<()> {
     let options = &args.options;
+    if let Some(path) = &args.from_kubeconfig {
+        // The loader's message would recommend --kubeconfig, which names the target.
+        path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
+    }
     let from = args.kubeconfig.with_context_of(args.from_kubeconfig, args.from_context);
     let (from_name, to_name) = (from.context_name()?, args.kubeconfig.context_name()?);
     let cannot_read = |context: &str| format!("cannot read the cluster of the context {context:?}");

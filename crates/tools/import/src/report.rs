@@ -50,7 +50,8 @@ impl Report<'_> {
             println!("\nLeft out: {}", Vec::from_iter(counts).join(", "));
         }
         if !self.plan.findings.0.is_empty() {
-            println_styled!("\n", Style::Strong.of("What will not work as before"));
+            println!();
+            println_styled!(Style::Strong.of("What will not work as before"));
         }
         for (finding, subjects) in &self.plan.findings.0 {
             let title =
@@ -73,7 +74,8 @@ impl Report<'_> {
                 "" => "Cluster-scoped".to_owned(),
                 _ => format!("Namespace {}", single_line(namespace)),
             };
-            println_styled!("\n", Style::Strong.of(title));
+            println!();
+            println_styled!(Style::Strong.of(title));
             let mut unchanged = 0;
             for ((action, kind), names) in kinds {
                 let (mark, note, style) = match action {

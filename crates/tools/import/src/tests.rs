@@ -168,7 +168,8 @@ fn copies_lose_what_the_old_cluster_allocated_and_run_nothing_twice() {
     let objects = vec![
         object(
             "v1 Service shop/web",
-            json!({"spec": {"type": "NodePort", "clusterIP": "10.43.0.9", "ports": ports}}),
+            json!({"spec": {"type": "NodePort", "clusterIP": "10.43.0.9", "ports": ports,
+                "healthCheckNodePort": 8000}}),
         ),
         object("v1 Service shop/db", json!({"spec": {"clusterIP": "None"}})),
         object(

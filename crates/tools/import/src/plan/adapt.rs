@@ -18,6 +18,7 @@ use crate::{Options, components};
 
 /// The `managedBy` of finished Jobs. No controller has this name, so none runs them.
 const FINISHED_JOB_MANAGER: &str = "kontiki.io/import";
+const HEALTH_CHECK_PORT: &str = "healthCheckNodePort";
 const DEFAULT_NODE_PORTS: RangeInclusive<u64> = 30_000..=32_767;
 const DEFAULT_CLASS_ANNOTATIONS: [&str; 3] = [
     "ingressclass.kubernetes.io/is-default-class",
@@ -41,7 +42,7 @@ impl<'a> Adapter<'a> {
         let mut node_ports = BTreeMap::new();
         for service in target.all(SERVICE) {
             let ports = items(&service.spec()["ports"]).iter().map(|it| &it["nodePort"]);
-            let ports = ports.chain([&service.spec()["healthCheckNodePort"]]);
+            let ports = ports.chain([&service.spec()[HEALTH_CHECK_PORT]]);
             node_ports.extend(ports.filter_map(Value::as_u64).map(|port| (port, &service.key)));
         }
         let mut workload_settings = BTreeSet::new();
@@ -117,10 +118,18 @@ impl<'a> Adapter<'a> {
                     format!("The node port {port} belongs to the {user}, so the copy gets another.")
                 }
                 None if DEFAULT_NODE_PORTS.contains(&port) => return,
+                // The target refuses such a port with an internal error that names no field.
+                None if field == HEALTH_CHECK_PORT => {
+                    remove(holder, "", &[field]);
+                    format!("The copy gets another node port for health checks than {port}.")
+                }
                 None => format!(
                     "The copy gets another node port than {port}, unless node-port-first and node-port-last allow it."
                 ),
             };
+            if self.target.objects.contains_key(key) {
+                return;
+            }
             findings.add(
                 Topic::Service,
                 key,
@@ -128,7 +137,7 @@ impl<'a> Adapter<'a> {
                 "`kubectl get service` shows the new port. Change it in clients and in the chart's values.",
             );
         };
-        release(&mut service["spec"], "healthCheckNodePort");
+        release(&mut service["spec"], HEALTH_CHECK_PORT);
         let ports = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
         for port in ports.into_iter().flatten() {
             release(port, "nodePort");
@@ -176,7 +185,7 @@ pub fn needs_node_port(service: &Value) -> bool {
     let spec = &service["spec"];
     let lacks_health_check = spec["type"] == "LoadBalancer"
         && spec["externalTrafficPolicy"] == "Local"
-        && spec["healthCheckNodePort"].is_null();
+        && spec[HEALTH_CHECK_PORT].is_null();
     let lacks_port = items(&spec["ports"]).iter().any(|it| it["nodePort"].is_null());
     lacks_health_check || (lacks_port && matches!(text(&spec["type"]), "NodePort" | "LoadBalancer"))
 }
