@@ -58,13 +58,20 @@ struct Importer<'a> {
     /// The UID of each original's copy.
     uids: BTreeMap<&'a str, String>,
     unfinished: Vec<(&'a Item<'a>, Stored)>,
+    /// The number of objects that could not be written. The outcome also has failures of files.
+    failed: usize,
     outcome: Outcome,
 }
 
 pub async fn run<'a>(api: &'a Api, items: &'a [Item<'a>], copier: &Copier<'_>) -> Outcome {
     let uids = items.iter().filter_map(|it| Some((it.source.uid(), it.existing?.uid().to_owned())));
-    let mut importer =
-        Importer { api, uids: uids.collect(), unfinished: Vec::new(), outcome: Outcome::default() };
+    let mut importer = Importer {
+        api,
+        uids: uids.collect(),
+        unfinished: Vec::new(),
+        failed: 0,
+        outcome: Outcome::default(),
+    };
     let to_write = || items.iter().filter(|it| it.action.writes());
     for stage in Stage::ALL {
         let blocked = importer.blocked_namespaces();
@@ -84,11 +91,8 @@ pub async fn run<'a>(api: &'a Api, items: &'a [Item<'a>], copier: &Copier<'_>) -
             copier.run(&mut importer.outcome).await;
         }
     }
-    let mut outcome = importer.outcome;
-    let failed: BTreeSet<&Key> = outcome.failures.iter().map(|(key, _)| key).collect();
-    let others = to_write().filter(|it| !failed.contains(&it.source.key)).count();
-    outcome.postponed = others.saturating_sub(outcome.written);
-    outcome
+    let postponed = to_write().count() - importer.outcome.written - importer.failed;
+    Outcome { postponed, ..importer.outcome }
 }
 
 impl<'a> Importer<'a> {
@@ -164,6 +168,7 @@ impl<'a> Importer<'a> {
     }
 
     fn fail(&mut self, item: &Item<'_>, error: anyhow::Error) {
+        self.failed += 1;
         if let Err(error) = mask_error::<()>(Err(error), &item.source.json) {
             self.outcome.failures.push((item.source.key.clone(), format!("{error:#}")));
         }

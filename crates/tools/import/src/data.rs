@@ -85,6 +85,12 @@ pub fn plan<'a>(
         .filter(|it| it.kind() == NAMESPACE && it.label(POD_SECURITY_LEVEL) == Some("restricted"))
         .map(|it| it.key.name.as_str())
         .collect();
+    // An earlier run may have created a claim, and then failed to fill it.
+    let with_new_workloads: BTreeSet<&str> = imported
+        .iter()
+        .filter(|it| it.action == Action::Create && it.source.pod_spec().is_some())
+        .map(|it| it.source.key.namespace.as_str())
+        .collect();
     let users = users_of_claims(source);
     let mut copies = Vec::new();
     for item in claims() {
@@ -98,9 +104,10 @@ pub fn plan<'a>(
         let mut warn =
             |problem: &str, remedy: &str| findings.add(Topic::Volume, key, problem, remedy);
         if !options.copy_data {
-            if item.action == Action::Create {
+            if item.action == Action::Create || with_new_workloads.contains(key.namespace.as_str())
+            {
                 warn(
-                    "The claim starts empty.",
+                    "The claim's files are not copied.",
                     "Add --copy-data now: files are only copied into an unused, empty claim.",
                 );
             }
@@ -132,7 +139,7 @@ pub fn plan<'a>(
                 warn(
                     "The namespace has the Pod Security level restricted, which refuses the pod that writes the files.",
                     &format!(
-                        "Label the namespace here with {POD_SECURITY_LEVEL}=baseline until the files are copied."
+                        "Label it with {POD_SECURITY_LEVEL}=baseline until the files are copied; for --source-helper-pods, in the old cluster too."
                     ),
                 );
             }
