@@ -58,13 +58,20 @@ struct Importer<'a> {
     /// The UID of each original's copy.
     uids: BTreeMap<&'a str, String>,
     unfinished: Vec<(&'a Item<'a>, Stored)>,
+    /// The number of objects that could not be written. The outcome also has failures of files.
+    failed: usize,
     outcome: Outcome,
 }
 
 pub async fn run<'a>(api: &'a Api, items: &'a [Item<'a>], copier: &Copier<'_>) -> Outcome {
     let uids = items.iter().filter_map(|it| Some((it.source.uid(), it.existing?.uid().to_owned())));
-    let mut importer =
-        Importer { api, uids: uids.collect(), unfinished: Vec::new(), outcome: Outcome::default() };
+    let mut importer = Importer {
+        api,
+        uids: uids.collect(),
+        unfinished: Vec::new(),
+        failed: 0,
+        outcome: Outcome::default(),
+    };
     let to_write = || items.iter().filter(|it| it.action.writes());
     for stage in Stage::ALL {
         let blocked = importer.blocked_namespaces();
@@ -84,11 +91,8 @@ pub async fn run<'a>(api: &'a Api, items: &'a [Item<'a>], copier: &Copier<'_>) -
             copier.run(&mut importer.outcome).await;
         }
     }
-    let mut outcome = importer.outcome;
-    let failed: BTreeSet<&Key> = outcome.failures.iter().map(|(key, _)| key).collect();
-    let others = to_write().filter(|it| !failed.contains(&it.source.key)).count();
-    outcome.postponed = others.saturating_sub(outcome.written);
-    outcome
+    let postponed = to_write().count() - importer.outcome.written - importer.failed;
+    Outcome { postponed, ..importer.outcome }
 }
 
 impl<'a> Importer<'a> {
@@ -164,6 +168,7 @@ impl<'a> Importer<'a> {
     }
 
     fn fail(&mut self, item: &Item<'_>, error: anyhow::Error) {
+        self.failed += 1;
         if let Err(error) = mask_error::<()>(Err(error), &item.source.json) {
             self.outcome.failures.push((item.source.key.clone(), format!("{error:#}")));
         }
@@ -250,6 +255,7 @@ async fn create(api: &Api, item: &Item<'_>, warnings: &mut Vec<String>) -> Resul
     let path = source.resource.collection(&source.key.namespace) + query;
     let mut response = api.send("POST", &path, Some(&body)).await?;
     while source.kind() == SERVICE && release_refused_port(&mut body, &response) {
+        warnings.push("a node port was refused, so the copy has another".to_owned());
         response = api.send("POST", &path, Some(&body)).await?;
     }
     warnings.append(&mut response.warnings);
@@ -277,8 +283,7 @@ fn release_refused_port(service: &mut Value, response: &Response) -> bool {
         // Such as `spec.ports[0].nodePort`.
         let pointer =
             format!("/{}", text(&cause["field"]).replace(['.', '['], "/").replace(']', ""));
-        let Some((holder, field @ ("nodePort" | "healthCheckNodePort"))) = pointer.rsplit_once('/')
-        else {
+        let Some((holder, field @ "nodePort")) = pointer.rsplit_once('/') else {
             return false;
         };
         let is_set = service.pointer(&pointer).is_some();
