@@ -148,6 +148,8 @@ class TerminalView {
     if (!ruler?.width) return;
     const columns = Math.floor((viewport.clientWidth * RULER_CHARS) / ruler.width);
     this.#session.resize(Math.max(columns, 2), Math.max(Math.floor(viewport.clientHeight / ruler.height), 2));
+    // With this padding, the view begins with a whole line when it is scrolled to the end.
+    viewport.style.paddingBottom = `${viewport.clientHeight % ruler.height}px`;
 
     const isAtEnd = viewport.scrollHeight - viewport.scrollTop - viewport.clientHeight < ruler.height;
     if (isAtEnd || viewport.scrollTop < this.#scrollTop) this.#follows = isAtEnd;

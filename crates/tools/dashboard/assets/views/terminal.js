@@ -54,7 +54,7 @@ export function terminalPage(namespace, name) {
   const pod = all.items.find((it) => it.name === name);
   if (!pod) return { title: name, body: missing(all, 'pod') };
 
-  const page = { title: name, subtitle: `Terminal in ${namespace}`, actions: linkButton('pods', 'Pod', podHref(pod)) };
+  const page = { title: name, subtitle: ['Terminal in ', h('a.terminal-pod', { href: podHref(pod) }, `a pod of ${namespace}`)] };
   const isAllowed = mayExec(pod);
   if (!isAllowed) return { ...page, body: h('div.card', isAllowed === false ? forbidden('terminals') : loading()) };
 
@@ -87,7 +87,7 @@ export function terminalPage(namespace, name) {
     h('input', {
       name: 'command',
       'aria-label': 'Command',
-      placeholder: 'bash, or sh',
+      placeholder: 'Command',
       autocapitalize: 'off',
       spellcheck: 'false',
     }),
