@@ -6,24 +6,30 @@ import { get } from 'node:http';
 import { join } from 'node:path';
 
 import { region, see, visit } from './support/browser.mjs';
-import { apply, createNamespace, deployment, eventually, kubectl, podSpec } from './support/cluster.mjs';
+import {
+  apply,
+  createNamespace,
+  deployment,
+  eventually,
+  ingress,
+  kubectl,
+  podSpec,
+  service,
+} from './support/cluster.mjs';
 import { openWithToken, tokenWithRole } from './support/logins.mjs';
 
 const NAMESPACE = 'graphs';
 const HOST = 'graphs.example';
 const APPLICATION = `/apis/apps/v1/namespaces/${NAMESPACE}/deployments/web`;
-const INGRESS = `/apis/networking.k8s.io/v1/namespaces/${NAMESPACE}/ingresses/front`;
+const INGRESS = `/apis/networking.k8s.io/v1/namespaces/${NAMESPACE}/ingresses/web`;
 
 /** The application never becomes ready, so each request is also an error. */
 function applyShop() {
-  const metadata = (name) => ({ namespace: NAMESPACE, name });
-  const backend = { service: { name: 'web', port: { number: 1 } } };
-  const rules = [{ host: HOST, http: { paths: [{ path: '/', pathType: 'Prefix', backend }] } }];
   const neverReady = { readinessProbe: { exec: { command: ['/bin/busybox', 'false'] }, periodSeconds: 3600 } };
   return apply(
     deployment(NAMESPACE, 'web', 1, podSpec('while true; do /bin/busybox sleep 0.1; done', neverReady)),
-    { apiVersion: 'v1', kind: 'Service', metadata: metadata('web'), spec: { selector: { app: 'web' }, ports: [{ port: 1 }] } },
-    { apiVersion: 'networking.k8s.io/v1', kind: 'Ingress', metadata: metadata('front'), spec: { rules } },
+    service(NAMESPACE, 'web', { ports: [{ port: 80 }] }),
+    ingress(NAMESPACE, 'web', HOST),
   );
 }
 
@@ -31,7 +37,10 @@ function sendRequest() {
   const settings = readFileSync(join(process.env.KONTIKI_DATA_DIR, 'cluster.toml'), 'utf8');
   const port = Number(/ingress-ports = \[\s*(\d+)/.exec(settings)[1]);
   return new Promise((resolve, reject) => {
-    get({ host: '127.0.0.1', port, headers: { host: HOST } }, (response) => resolve(response.resume())).on('error', reject);
+    get({ host: '127.0.0.1', port, headers: { host: HOST } }, (response) => resolve(response.resume())).on(
+      'error',
+      reject,
+    );
   });
 }
 
@@ -63,9 +72,12 @@ export async function graphsShowThePastToTheNamespacesViewer({ open }) {
   await eventually(async () => (await kubectl('-n', NAMESPACE, 'get', 'pods', '-o', 'name')) === '');
   await visit(viewer, `applications/${NAMESPACE}/deployments/web`);
   for (const title of ['CPU', 'Memory', 'Requests', 'Errors']) await seePeak(viewer, title);
-  await see(region(viewer, 'Last hour'), 'the whole Ingress front');
+  await see(region(viewer, 'Last hour'), 'the whole Ingress web');
   await viewer.locator('.chart-plot').first().hover();
   await see(viewer.getByRole('figure', { name: 'Memory' }), /at \d\d:\d\d/);
+  await visit(viewer, `objects/ingresses.networking.k8s.io/${NAMESPACE}/web`);
+  await see(region(viewer, 'Rules'), HOST);
+  await seePeak(viewer, 'Errors');
 
   const asViewer = `--as=system:serviceaccount:${NAMESPACE}:view`;
   for (const path of [`/api/v1/nodes/${nodeName}`, APPLICATION.replace(NAMESPACE, 'default')]) {

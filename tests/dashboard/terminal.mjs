@@ -60,7 +60,12 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
   await enter(page, 'seq 5000');
   await see(lines(page), /^5000$/);
   await see(lines(page), /^3500$/);
-  assert.equal(await lines(page).filter({ hasText: /^2500$/ }).count(), 0);
+  assert.equal(
+    await lines(page)
+      .filter({ hasText: /^2500$/ })
+      .count(),
+    0,
+  );
 
   // The session outlasts a look at another view.
   await visit(page, 'pods/terminal/box');

@@ -30,7 +30,7 @@ export async function openWithToken(open, token, address) {
   return page;
 }
 
-export async function freePort() {
+async function freePort() {
   const server = createServer().listen(0, '127.0.0.1');
   await once(server, 'listening');
   const { port } = server.address();

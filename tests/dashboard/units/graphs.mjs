@@ -3,7 +3,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { ingressesTo, sumPoints } from '../../../crates/tools/dashboard/assets/model/usage-history.js';
+import { INGRESSES, SERVICES } from '../../../crates/tools/dashboard/assets/model/network.js';
+import { routesTo, sumPoints } from '../../../crates/tools/dashboard/assets/model/usage-history.js';
 import { outline, roundUpBytes, roundUpDecimal } from '../../../crates/tools/dashboard/assets/ui/chart.js';
 
 test('missing points are gaps, not zeros', () => {
@@ -23,14 +24,19 @@ test('axes end at round numbers', () => {
 });
 
 test('an Ingress counts if one of its Services selects the pods', () => {
-  const service = (name, selector) => ({ metadata: { name }, spec: { selector } });
-  const backend = (name) => ({ service: { name } });
+  const metadata = (name) => ({ namespace: 'shop', name });
+  const service = (name, selector) => SERVICES.read({ metadata: metadata(name), spec: { selector } });
+  const backend = (name) => ({ service: { name, port: { number: 80 } } });
   const services = [service('web', { app: 'web' }), service('canary', { app: 'web', track: 'new' }), service('manual')];
   const ingresses = Object.entries({
     byPath: { rules: [{}, { http: { paths: [{ backend: backend('web') }] } }] },
     byDefault: { defaultBackend: backend('web') },
     otherPods: { defaultBackend: backend('canary') },
     noSelector: { defaultBackend: backend('manual') },
-  }).map(([name, spec]) => ({ metadata: { name }, spec }));
-  assert.deepEqual(ingressesTo({ app: 'web', tier: 'front' }, services, ingresses), ['byPath', 'byDefault']);
+  }).map(([name, spec]) => INGRESSES.read({ metadata: metadata(name), spec }));
+  const found = routesTo('shop', { app: 'web', tier: 'front' }, services, ingresses);
+  assert.deepEqual(
+    found.map(({ name }) => name),
+    ['byPath', 'byDefault'],
+  );
 });

@@ -1,12 +1,13 @@
-// The last hour's usage of an object, and the Ingresses through which an application gets its requests.
+// The last hour's usage of an object, and the routes through which an application gets its requests.
 
-import { pathOf } from '../client/live.js';
+import { objectPath } from '../client/objects.js';
 import { poll } from '../client/poll.js';
 import { may } from '../client/rights.js';
 import { parseTime } from '../lib/time.js';
+import { selects } from './network.js';
 
-/** @import {Json} from '../client/http.js' */
 /** @import {Resource} from '../client/live.js' */
+/** @import {Route, Service} from './network.js' */
 /** @typedef {{namespace: string, name: string}} Named */
 /** @typedef {(number | null)[]} Points */
 /**
@@ -14,20 +15,10 @@ import { parseTime } from '../lib/time.js';
  * @typedef {{end: number, stepMs: number, nodes: number, missingNodes: number, series: Record<string, Points>}} History
  */
 
-export const INGRESSES = { group: 'networking.k8s.io', version: 'v1', plural: 'ingresses' };
-const SERVICES = { group: '', version: 'v1', plural: 'services' };
-
 /** Nodes take a sample this often. */
 const SAMPLE_MS = 15_000;
-const ROUTES_MS = 30_000;
-
-/**
- * @param {Resource} resource
- * @param {Named} object
- */
-function objectPath(resource, { namespace, name }) {
-  return `${pathOf(resource, namespace)}/${encodeURIComponent(name)}`;
-}
+/** The kinds of routes whose requests are counted. */
+export const COUNTED_ROUTES = new Set(['Ingress', 'HTTPRoute', 'GRPCRoute']);
 
 /**
  * @param {Resource} resource
@@ -44,40 +35,17 @@ export function usageHistory(resource, object) {
 }
 
 /**
- * The names of the Ingresses that lead to a pod or workload. Empty unless the viewer may list Ingresses and Services.
- * @param {Resource} resource
- * @param {Named} object
+ * The Ingresses and routes that send requests to pods with these labels.
+ * @param {string} namespace
+ * @param {Record<string, string>} labels
+ * @param {Service[]} services
+ * @param {Route[]} routes
  */
-export function ingressesOf(resource, object) {
-  const options = { everyMs: ROUTES_MS, lingerMs: ROUTES_MS, isOptional: true };
-  /** @type {(kind: Resource) => Json[]} */
-  const list = (kind) =>
-    (may('list', kind, object.namespace) && poll(pathOf(kind, object.namespace), options).value?.items) || [];
-  const ingresses = list(INGRESSES);
-  if (ingresses.length === 0) return [];
-  const found = poll(objectPath(resource, object), options).value;
-  const pod = found?.spec?.jobTemplate?.spec.template ?? found?.spec?.template ?? found;
-  return ingressesTo(pod?.metadata?.labels ?? {}, list(SERVICES), ingresses);
-}
-
-/**
- * @param {Record<string, string>} labels A pod's.
- * @param {Json[]} services
- * @param {Json[]} ingresses
- * @returns {string[]}
- */
-export function ingressesTo(labels, services, ingresses) {
-  const selects = (/** @type {Json} */ { spec }) => {
-    const terms = Object.entries(spec.selector ?? {});
-    return terms.length > 0 && terms.every(([key, value]) => labels[key] === value);
-  };
-  const names = new Set(services.filter(selects).map(({ metadata }) => metadata.name));
-  const leadsThere = (/** @type {Json} */ { spec }) => {
-    /** @type {Json[]} */
-    const paths = (spec.rules ?? []).flatMap((/** @type {Json} */ rule) => rule.http?.paths ?? []);
-    return [spec.defaultBackend, ...paths.map((path) => path.backend)].some((it) => names.has(it?.service?.name));
-  };
-  return ingresses.filter(leadsThere).map(({ metadata }) => metadata.name);
+export function routesTo(namespace, labels, services, routes) {
+  const names = new Set(services.filter((it) => selects(it, namespace, labels)).map(({ name }) => name));
+  const leadsThere = (/** @type {Route} */ { rules }) =>
+    rules.some(({ backends }) => backends.some((it) => it.namespace === namespace && names.has(it.name)));
+  return routes.filter((route) => COUNTED_ROUTES.has(route.kind) && leadsThere(route));
 }
 
 /**

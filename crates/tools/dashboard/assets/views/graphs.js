@@ -1,8 +1,10 @@
 // The card with the last hour's CPU, memory, requests and errors of a node, pod, application or Ingress.
 
+import { live } from '../client/live.js';
 import { h } from '../lib/dom.js';
 import { bytes, cores, count, number } from '../lib/format.js';
-import { INGRESSES, ingressesOf, sumPoints, usageHistory } from '../model/usage-history.js';
+import { routes, SERVICES } from '../model/network.js';
+import { routesTo, sumPoints, usageHistory } from '../model/usage-history.js';
 import { chart, roundUpBytes, roundUpDecimal } from '../ui/chart.js';
 import { card, empty, loading } from '../ui/parts.js';
 
@@ -11,8 +13,8 @@ import { card, empty, loading } from '../ui/parts.js';
 /** @import {Chart} from '../ui/chart.js' */
 
 const TITLE = 'Last hour';
-/** Each Ingress takes a request to every node, so an application's graphs include no more than these. */
-const MAX_INGRESSES = 5;
+/** Each route takes a request to every node, so an application's graphs include no more than these. */
+const MAX_ROUTES = 5;
 const RATE = new Intl.NumberFormat('en', { maximumSignificantDigits: 2 });
 
 /** @param {number} value */
@@ -42,15 +44,16 @@ const SERIES = {
 /**
  * @param {import('../client/live.js').Resource} resource
  * @param {Named} object
- * @param {{amounts: Amounts, label: string}} [marks] Levels to draw across CPU and memory.
+ * @param {{marks?: {amounts: Amounts, label: string}, podLabels?: Record<string, string>}} [options] `marks` are levels to
+ *   draw across CPU and memory. With `podLabels`, the requests to such pods are added.
  */
-export function usageGraphs(resource, object, marks) {
+export function usageGraphs(resource, object, { marks, podLabels } = {}) {
   const usage = usageHistory(resource, object);
   if (!usage) return false;
   const { history, error } = usage;
   if (!history) return card(TITLE, null, error ? empty('warn', 'The graphs are not available', error) : loading());
 
-  const routed = history.series.requests ? undefined : routedRequests(resource, object);
+  const routed = podLabels && routedRequests(object.namespace, podLabels);
   const series = { ...history.series, ...routed?.series };
   const missing = history.missingNodes > 0 && missingText(history);
   if (Object.values(series).every((points) => points.every((point) => point === null))) {
@@ -75,24 +78,23 @@ export function usageGraphs(resource, object, marks) {
 }
 
 /**
- * The proxies count requests by Ingress, so a pod or application shows those of the Ingresses that lead to it.
- * @param {import('../client/live.js').Resource} resource
- * @param {Named} object
+ * The proxies count requests by Ingress or route, so a pod or application shows those of the routes that lead to it.
+ * @param {string} namespace
+ * @param {Record<string, string>} podLabels
  * @returns {{series: Record<string, Points>, text: string} | undefined}
  */
-function routedRequests(resource, object) {
-  const names = ingressesOf(resource, object);
-  const loaded = names.slice(0, MAX_INGRESSES).flatMap((name) => {
-    const history = usageHistory(INGRESSES, { namespace: object.namespace, name })?.history;
-    return history ? [{ name, ...history }] : [];
+function routedRequests(namespace, podLabels) {
+  const found = routesTo(namespace, podLabels, live(SERVICES, namespace).items, routes(namespace).items);
+  const loaded = found.slice(0, MAX_ROUTES).flatMap((route) => {
+    const history = usageHistory({ group: route.group, version: 'v1', plural: route.plural }, route)?.history;
+    return history ? [{ label: `${route.kind} ${route.name}`, series: history.series }] : [];
   });
   if (loaded.length === 0) return undefined;
   const total = (/** @type {string} */ name) => sumPoints(loaded.map(({ series }) => series[name]));
-  const listed = `${loaded.length === 1 ? 'Ingress' : 'Ingresses'} ${loaded.map(({ name }) => name).join(', ')}`;
-  const others = names.length > loaded.length ? ` ${number(names.length - loaded.length)} more are left out.` : '';
+  const others = found.length > MAX_ROUTES ? `, without ${count(found.length - MAX_ROUTES, 'other route')}` : '';
   return {
     series: { requests: total('requests'), errors: total('errors') },
-    text: `Requests and errors are those of the whole ${listed}.${others}`,
+    text: `Requests and errors are those of the whole ${loaded.map(({ label }) => label).join(' and ')}${others}.`,
   };
 }
 

@@ -1,7 +1,8 @@
 // A terminal in one of a pod's containers.
 
 import { ExecSession } from '../client/exec.js';
-import { live, pathOf } from '../client/live.js';
+import { live } from '../client/live.js';
+import { objectPath } from '../client/objects.js';
 import { may } from '../client/rights.js';
 import { h } from '../lib/dom.js';
 import { use } from '../lib/pool.js';
@@ -54,7 +55,10 @@ export function terminalPage(namespace, name) {
   const pod = all.items.find((it) => it.name === name);
   if (!pod) return { title: name, body: missing(all, 'pod') };
 
-  const page = { title: name, subtitle: ['Terminal in ', h('a.terminal-pod', { href: podHref(pod) }, `a pod of ${namespace}`)] };
+  const page = {
+    title: name,
+    subtitle: ['Terminal in ', h('a.terminal-pod', { href: podHref(pod) }, `a pod of ${namespace}`)],
+  };
   const isAllowed = mayExec(pod);
   if (!isAllowed) return { ...page, body: h('div.card', isAllowed === false ? forbidden('terminals') : loading()) };
 
@@ -67,8 +71,7 @@ export function terminalPage(namespace, name) {
   const key = keyOf(container.name);
   const { command, number } = started.get(key) ?? { command: '', number: 0 };
   started.set(key, { command, number });
-  const path = `${pathOf(PODS, namespace)}/${encodeURIComponent(name)}`;
-  const open = () => new ExecSession(path, container.name, command ? splitWords(command) : SHELL);
+  const open = () => new ExecSession(objectPath(PODS, pod), container.name, command ? splitWords(command) : SHELL);
   const session = use(`exec ${key} ${number}`, open, LINGER_MS);
   const restart = (/** @type {FormData} */ data) => {
     session.close();

@@ -43,10 +43,10 @@ const COLUMNS = [
       h('p.sub', dateTime(it.unixMs)),
     ],
   },
-  { title: 'ID', width: '20%', class: 'backups-detail', cell: (it) => h('code', it.id.slice(0, SHORT_ID_CHARS)) },
-  { title: 'Node', width: '20%', class: 'backups-detail', cell: (it) => it.node },
+  { title: 'ID', width: '20%', cell: (it) => h('code', it.id.slice(0, SHORT_ID_CHARS)) },
+  { title: 'Node', width: '20%', cell: (it) => it.node },
   { title: 'Size', width: '6.5rem', class: 'number', cell: (it) => bytes(it.sizeBytes) },
-  { title: 'Added', width: '7.5rem', class: 'number backups-detail', cell: (it) => bytes(it.addedBytes) },
+  { title: 'Added', width: '7.5rem', class: 'number', cell: (it) => bytes(it.addedBytes) },
 ];
 
 /**
