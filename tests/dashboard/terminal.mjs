@@ -66,11 +66,16 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
       .count(),
     0,
   );
+  await enter(page, 'for i in 1 2 3; do sleep 0.2; echo line$i; done');
+  await see(lines(page), /^line3$/);
+  await eventually(() =>
+    page.locator('.terminal-viewport').evaluate((it) => it.scrollHeight - it.scrollTop - it.clientHeight < 2),
+  );
 
   // The session outlasts a look at another view.
   await visit(page, 'pods/terminal/box');
   await link(page, 'Terminal').click();
-  await see(lines(page), /^5000$/);
+  await see(lines(page), /^line3$/);
   await enter(page, 'exit 3');
   await see(page.getByRole('status'), 'exit code 3');
 

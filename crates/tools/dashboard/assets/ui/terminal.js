@@ -155,6 +155,8 @@ class TerminalView {
     if (isAtEnd || viewport.scrollTop < this.#scrollTop) this.#follows = isAtEnd;
     if (this.#follows) viewport.scrollTop = viewport.scrollHeight;
     this.#scrollTop = viewport.scrollTop;
+    // When old lines are dropped, the browser scrolls up to keep its place, which would look like the user's doing.
+    viewport.style.overflowAnchor = this.#follows ? 'none' : 'auto';
   }
 
   /** Sends what has been typed into the text field. */

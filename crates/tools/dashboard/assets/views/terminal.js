@@ -57,7 +57,7 @@ export function terminalPage(namespace, name) {
 
   const page = {
     title: name,
-    subtitle: ['Terminal in ', h('a.terminal-pod', { href: podHref(pod) }, `a pod of ${namespace}`)],
+    subtitle: [`Terminal in ${namespace} · `, h('a.terminal-pod', { href: podHref(pod) }, 'Show the pod')],
   };
   const isAllowed = mayExec(pod);
   if (!isAllowed) return { ...page, body: h('div.card', isAllowed === false ? forbidden('terminals') : loading()) };
