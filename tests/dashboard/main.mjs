@@ -11,16 +11,19 @@ import { join } from 'node:path';
 import * as access from './access.mjs';
 import * as changes from './changes.mjs';
 import * as failover from './failover.mjs';
+import * as graphs from './graphs.mjs';
 import * as keyboard from './keyboard.mjs';
 import * as markup from './markup.mjs';
 import * as objects from './objects.mjs';
 import * as phone from './phone.mjs';
 import { launchBrowser, newPage } from './support/browser.mjs';
 import { startKontiki } from './support/cluster.mjs';
+import * as terminal from './terminal.mjs';
 import * as views from './views.mjs';
+import * as volumeBackups from './volume-backups.mjs';
 
 // The last one leaves the cluster with a replica less.
-const tests = [views, objects, changes, access, markup, keyboard, phone, failover]
+const tests = [views, objects, changes, access, terminal, graphs, volumeBackups, markup, keyboard, phone, failover]
   .flatMap(Object.entries)
   .filter(([name]) => name.match(process.argv[2] ?? ''));
 assert.notEqual(tests.length, 0, `no test matches ${process.argv[2]}`);

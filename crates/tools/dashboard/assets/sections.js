@@ -25,6 +25,7 @@ import { podsPage } from './views/pods.js';
 import { routesPage } from './views/routes.js';
 import { searchPage } from './views/search.js';
 import { servicesPage } from './views/services.js';
+import { terminalPage } from './views/terminal.js';
 import { yamlPage } from './views/yaml.js';
 
 /**
@@ -58,7 +59,8 @@ export const SECTIONS = [
     icon: 'pods',
     shortcut: 'p',
     isVisible: () => may('list', PODS, scope()),
-    page: (namespace, name) => (name ? podPage(namespace, name) : podsPage()),
+    page: (namespace, name, view) =>
+      name ? (view === 'terminal' ? terminalPage : podPage)(namespace, name) : podsPage(),
   },
   {
     path: 'nodes',

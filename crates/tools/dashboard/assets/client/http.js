@@ -38,6 +38,7 @@ export class ApiError extends Error {
  * @property {string} [contentType]
  * @property {string} [accept]
  * @property {AbortSignal} [signal]
+ * @property {number} [timeoutMs]
  * @property {(text: string) => void} [onWarning] Receives each warning of the API server.
  */
 
@@ -51,7 +52,7 @@ export class ApiError extends Error {
 export async function request(url, options = {}) {
   const { body, method = body ? 'POST' : 'GET', contentType = JSON_TYPE, accept = JSON_TYPE, signal } = options;
   const { token } = credentials;
-  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  const timeout = AbortSignal.timeout(options.timeoutMs ?? TIMEOUT_MS);
   try {
     const headers = new Headers({ Accept: accept });
     if (token) headers.set('Authorization', `Bearer ${token}`);
@@ -87,11 +88,7 @@ export async function request(url, options = {}) {
  */
 export function stream(path, { signal, idleMs, onOpen, onMessage }) {
   if (signal.aborted) return Promise.resolve(false);
-  const protocols = ['binary.k8s.io'];
-  const encoded = btoa(credentials.token).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
-  if (encoded) protocols.push(TOKEN_PROTOCOL + encoded);
-  const socket = new WebSocket(location.origin.replace(/^http/, 'ws') + path, protocols);
-  socket.binaryType = 'arraybuffer';
+  const socket = openSocket(path, 'binary.k8s.io');
 
   return new Promise((resolve) => {
     let wasOpen = false;
@@ -119,4 +116,17 @@ export function stream(path, { signal, idleMs, onOpen, onMessage }) {
       onMessage(data);
     };
   });
+}
+
+/**
+ * @param {string} path
+ * @param {string} protocol
+ */
+export function openSocket(path, protocol) {
+  const protocols = [protocol];
+  const encoded = btoa(credentials.token).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
+  if (encoded) protocols.push(TOKEN_PROTOCOL + encoded);
+  const socket = new WebSocket(location.origin.replace(/^http/, 'ws') + path, protocols);
+  socket.binaryType = 'arraybuffer';
+  return socket;
 }

@@ -43,3 +43,14 @@ export function mayApply(namespace) {
   const rules = status?.resourceRules ?? [];
   return status && (status.incomplete || rules.some(({ verbs }) => verbs.includes('patch') || verbs.includes('*')));
 }
+
+/**
+ * Like `may`, for a path that is no resource.
+ * @param {string} verb
+ * @param {string} path
+ * @returns {boolean | undefined}
+ */
+export function mayRequest(verb, path) {
+  if (session.user?.isAdmin) return true;
+  return review('SelfSubjectAccessReview', { nonResourceAttributes: { verb, path } }).value?.status.allowed;
+}

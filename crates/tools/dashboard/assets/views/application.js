@@ -13,8 +13,10 @@ import { age, badge, card, facts, missing, note } from '../ui/parts.js';
 import { rolloutBar } from '../ui/rollout.js';
 import { deleteButton, workloadButtons } from './actions.js';
 import { explanationCard } from './explanation.js';
+import { usageGraphs } from './graphs.js';
 import { referenceLinks } from './references.js';
 import { exposureOf } from './services.js';
+import { terminalButton } from './terminal.js';
 
 /**
  * @param {string} namespace
@@ -38,6 +40,7 @@ export function applicationPage(namespace, plural, name) {
     actions: [
       openButton(exposure.urls[0]),
       logsButton(namespace, app.id),
+      terminalButton(app.pods),
       workloadButtons(app),
       yamlButton(app, app),
       historyButton(app, app),
@@ -61,6 +64,7 @@ export function applicationPage(namespace, plural, name) {
           app,
         ),
       exposure.card,
+      usageGraphs({ group: app.group, version: 'v1', plural }, app, { podLabels: app.podLabels }),
       pods.length > 0 &&
         card('Pods', h('span.muted', number(pods.length)), podTable(pods, { namespace: false, node: true })),
       eventCard(eventsOf(app.kind, app)),

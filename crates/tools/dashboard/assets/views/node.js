@@ -14,6 +14,7 @@ import { age, badge, card, empty, facts, missing, note, unavailable } from '../u
 import { usageMeters } from '../ui/usage.js';
 import { deleteButton } from './actions.js';
 import { drainButtons, drainCard } from './drain.js';
+import { usageGraphs } from './graphs.js';
 
 /**
  * @param {string} name
@@ -54,6 +55,7 @@ export function nodePage(name) {
         card('Usage', null, h('div.padded', usageMeters([node], unfinished, nodeUsage()))),
         card('Details', null, h('div.padded', details)),
       ),
+      usageGraphs(NODES, node, { marks: { amounts: node.allocatable, label: 'allocatable' } }),
       visible.state !== 'forbidden' &&
         card('Pods', h('span.muted', number(pods.length)), unavailable(visible, 'pods') || list),
       eventCard(eventsOf('Node', node)),

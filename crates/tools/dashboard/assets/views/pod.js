@@ -16,7 +16,9 @@ import { age, badge, card, facts, missing } from '../ui/parts.js';
 import { table } from '../ui/table.js';
 import { deleteButton } from './actions.js';
 import { explanationCard } from './explanation.js';
+import { usageGraphs } from './graphs.js';
 import { referenceLinks } from './references.js';
+import { terminalButton } from './terminal.js';
 
 /** @import {Json} from '../client/http.js' */
 /** @import {Child} from '../lib/dom.js' */
@@ -43,6 +45,7 @@ export function podPage(namespace, name) {
     subtitle: `Pod in ${namespace}`,
     actions: [
       logsButton(namespace, `pods/${name}`),
+      terminalButton([pod]),
       yamlButton(PODS, pod),
       historyButton(PODS, pod),
       deleteButton(PODS, pod, href(['pods'])),
@@ -60,6 +63,8 @@ export function podPage(namespace, name) {
       ),
       isUnwell(pod) && explanationCard({ kind: 'pods', namespace, name }, pod),
       card('Containers', null, containerTable(pod)),
+      pod.node &&
+        usageGraphs(PODS, pod, { marks: { amounts: pod.requests, label: 'requested' }, podLabels: pod.labels }),
       eventCard(eventsOf('Pod', pod)),
     ],
   };

@@ -7,11 +7,13 @@ import { param } from '../lib/router.js';
 import { GATEWAYS, INGRESSES, readGatewayRoute, routes, SERVICES } from '../model/network.js';
 import { scope } from '../model/scope.js';
 import { clusterAccess, ruleUrls } from '../model/urls.js';
+import { COUNTED_ROUTES } from '../model/usage-history.js';
 import { searchBox } from '../ui/controls.js';
 import { externalLink, objectHref, openButton, resourceLink } from '../ui/links.js';
 import { problemLine } from '../ui/lists.js';
 import { age, card, empty, note, unavailable } from '../ui/parts.js';
 import { pagedTable, table } from '../ui/table.js';
+import { usageGraphs } from './graphs.js';
 
 /** @import {Backend, Route, Rule} from '../model/network.js' */
 /** @import {Access} from '../model/urls.js' */
@@ -114,6 +116,7 @@ export function routeDetails(object, kind) {
         null,
         table(columns, route.rules, (rule) => String(route.rules.indexOf(rule))),
       ),
+      COUNTED_ROUTES.has(kind.kind) && usageGraphs(kind, route),
     ],
   };
 }
