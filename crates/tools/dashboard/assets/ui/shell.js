@@ -62,7 +62,8 @@ export function shell(page) {
 
 /** @param {string} current The path of the current section. */
 function sidebar(current) {
-  const onclick = () => (isMenuOpen = false);
+  // A listener that returned false would cancel the navigation.
+  const onclick = () => void (isMenuOpen = false);
   const groups = [...groupBy(visibleSections(), ({ group = '' }) => group)].map(([group, sections]) =>
     h(
       'div.group',
