@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
+import { statusMessage } from '../../../crates/tools/dashboard/assets/client/http.js';
 import { h } from '../../../crates/tools/dashboard/assets/lib/dom.js';
 import { diffLines } from '../../../crates/tools/dashboard/assets/lib/line-diff.js';
 import {
@@ -113,4 +114,16 @@ test('the differences of a Secret name its keys, but no value or copy of one', (
   const differences = yamlDifferences(yaml('classified1'), yaml('classified2'), true);
   assert.equal(differences[0].path, 'data.a');
   assert.doesNotMatch(JSON.stringify(differences), /classified/);
+});
+
+test('the message of a Status is read from JSON, and from each style of YAML', () => {
+  assert.equal(statusMessage('{"message": "no"}'), 'no');
+  for (const [scalar, expected] of [
+    ['not\n  found', 'not found'],
+    ["'a: it''s\n  \"b\"'", 'a: it\'s "b"'],
+    ['"a\\n\\"b\\""', 'a\n"b"'],
+    ['|-\n  a:\n    b', 'a:\n  b'],
+  ]) {
+    assert.equal(statusMessage(`details:\n  message: other\nmessage: ${scalar}\nreason: Invalid\n`), expected);
+  }
 });

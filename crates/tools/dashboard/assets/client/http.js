@@ -71,10 +71,27 @@ export async function request(url, options = {}) {
     }
     if (response.ok) return await (accept === YAML_TYPE ? response.text() : response.json());
     if (response.status === 401 && token === credentials.token) credentials.onRejected();
-    const status = await response.json().catch(() => null);
-    throw new ApiError(response.status, status?.message ?? `The server answered with status ${response.status}.`);
+    const message = statusMessage(await response.text().catch(() => ''));
+    throw new ApiError(response.status, message || `The server answered with status ${response.status}.`);
   } catch (error) {
     throw ApiError.from(error);
+  }
+}
+
+/**
+ * The message of a Status, which is YAML if the request has asked for YAML.
+ * @param {string} body
+ * @returns {string | undefined}
+ */
+export function statusMessage(body) {
+  try {
+    return JSON.parse(body).message;
+  } catch {
+    const scalar = /^message: (.*(?:\n+ .*)*)/m.exec(body)?.[1] ?? '';
+    if (scalar.startsWith('|')) return scalar.replace(/.*\n/, '').replace(/^ {2}/gm, '');
+    const text = scalar.replace(/\\\n\s+/g, '').replace(/\n\s+/g, ' ');
+    if (text.startsWith("'")) return text.slice(1, -1).replaceAll("''", "'");
+    return text.startsWith('"') ? text.slice(1, -1).replace(/\\(.)/g, (_, it) => (it === 'n' ? '\n' : it)) : text;
   }
 }
 
