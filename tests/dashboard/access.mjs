@@ -72,7 +72,8 @@ export async function userWithFewRightsSeesLessAndNoErrors({ open }) {
     ['ingresses', 'no access to Ingresses'],
     ['secrets', 'no access to secrets'],
     ['objects/secrets/team/keys', 'no access to secrets'],
-    ['objects', '2 kinds'],
+    // Every ServiceAccount may also list ClusterTrustBundles.
+    ['objects', '3 kinds'],
     ['search?q=api', /^Search2 objects(?! so far)/],
     ['yaml/deployments.apps/team/api', 'replicas: 1'],
     ['apply', 'may not change anything'],

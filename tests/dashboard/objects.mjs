@@ -91,7 +91,9 @@ export async function secretValuesStayOnTheServerUntilAskedFor({ open }) {
   await applyClientSide(secret('vault', 'login', { password }));
   const page = await open();
   const bodies = [];
-  page.on('requestfinished', (request) => bodies.push(request.response().then((it) => it.text())));
+  // The page still polls when it is closed, and those responses cannot be read.
+  const read = async (request) => (await request.response()).text();
+  page.on('requestfinished', (request) => bodies.push(read(request).catch(() => '')));
   page.on('websocket', (socket) => socket.on('framereceived', ({ payload }) => bodies.push(String(payload))));
   const hasArrived = async () =>
     (await Promise.all(bodies)).some((body) => body.includes(password) || body.includes(btoa(password)));
