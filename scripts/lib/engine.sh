@@ -31,6 +31,13 @@ start_engine() {
     await_daemon "$1" dockerd docker version
 }
 
+# Stops the daemon that was started last, as a service manager would.
+stop_last_daemon() {
+    kill "${daemon_pids[0]}"
+    wait "${daemon_pids[0]}" || true
+    daemon_pids=("${daemon_pids[@]:1}")
+}
+
 # remove_engine FOLDER: removes the containers, stops the daemons, and deletes the whole folder.
 remove_engine() {
     local docker=(docker --host "unix://$1/docker.sock") pid

@@ -1,5 +1,5 @@
 //! `kontiki explain` names the cause of common mistakes in its first line, from what a real agent
-//! reports.
+//! reports, and from trying the pods' ports.
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::{Value, json};
@@ -82,7 +82,19 @@ async fn first_line_names_the_cause() {
             "kubectl create serviceaccount -n default nobody",
         ),
     ];
-    let items = cases.iter().map(|it| deployment(it.0, &it.1, it.2));
+    // The name, where the program listens, the Service's target port, and a line of the output.
+    let servers = [
+        ("loopback", "127.0.0.1:8000", 8000, "listens on port 8000 only at 127.0.0.1."),
+        ("other-port", "8000", 80, "Set the Service's `targetPort` to 8000."),
+        ("open", "8000", 8000, "accepts connections on port 8000."),
+    ];
+    let exposed = servers.iter().flat_map(|(name, address, target, _)| {
+        let server = json!({"command": ["/bin/busybox", "httpd", "-f", "-p", address]});
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+            "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": target}]}});
+        [deployment(name, &server, &none), service]
+    });
+    let items = cases.iter().map(|it| deployment(it.0, &it.1, it.2)).chain(exposed);
     let list = json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(items)});
     cluster.kubectl().apply(&list.to_string()).await.unwrap();
     for (name, _, _, first, later) in &cases {
@@ -92,5 +104,46 @@ async fn first_line_names_the_cause() {
             (output.starts_with(first) && output.contains(later)).then_some(())
         })
         .await;
+    }
+    for (name, _, _, expected) in servers {
+        eventually(&format!("service {name} is explained"), || async {
+            cluster.run_ok(&["explain", "service", name]).contains(expected).then_some(())
+        })
+        .await;
+    }
+
+    // Only those who may forward ports learn where a pod listens.
+    let kubectl = cluster.kubectl();
+    let pods = kubectl.json(&["get", "pods", "-l", "app=loopback"]).await.unwrap();
+    let pod = pods["items"][0]["metadata"]["name"].as_str().unwrap();
+    let check = |object: &str| {
+        format!("/api/v1/namespaces/default/{object}/proxy?kontiki.io/check=connect")
+    };
+    let (of_pod, of_service) = (check(&format!("pods/{pod}:8000")), check("services/loopback:80"));
+    assert!(kubectl.run(&["get", "--raw", &of_pod, "--as=ann"]).await.is_err());
+    for (name, verb, listeners) in
+        [("proxy", "get", json!(null)), ("portforward", "create", json!(["127.0.0.1:8000"]))]
+    {
+        let (verb, resource) = (format!("--verb={verb}"), format!("--resource=pods/{name}"));
+        kubectl.run(&["create", "role", name, &verb, &resource]).await.unwrap();
+        kubectl.run(&["create", "rolebinding", name, "--role", name, "--user=ann"]).await.unwrap();
+        let answer = kubectl.run(&["get", "--raw", &of_pod, "--as=ann"]).await.unwrap();
+        let answer: Value = serde_json::from_str(&answer).unwrap();
+        assert_eq!(answer, json!({"outcome": "refused", "listeners": listeners}));
+    }
+    let error = kubectl.run(&["get", "--raw", &of_service]).await.unwrap_err().to_string();
+    assert!(error.contains("only a pod can be checked"), "{error}");
+
+    let from = json!([{"podSelector": {"matchLabels": {"app": "loopback"}}}]);
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "only-loopback"},
+        "spec": {"podSelector": {"matchLabels": {"app": "open"}}, "ingress": [{"from": from}]}});
+    cluster.kubectl().apply(&policy.to_string()).await.unwrap();
+    for (app, is_blocked) in [("loopback", false), ("other-port", true)] {
+        let selector = format!("app={app}");
+        let pods = cluster.kubectl().json(&["get", "pods", "-l", &selector]).await.unwrap();
+        let client = format!("pod/{}", pods["items"][0]["metadata"]["name"].as_str().unwrap());
+        let output = cluster.run_ok(&["explain", "service/open", "--from", &client]);
+        assert_eq!(output.starts_with("No NetworkPolicy admits pod"), is_blocked, "{output}");
     }
 }

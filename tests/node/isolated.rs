@@ -6,8 +6,10 @@
 mod engine;
 mod idle;
 mod kube_proxy;
+mod laptop;
 mod machines;
 mod outages;
+mod own_containerd;
 mod rebuild;
 mod runtime_class;
 mod traffic;

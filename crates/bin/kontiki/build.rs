@@ -1,19 +1,21 @@
-//! Embeds the commit in the binary, for `/version` and `kontiki version`, and links the allocator's
-//! settings into it.
+//! Embeds the commit in the binary, for `/version` and `kontiki version`, and links the C files
+//! into it: the allocator's settings, and the release of the relocation table.
 
-const MALLOC_CONF: &str = "src/malloc_conf.c";
+const C_FILES: [&str; 2] = ["src/malloc_conf.c", "src/relocations.c"];
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     embed_commit();
-    link_malloc_conf();
+    link_c_files();
 }
 
-/// Links an object file, not a library: jemalloc has a weak definition of the variable, so the
-/// linker would not search for ours.
-fn link_malloc_conf() {
-    println!("cargo:rerun-if-changed={MALLOC_CONF}");
-    for object in cc::Build::new().file(MALLOC_CONF).compile_intermediates() {
+/// Links object files, not a library, which the linker would not search: jemalloc has a weak
+/// definition of its variable, and nothing refers to the constructor.
+fn link_c_files() {
+    for file in C_FILES {
+        println!("cargo:rerun-if-changed={file}");
+    }
+    for object in cc::Build::new().files(C_FILES).compile_intermediates() {
         println!("cargo:rustc-link-arg-bins={}", object.display());
     }
 }

@@ -163,6 +163,8 @@ async fn no_request_or_query_fails_while_the_agent_and_its_traffic_process_resta
     })
     .await;
     assert_eq!(cluster.traffic_processes(NODE).await, [first]);
+    let node_ip = kontiki_config::primary_address();
+    assert_eq!(client.resolve("host.minikube.internal").await, Some(node_ip));
     let metrics = format!("/api/v1/nodes/{NODE}/proxy/metrics");
     let metrics = kubectl.run(&["get", "--raw", &metrics]).await.unwrap();
     assert!(metrics.contains(r#"{source="hosts",rcode="NOERROR"}"#), "{metrics}");

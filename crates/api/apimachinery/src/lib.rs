@@ -13,6 +13,7 @@
 pub mod certificates;
 pub mod cluster_network;
 pub mod cluster_settings;
+pub mod compose_exec;
 pub mod conditions;
 pub mod decoders;
 pub mod devices;
@@ -29,6 +30,7 @@ pub mod network_policy;
 pub mod pattern;
 pub mod pem_blocks;
 pub mod pod;
+pub mod port_check;
 pub mod protobuf;
 pub mod quantity;
 pub mod request_info;

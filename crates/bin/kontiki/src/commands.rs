@@ -21,6 +21,7 @@ pub mod explain;
 pub mod gateway;
 pub mod history;
 pub mod image;
+pub mod kubeconfig;
 pub mod list;
 pub mod local;
 pub mod logs;
@@ -66,6 +67,8 @@ enum Command {
     Delete(down::Args),
     /// List the clusters on this machine
     List(list::Args),
+    /// Print the administrator's kubeconfig of a cluster on this machine
+    Kubeconfig(kubeconfig::Args),
     /// Show the logs of the replicas and nodes of a cluster on this machine
     Logs(logs::Args),
     /// The helper processes of nodes in containers
@@ -80,7 +83,7 @@ enum Command {
     /// The process that serves a node's DNS and proxy
     #[command(hide = true)]
     Traffic(traffic::Args),
-    /// Explain why a workload, pod, Service, Ingress, claim or node does not work
+    /// Explain why a workload, pod, Service, Ingress, URL, claim or node does not work
     Explain(explain::Args),
     /// Show what applying manifests would change, and where new pods would be scheduled
     ///
@@ -120,6 +123,11 @@ enum Command {
     Encryption(encryption::Args),
     /// Copy images to nodes without a registry
     Image(image::Args),
+    /// Copy the applications of another cluster into this one
+    ///
+    /// Shows what it would create and what will not work here, and asks. It only reads the other
+    /// cluster, and can be run again.
+    Import(kontiki_import::Args),
     /// List, back up, restore and move local volumes
     Volume(kontiki_volume::Args),
     /// Show, renew and revoke certificates, and rotate the certificate authorities
@@ -157,6 +165,7 @@ impl Cli {
             Command::Start(args) => block_on(up::run(args.detached())),
             Command::Delete(args) => block_on(down::run(args.purging())),
             Command::List(args) => list::run(&args),
+            Command::Kubeconfig(args) => block_on(kubeconfig::run(args)),
             Command::Logs(args) => block_on(logs::run(args)),
             Command::Local(helper) => local::run(helper),
             Command::Server(args) => block_on(server::run(args)),
@@ -185,6 +194,7 @@ impl Cli {
             }
             Command::Encryption(args) => block_on(encryption::run(args)),
             Command::Image(args) => block_on(image::run(args)),
+            Command::Import(args) => block_on(kontiki_import::run(args)),
             Command::Volume(args) => block_on(kontiki_volume::run(args)),
             Command::Certificates(args) => block_on(certificates::run(args)),
             Command::Debug(args) => block_on(debug::run(args)),

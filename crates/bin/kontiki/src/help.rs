@@ -18,11 +18,17 @@ const LITERAL: Style = Style::new().bold();
 /// The commands, in the order in which a newcomer needs them. Those that are not named here are
 /// listed under `OTHER`.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("A cluster on this machine", &["up", "down", "start", "stop", "delete", "list", "logs"]),
+    (
+        "A cluster on this machine",
+        &["up", "down", "start", "stop", "delete", "list", "kubeconfig", "logs"],
+    ),
     ("Look around", &["status", "dashboard", "doctor", "explain"]),
     (
         "Applications",
-        &["plan", "apply", "compose", "image", "volume", "history", "diff", "undo", "sample"],
+        &[
+            "plan", "apply", "compose", "import", "image", "volume", "history", "diff", "undo",
+            "sample",
+        ],
     ),
     (
         "A cluster on servers",
@@ -61,6 +67,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("down", "stop the cluster and keep its data"),
     ("down --now", "the same, without waiting for pods"),
     ("down --purge", "delete it"),
+    ("kubeconfig --name test", "print the kubeconfig of that cluster"),
     ("logs node-1 -f", "follow a node's log; for pods, use `kubectl logs`"),
     ("dashboard --no-browser --port 8001", "print a link, for example to use it through SSH"),
     ("install server", "as root: create a cluster with this machine as replica and node"),
@@ -72,13 +79,16 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("status --context kontiki -o yaml", "the local cluster, as a document"),
     ("doctor", "check this machine and the current cluster"),
     ("doctor --strict -o json", "for scripts: fail on warnings too"),
+    ("import --from-context minikube --dry-run", "what would be copied, and what will not work"),
+    ("import --from-context minikube -n shop --copy-data", "one namespace, with its files"),
     ("volume list", "the local volumes of all nodes"),
     ("volume adopt pvc-1234 --node n1 --claim shop/db", "use a directory whose volume is gone"),
     ("volume backups shop/db", "the backups of a claim"),
     ("volume restore shop/db --to shop/copy", "restore beside the original"),
     ("volume move shop/db --node n2", "move it to another node"),
     ("explain deployment/web", "why its pods do not run"),
-    ("explain service/web", "why it has no endpoints"),
+    ("explain service/web --from pod/client", "why it does not answer"),
+    ("explain http://shop.localhost/api", "follow a request to its pods"),
     ("explain pod/db-0 -n shop --scores", "why this pod is on its node"),
     ("plan -f app.yaml", "what would change"),
     ("apply -f app.yaml", "create or update the objects in a file"),
@@ -87,6 +97,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("compose up --wait", "run compose.yaml"),
     ("compose logs -f web", "follow the output of a service"),
     ("compose exec db sh", "open a shell in it"),
+    ("compose watch", "update containers when files change"),
     ("compose convert", "print it as Kubernetes objects"),
     ("sample", "print an application for `kubectl apply -f -`"),
     ("image load web:v1", "copy a local image to all nodes"),
@@ -94,6 +105,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("history deployment/web", "who changed what, and when"),
     ("diff deployment/web", "what the last change did"),
     ("undo deployment/web", "take the last change back"),
+    ("undo --apply 1234-1236,1240", "take a whole apply back"),
     ("undo namespace/shop", "bring it back with its objects"),
     ("undo configmap/settings --to 1234", "return to a revision"),
     ("token create --role node", "print the command that adds a node"),

@@ -1,8 +1,9 @@
 //! What the API server gets from nodes: streams to their agents or kubelets, heartbeat times
-//! and the Leases that show them, and resource metrics.
+//! and the Leases that show them, resource metrics, and their history.
 
 pub(crate) mod heartbeats;
 pub(crate) mod kubelets;
 pub(crate) mod leases;
 pub(crate) mod metrics;
 pub(crate) mod tunnel;
+mod usage_history;

@@ -8,6 +8,7 @@ mod extensions;
 mod flow_control;
 mod protobuf;
 mod streams;
+mod usage_history;
 
 use axum::Router;
 use axum::body::Body;

@@ -4,14 +4,17 @@
 use anyhow::{Context as _, Result};
 use k8s_openapi::Metadata;
 use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     Container, ContainerPort, ContainerStateRunning, ContainerStateTerminated,
-    ContainerStateWaiting, ContainerStatus, Event, LoadBalancerIngress, Node, NodeCondition,
-    PersistentVolume, PersistentVolumeClaim, Pod, PodCondition, Secret, Service, ServicePort,
+    ContainerStateWaiting, ContainerStatus, Event, LoadBalancerIngress, Namespace, Node,
+    NodeCondition, PersistentVolume, PersistentVolumeClaim, Pod, PodCondition, Secret, Service,
+    ServicePort,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Status, Time};
 use kontiki_apimachinery::field_path::OrEmpty as _;
@@ -44,12 +47,17 @@ macro_rules! impl_decode {
 
 impl_decode!(
     ContainerPort,
+    CronJob,
     Deployment,
     EndpointSlice,
     Event,
+    HorizontalPodAutoscaler,
     Ingress,
     IngressClass,
+    Job,
     Lease,
+    Namespace,
+    NetworkPolicy,
     Node,
     PersistentVolume,
     PersistentVolumeClaim,

@@ -40,6 +40,8 @@ pub struct AgentConfig {
     /// The interface whose addresses the node uses and follows; that of the default route by
     /// default.
     pub node_interface: Option<String>,
+    /// The address that pods get for `host-gateway`; defaults to the node's address.
+    pub host_gateway: Option<IpAddr>,
     /// Labels of the node, `key=value`.
     pub labels: Vec<String>,
     /// Taints of the node at its registration, `key=value:Effect`.
@@ -58,9 +60,11 @@ pub struct AgentConfig {
     /// Resources that are not available to pods: `cpu`, `memory`, `ephemeral-storage` (kubelet's
     /// `systemReserved`).
     pub system_reserved: BTreeMap<String, String>,
-    /// Eviction thresholds for `memory.available` and `nodefs.available`, as a quantity or a
-    /// percentage (kubelet's `evictionHard`).
+    /// Eviction thresholds for `memory.available`, `nodefs.available` and `nodefs.inodesFree`, as a
+    /// quantity or a percentage (kubelet's `evictionHard`).
     pub eviction_hard: BTreeMap<String, String>,
+    /// When unused images that the node has pulled are removed; defaults to `disk-usage`.
+    pub image_gc: Option<ImageGc>,
     /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches
     /// any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
@@ -89,6 +93,12 @@ pub struct AgentConfig {
     /// 127.0.0.1, for TCP. If so, anyone who can create Services can take ports there that no
     /// program uses.
     pub localhost_ports: bool,
+    /// Whether other machines can reach the node's ports, Services and pods. Only a cluster on one
+    /// machine can turn this off. The default is not written, since older versions refuse the key.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub lan_access: bool,
+    /// DNS names by which pods reach this machine, at the address `host-gateway`.
+    pub host_gateway_names: Option<Vec<String>>,
     /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open
     /// while there are routes to serve. If this or `ingress-https-port` is 0, the node serves
     /// neither.
@@ -113,6 +123,16 @@ pub struct AgentConfig {
     pub log: String,
 }
 
+/// When a node removes unused images.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ImageGc {
+    /// When the disk is 85% full, and under disk pressure.
+    DiskUsage,
+    DiskPressure,
+    Off,
+}
+
 impl Default for AgentConfig {
     fn default() -> Self {
         Self {
@@ -128,6 +148,7 @@ impl Default for AgentConfig {
             node_address: None,
             node_ipv6_address: None,
             node_interface: None,
+            host_gateway: None,
             labels: Vec::new(),
             taints: Vec::new(),
             roles: Vec::new(),
@@ -136,6 +157,7 @@ impl Default for AgentConfig {
             join: None,
             system_reserved: BTreeMap::new(),
             eviction_hard: BTreeMap::new(),
+            image_gc: None,
             allowed_unsafe_sysctls: Vec::new(),
             resolv_conf: None,
             container_open_files: None,
@@ -146,6 +168,8 @@ impl Default for AgentConfig {
             cni_config_dir: None,
             cni_bin_dir: PathBuf::from("/opt/cni/bin"),
             localhost_ports: false,
+            lan_access: true,
+            host_gateway_names: None,
             ingress_http_port: 80,
             ingress_https_port: 443,
             ingress_trusted_proxies: Vec::new(),

@@ -9,6 +9,7 @@ mod duration;
 mod gateway;
 pub mod identity;
 mod inherited;
+mod local_cluster;
 pub mod memory;
 mod runtime;
 mod scheduling;
@@ -29,11 +30,12 @@ use kontiki_io::files;
 pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
-pub use self::agent::AgentConfig;
+pub use self::agent::{AgentConfig, ImageGc};
 pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
 pub use self::inherited::{INHERITED, InheritedSettings};
+pub use self::local_cluster::LOCAL_CLUSTER_LABEL;
 pub use self::runtime::RuntimeKind;
 
 /// The directory of a replica's Raft log and state, below its data directory.
@@ -107,6 +109,10 @@ pub struct ServerConfig {
     /// long as the setting `certificate-issuer` is absent. `kontiki up` turns this on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_certificates: bool,
+    /// Whether Raft's heartbeats and time-outs are several times slower, which saves CPU time if
+    /// all replicas share one machine. `kontiki up` turns this on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub relaxed_timing: bool,
     /// Bearer tokens: CSV of token,user,uid,"group,group".
     pub token_auth_file: Option<PathBuf>,
     /// OIDC providers: an `AuthenticationConfiguration` of `apiserver.config.k8s.io` in YAML.
@@ -203,6 +209,7 @@ impl Default for ServerConfig {
             event_ttl: None,
             allow_loopback_extensions: false,
             local_certificates: false,
+            relaxed_timing: false,
             token_auth_file: None,
             authentication_config: None,
             allow_service_external_ips: false,
@@ -237,9 +244,12 @@ impl JoinConfig {
 
 /// Reads a config file.
 pub fn load<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T> {
-    toml::from_str(&files::read(path)?)
-        .map_err(|error| anyhow::anyhow!(one_line(&error.to_string())))
-        .with_context(|| format!("cannot use {}", path.display()))
+    parse(&files::read(path)?).with_context(|| format!("cannot use {}", path.display()))
+}
+
+/// Parses the text of a config file.
+pub fn parse<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T> {
+    toml::from_str(text).map_err(|error| anyhow::anyhow!(one_line(&error.to_string())))
 }
 
 /// Writes a config file.

@@ -78,9 +78,10 @@ pub struct Components {
 impl Components {
     pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
         let pod_network: Arc<dyn PodNetwork> = match &config.network {
-            NetworkConfig::Linux { backend, mtu, plugins, localhost } => {
+            NetworkConfig::Linux { backend, mtu, plugins, localhost, lan_access } => {
                 let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone())
                     .with_backend(*backend)
+                    .with_lan_access(*lan_access)
                     .with_data_dir(&node.data_dir);
                 Arc::new(if *localhost { network.with_localhost() } else { network })
             }
@@ -223,7 +224,10 @@ pub async fn node_info(
         capacity,
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,
+        image_gc: config.image_gc,
+        host_gateway_names: config.host_gateway_names.clone(),
         unsafe_sysctls: config.unsafe_sysctls.clone(),
+        host_gateway: config.host_gateway,
         resolv_conf: config.resolv_conf.clone(),
         credential_sources: config.credential_sources.clone(),
         clock,

@@ -47,8 +47,13 @@ pub struct AgentConfig {
     /// shutdown.
     pub shutdown_grace_s: u64,
     pub thresholds: Thresholds,
+    pub image_gc: ImageGc,
+    /// DNS names by which pods reach this machine.
+    pub host_gateway_names: Vec<String>,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
+    /// The address that pods get for `host-gateway`, if it is not the node's.
+    pub host_gateway: Option<IpAddr>,
     /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
     /// path means none.
     pub resolv_conf: Option<PathBuf>,
@@ -82,9 +87,20 @@ pub enum NetworkConfig {
         plugins: Option<Cni>,
         /// Whether the ports of Services are open at 127.0.0.1 too.
         localhost: bool,
+        /// Whether other machines can reach the node's ports, Services and pods.
+        lan_access: bool,
     },
     /// Only allocates addresses, for hollow nodes and tests.
     Hollow,
+}
+
+/// When unused images are removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImageGc {
+    /// When the disk's usage reaches the kubelet's threshold, and under disk pressure.
+    DiskUsage,
+    DiskPressure,
+    Off,
 }
 
 /// An eviction threshold: a quantity or a percentage.
@@ -110,12 +126,18 @@ pub struct Thresholds {
     pub memory: Threshold,
     /// Free disk (`nodefs.available`).
     pub disk: Threshold,
+    /// Free inodes (`nodefs.inodesFree`).
+    pub inodes: Threshold,
 }
 
 impl Default for Thresholds {
     /// The kubelet's defaults, except for 5% of the disk instead of 10%, to suit small machines.
     fn default() -> Self {
-        Self { memory: Threshold::Bytes(100 << 20), disk: Threshold::Percent(5) }
+        Self {
+            memory: Threshold::Bytes(100 << 20),
+            disk: Threshold::Percent(5),
+            inodes: Threshold::Percent(5),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 mod container_logs;
 mod drivers;
 mod images;
+mod listeners;
 mod logs;
 mod monitoring;
 mod volume_backups;
@@ -17,6 +18,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
+use kontiki_apimachinery::port_check::LISTENERS_PATH;
 use kontiki_base::metrics::PROBES;
 use kontiki_runtime::Runtime;
 use serde_json::json;
@@ -29,6 +31,7 @@ use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 pub use crate::stats::StatsSampler;
 use crate::stats::agent;
+use crate::stats::history::Subject;
 use crate::traffic::Traffic;
 use crate::volumes::backup::BackupJobs;
 use crate::volumes::{VolumeManager, local_path};
@@ -75,6 +78,9 @@ impl HttpApi {
         if let Some(path) = path.strip_prefix("/containerLogs") {
             return container_logs::serve(self, path, &query).await;
         }
+        if let Some(pod_uid) = path.strip_prefix(LISTENERS_PATH) {
+            return listeners::serve(self, pod_uid).await;
+        }
         let (content_type, body) = match path.as_str() {
             "/healthz" | "/healthz/ping" => (TEXT, "ok".to_owned()),
             "/images" => return images::list(&*self.runtime).await,
@@ -91,6 +97,9 @@ impl HttpApi {
             "/metrics/slis" => (PROMETHEUS, agent::health_checks()),
             "/stats/summary" | "/metrics/resource" | "/metrics/cadvisor" => {
                 return self.usage(&path, &query).await;
+            }
+            "/stats/history" => {
+                (JSON, self.sampler.history.lock().report(&Subject::from_query(&query)).to_string())
             }
             "/configz" => return self.configz(),
             _ => return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),

@@ -139,11 +139,13 @@ impl NetworkManager {
         let listen_ip = self.pod_network.own_address(network);
         let ipv4 = [network.cluster_cidr, network.service_cidr].map(IpNet::from);
         let ipv6 = network.ipv6.iter().flat_map(|it| [it.cluster_cidr, it.service_cidr]);
+        let host = self.node.host_gateway();
         let config = DnsConfig {
             listen_ip,
             service_ip: network.dns_ip,
             domain: network.domain.clone(),
             networks: ipv6.map(IpNet::from).chain(ipv4).collect(),
+            hosts: self.node.host_gateway_names.iter().map(|it| (it.clone(), host)).collect(),
         };
         let server = self.traffic.start_dns(config).await;
         let server = server
@@ -317,7 +319,9 @@ impl NetworkSyncer {
         let is_due = std::mem::take(&mut self.needs_configuration) || !self.is_synced;
         let configured =
             if is_due && self.assigned.is_some() { self.configure().await } else { Ok(()) };
-        served.and(configured)
+        // The traffic process may have opened a port.
+        let closed = self.network.pod_network.close_ports_to_lan().await;
+        served.and(configured).and(closed)
     }
 
     /// Applies the NetworkPolicies and Services of a delta, and notes changes of nodes for `apply`.

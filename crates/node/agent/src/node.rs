@@ -12,7 +12,7 @@ use kontiki_proto::node::Welcome;
 use kontiki_runtime::labels;
 use tokio::sync::watch;
 
-use crate::config::{Capacity, Thresholds};
+use crate::config::{Capacity, ImageGc, Thresholds};
 
 /// Settings of the cluster. They are unknown until the first session opens.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,7 +67,12 @@ pub struct NodeInfo {
     pub allocatable: Capacity,
     /// Hard eviction thresholds for memory and disk.
     pub thresholds: Thresholds,
+    pub image_gc: ImageGc,
+    /// DNS names by which pods reach this machine.
+    pub host_gateway_names: Vec<String>,
     pub unsafe_sysctls: Vec<String>,
+    /// The configured `host-gateway`; see [`Self::host_gateway`].
+    pub host_gateway: Option<IpAddr>,
     /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
     /// path means none.
     pub resolv_conf: Option<PathBuf>,
@@ -86,6 +91,11 @@ impl NodeInfo {
 
     pub fn ipv6(&self) -> Option<Ipv6Addr> {
         self.addresses.borrow().ipv6
+    }
+
+    /// The address at which pods reach the developer's machine, as with Docker's `host-gateway`.
+    pub fn host_gateway(&self) -> IpAddr {
+        self.host_gateway.unwrap_or_else(|| self.ip().into())
     }
 
     pub fn label_selector(&self) -> Vec<(&'static str, String)> {

@@ -248,8 +248,10 @@ pub fn external_addresses(configured: &[IpAddr]) -> Result<Vec<IpAddr>, Error> {
     Ok(addresses)
 }
 
-/// The features that Kubernetes 1.37 expects a node to declare before it is asked to use them.
-const DECLARED_FEATURES: [&str; 1] = ["InPlacePodVerticalScalingInitContainers"];
+/// The features that Kubernetes 1.37 expects a node to declare before it is asked to use them,
+/// and the one that `kontiki compose` looks for. The list has to be sorted.
+const DECLARED_FEATURES: [&str; 2] =
+    ["InPlacePodVerticalScalingInitContainers", kontiki_runtime::compose::LIFECYCLE_FEATURE];
 
 /// The state of the node. A new status is only sent when this changes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,6 +13,7 @@ mod firewalld;
 mod forwarding;
 mod guard;
 pub mod host;
+mod lan;
 mod links;
 mod listeners;
 pub mod marker;
@@ -37,6 +38,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -97,6 +99,8 @@ pub struct Linux {
     checks: tokio::sync::Mutex<HealthChecks>,
     /// `None` unless the ports of Services are opened at 127.0.0.1.
     localhost: Option<Mutex<Localhost>>,
+    /// `None` unless other machines are kept out.
+    lan_filter: Option<lan::Filter>,
 }
 
 impl Linux {
@@ -138,6 +142,7 @@ impl Linux {
             dns_server: Mutex::default(),
             checks: tokio::sync::Mutex::default(),
             localhost: None,
+            lan_filter: None,
         }
     }
 
@@ -155,6 +160,11 @@ impl Linux {
     /// Opens the ports of Services at 127.0.0.1 too.
     pub fn with_localhost(self) -> Self {
         Self { localhost: Some(Mutex::default()), ..self }
+    }
+
+    /// Without access, only this machine and its pods reach the node's ports, Services and pods.
+    pub fn with_lan_access(self, has_access: bool) -> Self {
+        Self { lan_filter: (!has_access).then(lan::Filter::default), ..self }
     }
 
     fn features(&self) -> Features {
@@ -181,6 +191,11 @@ impl Linux {
         let ipv6 = network.ipv6.as_ref().map(|ipv6| ipv6.pod_cidr);
         self.ipam.lock().set_cidr(network.pod_cidr, ipv6);
         *self.network.lock() = Some(network);
+        match &self.lan_filter {
+            // Another program may have removed the table.
+            Some(filter) => filter.forget().await,
+            None => lan::remove(&self.names.table).await?,
+        }
         self.update_rules().await?;
         conntrack_limits::tune();
         kontiki_handover::set_serving();
@@ -284,6 +299,7 @@ impl Linux {
         self.mesh.remove(&handle).await?;
         self.remove_bridge(&handle).await?;
         self.ipv4.remove(&self.names.table).await?;
+        lan::remove(&self.names.table).await?;
         pods.forget().await;
         self.firewall.remove(&self.names.bridge).await
     }
@@ -320,6 +336,21 @@ impl PodNetwork for Linux {
 
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>> {
         self.allocate_address(pod_uid)
+    }
+
+    fn reserve(&self, pod_uid: &str, owner: &str, address: Ipv4Addr) {
+        self.ipam.lock().reserve(pod_uid, owner, address);
+    }
+
+    fn vacate(&self, pod_uid: &str) {
+        self.ipam.lock().vacate(pod_uid);
+    }
+
+    fn reclaim(&self, pod_uid: &str, owner: &str) -> Poll<()> {
+        if !self.is_built_in() {
+            return Poll::Ready(());
+        }
+        self.ipam.lock().reclaim(pod_uid, owner)
     }
 
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
@@ -430,12 +461,16 @@ impl PodNetwork for Linux {
         [self.ipv4.warnings(), self.ipv6.warnings()].concat()
     }
 
+    fn close_ports_to_lan(&self) -> BoxFuture<'_, Result<()>> {
+        self.update_lan_filter().boxed()
+    }
+
     fn is_outdated(&self) -> BoxFuture<'_, bool> {
         async move {
             let Some(network) = self.network.lock().clone() else {
                 return false;
             };
-            if self.refresh_listeners() {
+            if self.update_lan_filter().await.is_err() || self.refresh_listeners() {
                 return true;
             }
             let now = inspect_machine(&network).await;

@@ -137,6 +137,7 @@ fn dns() -> Change {
         service_ip: Ipv4Addr::new(10, 96, 0, 10),
         domain: "cluster.local".into(),
         networks: Vec::new(),
+        hosts: Default::default(),
     })
 }
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use kontiki_client::json::text;
-use kontiki_runtime::compose::{NETWORKS_ANNOTATION, POD_ANNOTATION};
+use kontiki_runtime::compose::{LIFECYCLE_ANNOTATION, NETWORKS_ANNOTATION, POD_ANNOTATION};
 use serde_json::{Value, json};
 
 use crate::cluster::Existing;
@@ -24,7 +24,7 @@ fn convert_file(file: &Path, namespace: Vec<Value>) -> (Project, Vec<String>) {
 }
 
 /// Converts a file in a folder of this name, for a namespace with these objects.
-fn converted_in(folder: &str, file: &str, namespace: Vec<Value>) -> (Project, Vec<String>) {
+pub fn converted_in(folder: &str, file: &str, namespace: Vec<Value>) -> (Project, Vec<String>) {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join(folder);
     std::fs::create_dir(&folder).unwrap();
@@ -228,6 +228,37 @@ fn a_volume_that_is_read_as_a_drive_is_refused() {
 }
 
 #[test]
+fn restart_policies_reach_the_node() {
+    for (keys, kind, expected) in [
+        ("", "Deployment", json!({"restart": "no"})),
+        ("restart: unless-stopped", "Deployment", json!({"restart": "always"})),
+        ("restart: 'no'", "Job", json!({"restart": "no"})),
+        ("restart: on-failure", "Job", json!({"restart": "on-failure"})),
+        ("restart: 'on-failure:2'", "Job", json!({"restart": "on-failure", "maxRetries": 2})),
+    ] {
+        let (mut project, notes) = converted(&format!("services:\n  a:\n    image: a\n    {keys}"));
+        assert_eq!(notes, Vec::<String>::new());
+        assert_eq!(annotation(template(&project), LIFECYCLE_ANNOTATION)["a"], expected);
+        let object = &mut project.services[0].workload;
+        assert_eq!(object["kind"], kind);
+        let before = object.clone();
+        crate::workload::retry_in_place(object);
+        assert_eq!(*object != before, expected["maxRetries"] == 2, "{keys}");
+    }
+}
+
+#[test]
+fn a_service_in_anothers_pod_has_its_own_restart_policy() {
+    let (project, _) = converted(
+        "services: {a: {image: a}, b: {image: a, restart: always, network_mode: 'service:a'}}",
+    );
+    assert_eq!(
+        annotation(template(&project), LIFECYCLE_ANNOTATION),
+        json!({"a": {"restart": "no"}, "b": {"restart": "always"}})
+    );
+}
+
+#[test]
 fn a_device_is_mounted() {
     let (project, _) = converted("services: {a: {image: a, devices: ['/dev/fuse:/dev/a:r']}}");
     assert_eq!(
@@ -246,4 +277,15 @@ fn unlimited_locked_memory_shows_as_a_capability() {
     };
     assert_eq!(added("memlock: -1"), json!(["IPC_LOCK"]));
     assert_eq!(added("memlock: 65536, nofile: 65536"), Value::Null);
+}
+
+#[test]
+fn numeric_users_can_move_into_the_options() {
+    let (mut project, _) = converted(
+        "services: {a: {image: a, user: '7:8'}, b: {image: a, user: '9', network_mode: 'service:a'}}",
+    );
+    security::allow_other_users(&mut project.services[0].workload).unwrap();
+    assert!(!template(&project)["spec"].to_string().contains("runAs"));
+    let options = annotation(template(&project), POD_ANNOTATION);
+    assert_eq!(["a", "b"].map(|name| text(&options["containers"][name]["user"])), ["7:8", "9"]);
 }

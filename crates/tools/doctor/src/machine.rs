@@ -102,11 +102,15 @@ pub async fn node_requirements(report: &mut Report, local: Option<&Layout>, conf
     let mut needed = vec![("nft", "nftables")];
     // The agent only runs iptables to get past Docker's rules. Nodes in containers, which users
     // other than root get, do not touch this machine's firewall.
-    if kind.is_ok_and(|kind| kind == RuntimeKind::Docker) && nix::unistd::geteuid().is_root() {
+    let settings = local.and_then(|it| kontiki_config::load::<Settings>(&it.settings()).ok());
+    let has_containers = !is_installed && settings.is_some_and(|it| it.containers.is_some());
+    let is_root = nix::unistd::geteuid().is_root();
+    if kind.is_ok_and(|kind| kind == RuntimeKind::Docker) && is_root && !has_containers {
         needed.push(("iptables", "iptables"));
     }
     for (program, package) in needed {
-        match find_program(program, &["/usr/sbin", "/sbin"]) {
+        // The release's image has nft in a directory of its own.
+        match find_program(program, &["/usr/sbin", "/sbin", "/nft"]) {
             Some(path) => report.ok(program, path.display().to_string()),
             None => report.error(
                 program,
@@ -118,7 +122,13 @@ pub async fn node_requirements(report: &mut Report, local: Option<&Layout>, conf
 }
 
 async fn check_docker(report: &mut Report, host: &str, is_installed: bool) {
-    if let Err(error) = docker::check(host).await {
+    // The nodes of a local cluster can run on an engine at a TCP port.
+    let checked = if is_installed {
+        docker::check(host).await
+    } else {
+        docker::connect(host, docker::cert_dir(host).as_deref()).await.map(drop)
+    };
+    if let Err(error) = checked {
         return report.error("docker", format!("{error:#}"), docker_remedy(&error));
     }
     report.ok("docker", format!("the engine answers at {host}"));

@@ -43,11 +43,17 @@ pub struct Settings {
 }
 
 /// How nodes run in containers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ContainerSettings {
     /// The engine that holds the nodes' data.
     pub docker_host: String,
+    /// The directory with the TLS files for that engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_cert_dir: Option<PathBuf>,
+    /// Whether the engine publishes all ports, because the cluster itself runs in a container.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publishes_ports: bool,
     #[serde(default)]
     pub mounts: Vec<Folder>,
 }

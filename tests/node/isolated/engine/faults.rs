@@ -73,7 +73,11 @@ async fn hung_engine_makes_the_node_not_ready_and_keeps_its_pods() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_pressure_evicts_only_the_pod_that_fills_the_disk() {
     let engine = Engine::start_with_disk(Some("64m")).await;
-    let cluster = LocalCluster::up_with(1, 1, vec![("DOCKER_HOST", engine.host())], &[]);
+    // The whole disk is smaller than a local cluster's threshold.
+    let config = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&config, "[agent.eviction-hard]\n'nodefs.available' = '5%'").unwrap();
+    let flags = ["--config", config.path().to_str().unwrap()];
+    let cluster = LocalCluster::up_with(1, 1, vec![("DOCKER_HOST", engine.host())], &flags);
     let kubectl = cluster.kubectl();
     let modest = run(&kubectl, "modest").await;
     let greedy = run(&kubectl, "greedy").await;

@@ -3,6 +3,10 @@
 
 use k8s_openapi::api::core::v1::Container;
 
+/// The reason why a pod of a Compose project is not ready while all its containers wait for a user
+/// to start them. Such a pod is no endpoint, even of a Service with `publishNotReadyAddresses`.
+pub const CONTAINERS_STOPPED: &str = "ContainersStopped";
+
 /// Whether a container restarts after `exit_code`, according to its restart rules, its own policy,
 /// or else the pod's.
 pub fn should_restart(container: &Container, pod_policy: &str, exit_code: i32) -> bool {

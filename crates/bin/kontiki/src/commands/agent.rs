@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use kontiki_agent::{
-    Agent, AgentConfig as Node, Capacity, Grace, NetworkConfig, StaticPodConfig, Threshold,
-    Thresholds,
+    Agent, AgentConfig as Node, Capacity, Grace, ImageGc, NetworkConfig, StaticPodConfig,
+    Threshold, Thresholds,
 };
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -226,7 +227,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
     if config.node_name.is_empty() {
         config.node_name = kontiki_config::host_name();
     }
-    Ok(config)
+    Ok(config.with_local_defaults())
 }
 
 fn certificate_files(config: &AgentConfig) -> CertificateFiles {
@@ -253,11 +254,13 @@ fn node(config: &AgentConfig) -> Result<Node> {
             mtu: config.mtu,
             plugins: Some(pod_network::cni(config)),
             localhost: config.localhost_ports,
+            lan_access: config.lan_access,
         },
         data_dir: config.data_dir.clone(),
         node_ip: config.node_address,
         node_ipv6: config.node_ipv6_address,
         node_interface: config.node_interface.clone(),
+        host_gateway: config.host_gateway,
         external_addresses: kontiki_agent::external_addresses(&config.node_external_addresses)?,
         labels: labels(&config.labels)?,
         registration: kontiki_agent::parse_registration(&config.taints, &config.roles)?,
@@ -270,6 +273,12 @@ fn node(config: &AgentConfig) -> Result<Node> {
         }),
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
+        image_gc: match config.image_gc {
+            None | Some(kontiki_config::ImageGc::DiskUsage) => ImageGc::DiskUsage,
+            Some(kontiki_config::ImageGc::DiskPressure) => ImageGc::DiskPressure,
+            Some(kontiki_config::ImageGc::Off) => ImageGc::Off,
+        },
+        host_gateway_names: host_gateway_names(config)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
         resolv_conf: config.resolv_conf.clone(),
         ingress: ingress::config(config)?,
@@ -277,6 +286,34 @@ fn node(config: &AgentConfig) -> Result<Node> {
         version: VERSION.to_owned(),
         host: None,
     })
+}
+
+/// Fails for the values that an agent or the API server would refuse after the preflight checks.
+pub fn check_values(config: &AgentConfig) -> Result<()> {
+    pod_network::check(config)?;
+    ingress::check(config)?;
+    kontiki_agent::external_addresses(&config.node_external_addresses)?;
+    kontiki_agent::parse_registration(&config.taints, &config.roles)?;
+    for (key, value) in labels(&config.labels)? {
+        let problems = [names::qualified_name(&key), names::label_value(&value)].concat();
+        if !problems.is_empty() {
+            bail!(
+                "labels: invalid label {key:?} with the value {value:?}: {}",
+                problems.join("; ")
+            );
+        }
+    }
+    reserved(&config.system_reserved)?;
+    host_gateway_names(config)?;
+    thresholds(&config.eviction_hard).map(drop)
+}
+
+fn host_gateway_names(config: &AgentConfig) -> Result<Vec<String>> {
+    let hosts = config.host_gateway_names.clone().unwrap_or_default();
+    if let Some(name) = hosts.iter().find(|name| !names::dns1123_subdomain(name).is_empty()) {
+        bail!("host-gateway-names: invalid name {name:?}: expected a DNS name in lower case");
+    }
+    Ok(hosts)
 }
 
 /// `system-reserved`. Unless that key sets memory, the memory of this machine's replicas is
@@ -329,8 +366,9 @@ fn thresholds(texts: &BTreeMap<String, String>) -> Result<Thresholds> {
         match signal.as_str() {
             "memory.available" => thresholds.memory = part,
             "nodefs.available" => thresholds.disk = part,
+            "nodefs.inodesFree" => thresholds.inodes = part,
             _ => bail!(
-                "eviction-hard: unknown signal {signal:?}: expected memory.available or nodefs.available"
+                "eviction-hard: unknown signal {signal:?}: expected memory.available, nodefs.available or nodefs.inodesFree"
             ),
         }
     }
@@ -357,13 +395,25 @@ mod tests {
     }
 
     #[test]
+    fn label_that_the_api_would_refuse_is_named() {
+        let check = |label: &str| {
+            check_values(&AgentConfig { labels: vec![label.into()], ..AgentConfig::default() })
+        };
+        check("example.com/disk=ssd").unwrap();
+        assert!(check("a b=c").unwrap_err().to_string().contains("invalid label \"a b\""));
+    }
+
+    #[test]
     fn parses_reservations_and_thresholds_like_kubelet() {
         let found = reserved(&map(&[("cpu", "500m"), ("memory", "1Gi")])).unwrap();
         assert_eq!((found.cpu_milli, found.memory_bytes), (500, 1 << 30));
         assert!(reserved(&map(&[("pods", "1")])).is_err());
         let found = thresholds(&map(&[("memory.available", "200Mi"), ("nodefs.available", "10%")]));
-        let expected =
-            Thresholds { memory: Threshold::Bytes(200 << 20), disk: Threshold::Percent(10) };
+        let expected = Thresholds {
+            memory: Threshold::Bytes(200 << 20),
+            disk: Threshold::Percent(10),
+            ..Thresholds::default()
+        };
         assert_eq!(found.unwrap(), expected);
         for (signal, text) in
             [("memory.available", "x"), ("nodefs.available", "101%"), ("pid", "1")]

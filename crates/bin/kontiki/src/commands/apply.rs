@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
-use kontiki_actions::apply::{Applied, apply};
+use kontiki_actions::apply::{Applied, apply_recording};
+use kontiki_actions::undo::Revisions;
 use kontiki_client::json::text;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::ManifestArgs;
@@ -48,11 +49,24 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
     };
-    apply(&objects, &manifests, &namespace, args.check.as_deref(), report).await?;
+    let (index, mut written) = (args.check.as_deref(), Revisions::default());
+    let applied =
+        apply_recording(&objects, &manifests, &namespace, index, &mut written, report).await;
+    if !written.is_empty() {
+        eprintln!("To take this back: {}", undo_command(&written, &args.kubeconfig)?);
+    }
+    applied?;
     if n_rejected > 0 {
         bail!("failed to apply {n_rejected} of {n_objects} objects");
     }
     only_error.map_or(Ok(()), Err)
+}
+
+/// The command line that takes an apply back on the same cluster.
+fn undo_command(written: &Revisions, kubeconfig: &KubeconfigArgs) -> Result<String> {
+    let flags = kubeconfig.to_args();
+    let flags = shlex::try_join(flags.iter().map(String::as_str))?;
+    Ok(format!("kontiki undo --apply {written} {flags}").trim_end().to_owned())
 }
 
 /// Reads the manifests of `plan` or `apply`, and warns about input and flags that have no effect.

@@ -43,6 +43,7 @@ fn describe(layout: &Layout) -> Value {
     let details = match kontiki_config::load::<Settings>(&layout.settings()) {
         Err(error) => json!({"state": "Unknown", "error": format!("{error:#}")}),
         Ok(settings) => {
+            let (http_port, https_port) = kontiki_local::configs::ingress_ports(layout, &settings);
             let mut running = Process::all(layout);
             running.retain(|it| it.pid().is_some());
             json!({
@@ -53,8 +54,8 @@ fn describe(layout: &Layout) -> Value {
                 "nodesRunning": running.iter().filter(|it| it.is_node()).count(),
                 "nodesRunIn": if settings.containers.is_some() { "containers" } else { "processes" },
                 "server": format!("https://{}", loopback(settings.port)),
-                "ingressHttpPort": settings.ingress_ports.0,
-                "ingressHttpsPort": settings.ingress_ports.1,
+                "ingressHttpPort": http_port,
+                "ingressHttpsPort": https_port,
             })
         }
     };

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;
+use kontiki_apimachinery::pod::restart::CONTAINERS_STOPPED;
 use serde::Deserialize;
 
 use crate::framework::pods::header_node_name;
@@ -17,6 +18,7 @@ pub struct EndpointPod {
 
 struct Summary {
     is_ready: bool,
+    is_stopped: bool,
     ips: Box<[String]>,
     hostname: Option<String>,
     subdomain: Option<String>,
@@ -65,6 +67,7 @@ struct StatusParts {
 
 #[derive(Deserialize)]
 struct ConditionParts {
+    reason: Option<String>,
     status: Option<String>,
     #[serde(rename = "type")]
     type_: Option<String>,
@@ -85,6 +88,8 @@ impl From<Parts> for Summary {
         let init = spec.init_containers.into_iter().flatten();
         let sidecars = init.filter(|it| it.restart_policy.as_deref() == Some("Always"));
         Self {
+            is_stopped: ready.as_ref().and_then(|it| it.reason.as_deref())
+                == Some(CONTAINERS_STOPPED),
             is_ready: ready.is_some_and(|it| it.status.as_deref() == Some("True")),
             ips: listed.chain(status.pod_ip).filter(|ip| !ip.is_empty()).collect(),
             hostname: spec.hostname,
@@ -113,6 +118,11 @@ impl EndpointPod {
 
     pub fn is_ready(&self) -> bool {
         self.summary.is_ready
+    }
+
+    /// Whether the pod belongs to a Compose service that is stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.summary.is_stopped
     }
 
     pub fn has_ip(&self) -> bool {
@@ -194,6 +204,15 @@ mod tests {
         let numbers = ["http", "setup", "proxy"].map(|name| pod.port(name, "TCP"));
         assert_eq!(numbers, [Some(80), None, Some(82)]);
         assert_eq!(pod.port("http", "UDP"), None);
+    }
+
+    #[test]
+    fn stopped_pod_differs_from_an_unready_one() {
+        for (reason, expected) in [(CONTAINERS_STOPPED, true), ("ContainersNotReady", false)] {
+            let ready = json!({"type": "Ready", "status": "False", "reason": reason});
+            let pod = decode(&json!({"status": {"conditions": [ready]}})).unwrap();
+            assert_eq!(pod.is_stopped(), expected);
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 mod html;
 mod links;
+mod port_check;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use http::{Method, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
+use kontiki_apimachinery::port_check::PARAMETER as PORT_CHECK;
 use kontiki_apiserver::{Context, NodeRequest, ProxyRoute, ProxyTarget, Target};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::TaskKind;
@@ -55,7 +57,10 @@ pub async fn serve(
     }
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if links.rest().is_empty() && is_read {
-        return Ok(redirect_with_slash(request.uri()));
+        return match parsed.query.get(PORT_CHECK) {
+            Some(mode) => port_check::serve(state, &context, target, &backend, mode).await,
+            None => Ok(redirect_with_slash(request.uri())),
+        };
     }
     let outgoing = upstream_request(request, &links)?;
     let response = send(state, &context, &backend, outgoing).await?;

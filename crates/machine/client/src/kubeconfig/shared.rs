@@ -1,4 +1,4 @@
-//! Maintains `~/.kube/config`, which kubectl uses by default: `up` adds its cluster to the existing
+//! Maintains a kubeconfig such as `~/.kube/config`: `up` adds its cluster to the existing
 //! ones, and `down --purge` removes it.
 //!
 //! This only applies to the default cluster and to named ones. An entry with the same name for
@@ -47,8 +47,7 @@ pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
     }
     ensure!(all.is_object(), "{} is not a kubeconfig", file.display());
     let before = all.clone();
-    let existing_server = server(&all, context);
-    if existing_server.is_some_and(|server| !server.starts_with(LOCAL)) {
+    if is_remote(&all, context) {
         return Ok(false);
     }
     let user = keys[2].1.clone();
@@ -115,6 +114,23 @@ pub fn contains(file: &Path, own: &Path, context: &str) -> Result<bool> {
     let (own, all) = (read(own)?, read(file)?);
     let is_same = server(&own, CONTEXT).is_some_and(|own| server(&all, context) == Some(own));
     Ok(is_same && !entry_of(&all, "contexts", context).is_null())
+}
+
+/// Whether `file` has a cluster of this name that is not a local one.
+pub fn is_taken(file: &Path, context: &str) -> Result<bool> {
+    Ok(is_remote(&read(file)?, context))
+}
+
+pub fn has_cluster(file: &Path, name: &str) -> Result<bool> {
+    Ok(server(&read(file)?, name).is_some())
+}
+
+pub fn current_context(file: &Path) -> Result<Option<String>> {
+    Ok(read(file)?[CURRENT].as_str().filter(|name| !name.is_empty()).map(String::from))
+}
+
+fn is_remote(config: &Value, cluster: &str) -> bool {
+    server(config, cluster).is_some_and(|server| !server.starts_with(LOCAL))
 }
 
 fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {

@@ -2,6 +2,8 @@
 
 pub mod dns;
 
+use std::net::IpAddr;
+
 use k8s_openapi::api::core::v1::Pod;
 
 use super::compose;
@@ -53,7 +55,13 @@ fn full_name(pod: &Pod, domain: &str) -> Option<String> {
 }
 
 /// The pod's `/etc/hosts`. On the host network, it is based on the machine's.
-pub fn hosts(pod: &Pod, addresses: &PodAddresses, domain: &str, host_file: &str) -> String {
+pub fn hosts(
+    pod: &Pod,
+    addresses: &PodAddresses,
+    host_gateway: IpAddr,
+    domain: &str,
+    host_file: &str,
+) -> String {
     let mut text = if pod.on_host_network() {
         let host_file = host_file.trim_start_matches('\u{feff}');
         format!("# Kubernetes-managed hosts file (host network).\n{host_file}")
@@ -68,7 +76,7 @@ pub fn hosts(pod: &Pod, addresses: &PodAddresses, domain: &str, host_file: &str)
             addresses.pod_ips().map(|ip| format!("{ip}\t{names}\n")).collect::<String>()
         )
     };
-    text.push_str(&compose::hosts(pod, addresses));
+    text.push_str(&compose::hosts(pod, addresses, host_gateway));
     let aliases = pod.spec().host_aliases.as_deref().unwrap_or_default();
     if !aliases.is_empty() {
         text.push_str("\n# Entries added by HostAliases.\n");
@@ -116,7 +124,7 @@ mod tests {
             host_ip: [192, 0, 2, 1].into(),
             host_ipv6: None,
         };
-        let text = hosts(&pod, &addresses, "cluster.local", "");
+        let text = hosts(&pod, &addresses, addresses.host_ip.into(), "cluster.local", "");
         assert!(text.contains("10.1.1.1\tweb-0.db.shop.svc.cluster.local\tweb-0\n"), "{text}");
         assert!(text.contains("1.2.3.4\ta\tb\n"), "{text}");
     }

@@ -98,6 +98,7 @@ impl HttpApi {
             "evictionHard": {
                 "memory.available": threshold(self.node.thresholds.memory),
                 "nodefs.available": threshold(self.node.thresholds.disk),
+                "nodefs.inodesFree": threshold(self.node.thresholds.inodes),
             },
         });
         let cluster = self.network.settings();

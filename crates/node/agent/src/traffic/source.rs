@@ -129,6 +129,7 @@ mod tests {
             service_ip: [10, 96, 0, 10].into(),
             domain: "cluster.local".into(),
             networks: Vec::new(),
+            hosts: Default::default(),
         });
         let all = state.take_update(false);
         let services = [(Kind::Service, "db"), (Kind::Service, "web")];

@@ -64,6 +64,9 @@ pub fn host_path_of(
     if let Some(handle) = local_path::handle(node, &volume) {
         return Ok(local_path::path(node, handle));
     }
+    if let Some(path) = local_path::path_on_sibling(node, &volume) {
+        return Ok(path);
+    }
     let spec = volume.spec.unwrap_or_default();
     match (spec.host_path, spec.local) {
         (Some(host), _) => Ok(node_container::host_path(&host.path)),
@@ -74,6 +77,7 @@ pub fn host_path_of(
 
 pub fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> Result<(), Error> {
     let volume = volume(&volumes.cache, pod, claim)?;
+    local_path::check_not_moving(&volume)?;
     if let Some(handle) = local_path::handle(&volumes.node, &volume) {
         return local_path::ensure(volumes, pod, claim, &volume, handle);
     }

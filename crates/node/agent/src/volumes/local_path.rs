@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kontiki_apimachinery::meta::annotation;
-use kontiki_apimachinery::volumes::{DirectoryState, local_source};
+use kontiki_apimachinery::volumes::{DirectoryState, is_shared_on_machine, local_source};
 use kontiki_volume_backup::api::MOVING_TO;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -33,6 +33,14 @@ pub fn handle<'a>(node: &NodeInfo, volume: &'a PersistentVolume) -> Option<&'a s
     (owner == node.name && is_plain(handle)).then_some(handle)
 }
 
+/// The directory of a shared volume that another node of this machine owns.
+pub fn path_on_sibling(node: &NodeInfo, volume: &PersistentVolume) -> Option<PathBuf> {
+    let (owner, handle) = local_source(volume)?;
+    let is_sibling = owner != node.name && is_plain(owner) && node.data_dir.ends_with(&node.name);
+    (is_sibling && is_plain(handle) && is_shared_on_machine(volume))
+        .then(|| node.data_dir.with_file_name(owner).join(VOLUMES).join(handle))
+}
+
 /// Whether a handle can be a directory's name. Names that begin with a dot are reserved for the
 /// agent.
 pub(super) fn is_plain(handle: &str) -> bool {
@@ -47,6 +55,14 @@ fn last_claim_path(node: &NodeInfo, handle: &str) -> PathBuf {
     node.data_dir.join(LAST_CLAIMS).join(handle)
 }
 
+/// Fails during `kontiki volume move`, which would lose what a pod writes meanwhile.
+pub(super) fn check_not_moving(volume: &PersistentVolume) -> Result<(), Error> {
+    if local_source(volume).is_some() && annotation(&volume.metadata, MOVING_TO).is_some() {
+        return Err(Error::Moving(volume.metadata.name.clone().unwrap_or_default()));
+    }
+    Ok(())
+}
+
 /// Prepares a volume's directory for a pod. A directory that is known to have existed is not
 /// created again, because a database would take the empty one for a new installation.
 pub(super) fn ensure(
@@ -58,9 +74,6 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let (node, path) = (&volumes.node, path(&volumes.node, handle));
     let name = volume.metadata.name.clone().unwrap_or_default();
-    if annotation(&volume.metadata, MOVING_TO).is_some() {
-        return Err(Error::Moving(name));
-    }
     if !path.try_exists().map_err(with_path(&path))? {
         let state = DirectoryState::of(volume);
         if state == DirectoryState::Created {
@@ -193,6 +206,37 @@ mod tests {
         let pod = serde_json::from_value(pod).unwrap();
         let volume = serde_json::from_value(volume).unwrap();
         ensure(volumes, &pod, "db-data", &volume, "data")
+    }
+
+    #[tokio::test]
+    async fn only_shared_volumes_are_found_on_the_nodes_beside_this_one() {
+        let dir = TempDir::new();
+        let find = |data_dir: &str, owner: &str, label: &str| {
+            let source = json!({"driver": LOCAL_PATH, "volumeHandle": "data",
+                "volumeAttributes": {"node": owner}});
+            let terms = json!([{"matchExpressions": [{"key": label, "operator": "Exists"}]}]);
+            let volume = json!({"spec": {"csi": source,
+                "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
+            let agent = agent_in(Some(dir.join(data_dir)));
+            path_on_sibling(&agent.node, &serde_json::from_value(volume).unwrap())
+        };
+        let machine = kontiki_apimachinery::volumes::MACHINE_LABEL;
+        assert_eq!(find("n1", "n2", machine), Some(dir.join("n2/local-volumes/data")));
+        assert_eq!(find("n1", "n2", "kubernetes.io/hostname"), None);
+        assert_eq!(find("n1", "..", machine), None);
+        assert_eq!(find("agent", "n2", machine), None);
+    }
+
+    #[test]
+    fn volume_of_any_node_is_refused_while_it_moves() {
+        let check = |annotations: Value| {
+            let source = json!({"driver": LOCAL_PATH, "volumeHandle": "data",
+                "volumeAttributes": {"node": "sibling"}});
+            let volume = json!({"metadata": {"annotations": annotations}, "spec": {"csi": source}});
+            check_not_moving(&serde_json::from_value(volume).unwrap())
+        };
+        check(json!({})).unwrap();
+        assert!(matches!(check(json!({MOVING_TO: "n2"})), Err(Error::Moving(_))));
     }
 
     #[tokio::test]

@@ -236,7 +236,9 @@ impl VolumeManager {
         };
         let found = claims::volume(&self.cache, pod, &claim).ok()?;
         let (name, spec) = (found.metadata.name.as_deref()?, found.spec.as_ref()?);
-        if local_path::handle(&self.node, &found).is_some() {
+        if local_path::handle(&self.node, &found).is_some()
+            || local_path::path_on_sibling(&self.node, &found).is_some()
+        {
             return Some((Kind::Persistent, path(VOLUMES, CSI, name).join("mount")));
         }
         let is_block = spec.volume_mode.as_deref() == Some("Block");

@@ -7,7 +7,6 @@ use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::{ResizeContainerTTYOptions, ResizeExecOptions};
 use futures::{FutureExt as _, TryStreamExt as _};
 use kontiki_base::task::{TaskKind, spawn};
-use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::{CALL_TIMEOUT, Docker, STREAM_TIMEOUT, convert, hijack};
@@ -143,7 +142,12 @@ impl Docker {
         exec_result(&found, String::from_utf8_lossy(&buffer).into_owned())
     }
 
-    pub(super) async fn exec_session_inner(&self, id: &str, spec: &ExecSpec) -> Result<Session> {
+    pub(super) async fn exec_session_inner(
+        &self,
+        id: &str,
+        user: Option<&str>,
+        spec: &ExecSpec,
+    ) -> Result<Session> {
         let config = ExecConfig {
             attach_stdin: Some(spec.stdin),
             attach_stdout: Some(spec.stdout),
@@ -151,13 +155,12 @@ impl Docker {
             tty: Some(spec.tty),
             detach_keys: Some(DETACH_KEYS.into()),
             cmd: Some(spec.argv.clone()),
+            user: user.map(str::to_owned),
             ..ExecConfig::default()
         };
         let client = self.client(CALL_TIMEOUT).await?;
         let exec = client.create_exec(id, config).await?.id;
-        let body = json!({"Detach": false, "Tty": spec.tty}).to_string();
-        let path = format!("/exec/{exec}/start");
-        let streams = hijack::open(&self.socket, &path, body, spec.tty).await?;
+        let streams = self.start_exec(&exec, spec.tty).await?;
         let exit_code = wait_for_exit(client.clone(), exec.clone()).boxed();
         let resize: Resize = Box::new(move |Size { width, height }| {
             let (client, exec) = (client.clone(), exec.clone());

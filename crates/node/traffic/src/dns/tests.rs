@@ -43,6 +43,9 @@ pub(super) fn config() -> DnsConfig {
         service_ip: Ipv4Addr::new(10, 96, 0, 10),
         domain: "cluster.local".into(),
         networks: networks.iter().map(|text| text.parse().unwrap()).collect(),
+        hosts: ["host.kontiki.internal", "nas.example.test"]
+            .map(|name| (name.to_owned(), IpAddr::from([192, 0, 2, 99])))
+            .into(),
     }
 }
 
@@ -307,6 +310,26 @@ async fn compose_names_resolve_on_shared_networks_only() {
 }
 
 #[tokio::test]
+async fn compose_services_resolve_short_names_without_the_search_list() {
+    let on = |network: &str, name: &str, ip: &str| Service {
+        networks: Some(Box::new(Networks {
+            names: [(network.into(), [name.into(), format!("{name}.example")].into())].into(),
+            ..Networks::default()
+        })),
+        ..Service::for_test(name, HEADLESS, &[ip], 80)
+    };
+    let server = server(vec![
+        on("front", "proxy", &HOME.to_string()),
+        on("front", "api", "10.244.1.2"),
+        on("back", "db", "10.244.1.3"),
+    ]);
+    for (name, is_known) in [("API", true), ("db", false), ("api.example", false)] {
+        let answer = answer_text(&ask(&server, name, TYPE::A).await);
+        assert_eq!(answer.starts_with("10.244."), is_known, "{name}: {answer}");
+    }
+}
+
+#[tokio::test]
 async fn srv_answer_names_the_addresses_of_its_targets() {
     let server = server(vec![service("db", HEADLESS, 1)]);
     let answer = ask(&server, "_http._tcp.db.shop.svc.cluster.local", TYPE::SRV).await;
@@ -329,6 +352,8 @@ async fn host_entries_have_addresses_and_reverse_names() {
         ("Nas.example.test", TYPE::A, "192.0.2.7"),
         ("nas.example.test", TYPE::AAAA, "2001:db8::7"),
         ("nas.example.test", TYPE::MX, "NoError"),
+        ("host.kontiki.internal", TYPE::A, "192.0.2.99"),
+        ("host.kontiki.internal", TYPE::AAAA, "NoError"),
         ("www.nas.example.test", TYPE::A, "ServerFailure"),
         ("7.2.0.192.in-addr.arpa", TYPE::PTR, "nas.example.test"),
         (&ipv6, TYPE::PTR, "nas.example.test"),
