@@ -238,8 +238,11 @@ fn ingress_condition(report: &Report, node: IngressPorts) -> IngressCondition {
         return down("PortTaken", &taken.join("; "));
     }
     let numbers: BTreeSet<u16> = open().map(|key| key.address.port()).collect();
+    // The dashboard builds its links to Ingresses from this part of the message.
+    let moved = ((node.http, node.https) != (80, 443))
+        .then(|| format!("Ingresses use port {} for HTTP and {} for HTTPS", node.http, node.https));
     let parts: Vec<String> =
-        [describe_open(&numbers)].into_iter().chain(port_failures(ports)).collect();
+        [describe_open(&numbers)].into_iter().chain(port_failures(ports)).chain(moved).collect();
     IngressCondition { is_true: true, reason: "Listening", message: parts.join("; ") }
 }
 

@@ -55,6 +55,10 @@ pub struct LocalDashboard {
 
 struct State {
     address: SocketAddr,
+    /// The kubeconfig's context, by which the page names the cluster.
+    context: String,
+    /// The URL of the API server when the command started.
+    server: String,
     namespace: String,
     login: Login,
     upstream: Upstream,
@@ -86,10 +90,12 @@ impl LocalDashboard {
     /// Only processes of the users in `allowed_uids` can log in.
     pub async fn bind(
         config: ClientConfig,
+        context: String,
         namespace: String,
         port: u16,
         allowed_uids: Vec<u32>,
     ) -> Result<Self> {
+        let server = config.server.clone();
         let upstream = Upstream::new(config)?;
         let viewer =
             Viewer::identify(&upstream).await.map_err(|status| anyhow::anyhow!(status.message))?;
@@ -98,6 +104,8 @@ impl LocalDashboard {
             .with_context(|| format!("cannot listen on port {port}; choose another with --port"))?;
         let state = Arc::new(State {
             address: listener.local_addr()?,
+            context,
+            server,
             namespace,
             login: Login::new(allowed_uids),
             upstream,
@@ -216,7 +224,12 @@ impl State {
                 let message = "the cluster no longer accepts the kubeconfig's credentials; renew them, and run `kontiki dashboard` again";
                 Err(Status::new(Reason::ServiceUnavailable, message))
             }
-            viewer => Ok(session::describe("link", Some(&viewer?), &self.namespace)),
+            viewer => {
+                let mut answer = session::describe("link", Some(&viewer?), &self.namespace);
+                answer["cluster"] = json!(self.context);
+                answer["server"] = json!(self.server);
+                Ok(answer)
+            }
         }
     }
 }

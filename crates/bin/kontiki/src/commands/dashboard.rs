@@ -34,8 +34,8 @@ pub async fn run(args: Args) -> Result<()> {
         None => args.kubeconfig.namespace()?,
     };
     let server = config.server.clone();
-    let dashboard =
-        LocalDashboard::bind(config, namespace, args.port.unwrap_or(0), allowed_uids()).await?;
+    let (context, port) = (args.kubeconfig.context_name()?, args.port.unwrap_or(0));
+    let dashboard = LocalDashboard::bind(config, context, namespace, port, allowed_uids()).await?;
     let shutdown = shutdown_signal()?;
     eprintln!("Serving the dashboard of {server} as {}; press Ctrl-C to stop.", dashboard.user());
     let announcing = announce(dashboard.links(), !args.no_browser);
