@@ -2,6 +2,7 @@
 
 import { clusterName, session, startSession } from './client/session.js';
 import { render } from './lib/dom.js';
+import { loadAll } from './lib/lazy.js';
 import { sweep } from './lib/pool.js';
 import { startDrawing } from './lib/redraw.js';
 import { readRoute, route } from './lib/router.js';
@@ -13,8 +14,12 @@ import { empty, loading } from './ui/parts.js';
 import { focusTitle, shell } from './ui/shell.js';
 import { onShortcut } from './ui/shortcuts.js';
 import { applyTheme } from './ui/theme.js';
-import { isDraining } from './views/drain.js';
-import { hasUnsavedEdits } from './views/yaml.js';
+
+/**
+ * When the remaining views are loaded: after the first has its data, and before an upgrade or a failed
+ * replica is likely to change what the server has.
+ */
+const PRELOAD_AFTER_MS = 5000;
 
 /**
  * The path that was drawn last.
@@ -39,6 +44,7 @@ function draw() {
   const title = page ? `${page.title} · ${clusterName()} · Kontiki` : 'Kontiki';
   if (document.title !== title) document.title = title;
 
+  if (page?.isLoading) return;
   const path = route.path.join('/');
   if (drawnPath !== undefined && drawnPath !== path) {
     scrollTo(0, 0);
@@ -53,8 +59,8 @@ addEventListener('hashchange', () => {
   readRoute();
 });
 addEventListener('keydown', (event) => session.user && onShortcut(event));
-addEventListener('beforeunload', (event) => (isDraining() || hasUnsavedEdits()) && event.preventDefault());
 applyTheme();
 startSession();
 readRoute();
 startDrawing(draw);
+setTimeout(loadAll, PRELOAD_AFTER_MS);

@@ -1,6 +1,7 @@
 // The sections of the page, in the order of the navigation.
 
 import { may, mayApply } from './client/rights.js';
+import { lazy } from './lib/lazy.js';
 import { EVENTS } from './model/events.js';
 import { HTTP_ROUTES, INGRESSES, SERVICES } from './model/network.js';
 import { NODES } from './model/nodes.js';
@@ -8,25 +9,13 @@ import { PODS } from './model/pods.js';
 import { defaultNamespace, scope } from './model/scope.js';
 import { WORKLOADS } from './model/workloads.js';
 import { mayReadLogs } from './ui/links.js';
-import { applicationPage } from './views/application.js';
+import { failure, loading } from './ui/parts.js';
 import { applicationsPage } from './views/applications.js';
-import { applyPage } from './views/apply.js';
-import { eventsPage } from './views/events.js';
-import { historyPage } from './views/history.js';
-import { kindsPage } from './views/kinds.js';
-import { logsPage } from './views/logs.js';
-import { nodePage } from './views/node.js';
 import { nodesPage } from './views/nodes.js';
-import { objectPage } from './views/object.js';
-import { objectsPage } from './views/objects.js';
 import { overviewPage } from './views/overview.js';
-import { podPage } from './views/pod.js';
 import { podsPage } from './views/pods.js';
-import { routesPage } from './views/routes.js';
-import { searchPage } from './views/search.js';
-import { servicesPage } from './views/services.js';
-import { terminalPage } from './views/terminal.js';
-import { yamlPage } from './views/yaml.js';
+
+/** @import {Page} from './ui/shell.js' */
 
 /**
  * @typedef {object} Section
@@ -36,8 +25,24 @@ import { yamlPage } from './views/yaml.js';
  * @property {import('./ui/icons.js').IconName} icon
  * @property {string} shortcut The key that opens it after `g`.
  * @property {() => boolean | undefined} isVisible Whether the viewer's rights give it any content.
- * @property {(...names: string[]) => import('./ui/shell.js').Page} page Gets the rest of the path.
+ * @property {(...names: string[]) => Page} page Gets the rest of the path.
  */
+
+const applicationPage = lazyPage(async () => (await import('./views/application.js')).applicationPage);
+const applyPage = lazyPage(async () => (await import('./views/apply.js')).applyPage);
+const eventsPage = lazyPage(async () => (await import('./views/events.js')).eventsPage);
+const historyPage = lazyPage(async () => (await import('./views/history.js')).historyPage);
+const kindsPage = lazyPage(async () => (await import('./views/kinds.js')).kindsPage);
+const logsPage = lazyPage(async () => (await import('./views/logs.js')).logsPage);
+const nodePage = lazyPage(async () => (await import('./views/node.js')).nodePage);
+const objectPage = lazyPage(async () => (await import('./views/object.js')).objectPage);
+const objectsPage = lazyPage(async () => (await import('./views/objects.js')).objectsPage);
+const podPage = lazyPage(async () => (await import('./views/pod.js')).podPage);
+const routesPage = lazyPage(async () => (await import('./views/routes.js')).routesPage);
+const searchPage = lazyPage(async () => (await import('./views/search.js')).searchPage);
+const servicesPage = lazyPage(async () => (await import('./views/services.js')).servicesPage);
+const terminalPage = lazyPage(async () => (await import('./views/terminal.js')).terminalPage);
+const yamlPage = lazyPage(async () => (await import('./views/yaml.js')).yamlPage);
 
 /** @type {Section[]} */
 export const SECTIONS = [
@@ -146,6 +151,21 @@ export const SECTIONS = [
     page: applyPage,
   },
 ];
+
+/**
+ * A view whose modules are not loaded with the page.
+ * @template {unknown[]} A
+ * @param {() => Promise<(...args: A) => Page>} load
+ * @returns {(...args: A) => Page}
+ */
+function lazyPage(load) {
+  const get = lazy(load);
+  return (...args) => {
+    const { value, hasFailed } = get();
+    if (hasFailed) return { title: 'Not available', body: failure('Failed to load this view. Reload the page.') };
+    return value ? value(...args) : { title: 'Loading', isLoading: true, body: loading() };
+  };
+}
 
 /**
  * The section of a core kind, which is listed with the server's columns.

@@ -26,6 +26,7 @@ import { otherTheme, switchTheme } from './theme.js';
  * @property {Child} [subtitle]
  * @property {Child} [actions]
  * @property {boolean} [isScoped] Whether the selected namespace applies.
+ * @property {boolean} [isLoading] Whether this only stands in for the view.
  * @property {Child} body
  */
 

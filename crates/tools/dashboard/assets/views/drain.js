@@ -31,9 +31,9 @@ const STATES = {
  */
 const drains = new Map();
 
-export function isDraining() {
-  return [...drains.values()].some(({ state }) => state === 'running');
-}
+addEventListener('beforeunload', (event) => {
+  if ([...drains.values()].some(({ state }) => state === 'running')) event.preventDefault();
+});
 
 /** @param {import('../model/nodes.js').Node} node */
 export function drainButtons({ name, isCordoned }) {

@@ -31,9 +31,9 @@ const MAX_COLOURED_LINES = 3000;
  */
 const edits = new Map();
 
-export function hasUnsavedEdits() {
-  return [...edits.values()].some((edit) => edit.isChanged);
-}
+addEventListener('beforeunload', (event) => {
+  if ([...edits.values()].some((edit) => edit.isChanged)) event.preventDefault();
+});
 
 /**
  * @param {Kind} kind
