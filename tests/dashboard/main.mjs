@@ -10,6 +10,7 @@ import { join } from 'node:path';
 
 import * as access from './access.mjs';
 import * as changes from './changes.mjs';
+import * as explanations from './explanations.mjs';
 import * as failover from './failover.mjs';
 import * as graphs from './graphs.mjs';
 import * as keyboard from './keyboard.mjs';
@@ -23,7 +24,8 @@ import * as views from './views.mjs';
 import * as volumeBackups from './volume-backups.mjs';
 
 // The last one leaves the cluster with a replica less.
-const tests = [views, objects, changes, access, terminal, graphs, volumeBackups, markup, keyboard, phone, failover]
+const features = [views, objects, explanations, changes, access, terminal, graphs, volumeBackups];
+const tests = [...features, markup, keyboard, phone, failover]
   .flatMap(Object.entries)
   .filter(([name]) => name.match(process.argv[2] ?? ''));
 assert.notEqual(tests.length, 0, `no test matches ${process.argv[2]}`);

@@ -91,10 +91,11 @@ export function health() {
 
 /**
  * @param {Target} target
+ * @param {number} everyMs
  * @returns {Poll<Explanation>}
  */
-export function explain(target) {
-  return poll(`api/explain${queryString(target)}`, { everyMs: 5000, isOptional: true });
+export function explain(target, everyMs) {
+  return poll(`api/explain${queryString(target)}`, { everyMs, isOptional: true });
 }
 
 /**

@@ -26,6 +26,9 @@ export class Poll {
   /** @type {ApiError | undefined} */
   error;
   isOffline = false;
+  /** When the last answer arrived, in milliseconds since the epoch. */
+  receivedAt = 0;
+  isLoading = false;
   #running = new AbortController();
   #url;
   #options;
@@ -56,14 +59,17 @@ export class Poll {
     let failures = 0;
     while (!signal.aborted) {
       const start = performance.now();
+      this.isLoading = true;
       try {
         this.value = await (load ? load(signal) : request(this.#url, { body, accept, signal }));
         this.error = undefined;
+        this.receivedAt = Date.now();
       } catch (error) {
         if (signal.aborted) return;
         this.error = ApiError.from(error);
         if (!this.error.isTransient) this.value = undefined;
       }
+      this.isLoading = false;
       this.isOffline = !isOptional && Boolean(this.error?.isTransient);
       failures = this.isOffline ? failures + 1 : 0;
       redraw();

@@ -12,7 +12,7 @@ import { eventCard, podTable } from '../ui/lists.js';
 import { age, badge, card, facts, missing, note } from '../ui/parts.js';
 import { rolloutBar } from '../ui/rollout.js';
 import { deleteButton, workloadButtons } from './actions.js';
-import { explanationCard } from './explanation.js';
+import { diagnosisCard, explanationCard } from './explanation.js';
 import { usageGraphs } from './graphs.js';
 import { referenceLinks } from './references.js';
 import { exposureOf } from './services.js';
@@ -32,6 +32,7 @@ export function applicationPage(namespace, plural, name) {
   const { problem } = app;
   const stuck = problem && app.pods.find((pod) => isUnwell(pod) && !pod.isFinished);
   const pods = [...app.pods].sort((a, b) => Number(isUnwell(b)) - Number(isUnwell(a)));
+  const target = { kind: kindId(app), namespace, name };
   const exposure = exposureOf(app);
   return {
     title: name,
@@ -58,11 +59,7 @@ export function applicationPage(namespace, plural, name) {
           ['Created', age(app.created, ' ago')],
         ]),
       ),
-      stuck &&
-        explanationCard(
-          { kind: app.schedule ? 'pods' : kindId(app), namespace, name: app.schedule ? stuck.name : name },
-          app,
-        ),
+      app.schedule ? diagnosisCard(target) : stuck && explanationCard(target, app),
       exposure.card,
       usageGraphs({ group: app.group, version: 'v1', plural }, app, { podLabels: app.podLabels }),
       pods.length > 0 &&

@@ -3,15 +3,17 @@
 import { explain } from '../client/endpoints.js';
 import { h } from '../lib/dom.js';
 import { count } from '../lib/format.js';
+import { button } from '../ui/controls.js';
 import { nodeLink } from '../ui/links.js';
-import { badge, card, loading, note } from '../ui/parts.js';
+import { age, badge, card, loading, note } from '../ui/parts.js';
 import { table } from '../ui/table.js';
 
-/** @import {Cause, Step, Target, Trace, Verdict} from '../client/endpoints.js' */
+/** @import {Cause, Explanation, Step, Target, Trace, Verdict} from '../client/endpoints.js' */
 
 const MAX_NODES = 50;
-/** The kinds whose explanation follows a request to the pods. */
-const TRACED_KINDS = /^(service|ingress|httproute|grpcroute)/i;
+const REFRESH_MS = 5000;
+/** Each trace connects to pods, which may log that. */
+const TRACE_REFRESH_MS = 60_000;
 /** @type {Record<Step['outcome'], import('../model/pods.js').State>} */
 const OUTCOMES = {
   passed: { status: 'OK', tone: 'ok' },
@@ -20,32 +22,62 @@ const OUTCOMES = {
 };
 
 /**
- * @param {Target} target Any object that `kontiki explain` accepts.
+ * Why a pod or a workload does not run.
+ * @param {Target} target
  * @param {import('../model/pods.js').State} state Shown until the server has answered.
  */
 export function explanationCard(target, { tone, problem }) {
-  const { value, error } = explain(target);
-  const causes = value?.causes ?? [];
-  const fallback = causes.length === 0 && (problem?.text ?? value?.summary);
-  const nodes = value && !value.nodeName ? value.nodes : [];
-  const notes = value && !value.nodeName ? value.notes : [];
-  const traces = value?.traces ?? [];
-  // The caller may take an object for healthy, and only the explanation finds that it is not.
+  const answer = explain(target, REFRESH_MS);
+  const text = !answer.value?.causes.length && (problem?.text ?? answer.value?.summary);
   const causeTone = tone === 'ok' || tone === 'idle' ? 'bad' : tone;
-  return card(
-    TRACED_KINDS.test(target.kind) ? 'The way of a request' : 'Why it does not run',
-    null,
-    h(
-      'div.padded.stack',
-      causes.map((cause) => note(causeTone, causeContent(cause))),
-      fallback && note(tone, fallback),
-      notes.map((text) => h('p.muted', text)),
-      error && h('p.muted', `No further explanation is available: ${error.message}`),
-    ),
+  return card('Why it does not run', null, findings(answer, causeTone, text && note(tone, text)));
+}
+
+/**
+ * What a CronJob or an autoscaler does next, and what stops it.
+ * @param {Target} target
+ */
+export function diagnosisCard(target) {
+  const answer = explain(target, REFRESH_MS);
+  const state = answer.value?.workload.map((line) => h('p', line.trim()));
+  return card('Diagnosis', null, findings(answer, 'warn', state && h('div', state)));
+}
+
+/**
+ * The steps of a request from an Ingress, a route or a Service to its pods.
+ * @param {Target} target
+ */
+export function requestPathCard(target) {
+  const answer = explain(target, TRACE_REFRESH_MS);
+  const { value, receivedAt, isLoading } = answer;
+  const aside = h(
+    'div.row',
+    h('span.muted', age(receivedAt, ' ago')),
+    button('Try again', () => answer.refresh(), { isDisabled: isLoading }),
+  );
+  const state = value?.traces.length === 0 && value.causes.length === 0 && h('p', value.workload[0]);
+  return card('Request path', aside, findings(answer, 'bad', state));
+}
+
+/**
+ * @param {import('../client/poll.js').Poll<Explanation>} answer
+ * @param {import('../model/objects.js').Tone} tone That of the causes.
+ * @param {import('../lib/dom.js').Child} state Shown below the causes.
+ */
+function findings({ value, error }, tone, state) {
+  const { causes = [], traces = [], nodes = [], notes = [], nodeName = null } = value ?? {};
+  const texts = [
+    ...causes.map((cause) => note(tone, causeContent(cause))),
+    state,
+    ...(nodeName ? [] : notes).map((text) => h('p.muted', text)),
+    error && h('p.muted', `No further explanation is available: ${error.message}`),
+  ];
+  return [
+    texts.some(Boolean) && h('div.padded.stack', texts),
     !value && !error && loading(),
     traces.map(traceTable),
-    nodes.length > 0 && verdictTable(nodes),
-  );
+    !nodeName && nodes.length > 0 && verdictTable(nodes),
+  ];
 }
 
 /** @param {Cause} cause */

@@ -15,6 +15,7 @@ import { age, card, facts, note } from '../ui/parts.js';
 import { table } from '../ui/table.js';
 import { deleteButton, scaleButton } from './actions.js';
 import { configMapDetails, secretCard } from './data.js';
+import { diagnosisCard } from './explanation.js';
 import { locate, sectionOf, unread } from './locate.js';
 import { cellContent, columnTitle, isCommon, rowAge } from './objects.js';
 import { isUsedByPods, userLinks } from './references.js';
@@ -32,6 +33,7 @@ import { yamlCard } from './yaml.js';
  */
 
 const REFRESH_MS = 3000;
+const DIAGNOSED_KINDS = new Set(['cronjobs.batch', 'horizontalpodautoscalers.autoscaling']);
 
 /** @type {Record<string, Details>} */
 const DETAILS = {
@@ -53,7 +55,9 @@ export function objectPage(id, names) {
   const [target, section, isSecret] = [{ namespace, name }, sectionOf(kind), id === 'secrets'];
   const page = { title: name, section, subtitle: namespace ? `${kind.kind} in ${namespace}` : kind.kind };
   const { row, columns, error } = objectRow(kind, target);
-  const whole = isSecret ? { value: { metadata: {} }, error: undefined } : poll(objectPath(kind, target), { everyMs: REFRESH_MS });
+  const whole = isSecret
+    ? { value: { metadata: {} }, error: undefined }
+    : poll(objectPath(kind, target), { everyMs: REFRESH_MS });
   /** @type {Json | undefined} */
   const object = whole.value;
   if (!row || !object) return { ...page, body: unread(kind, error ?? whole.error) };
@@ -100,6 +104,7 @@ export function objectPage(id, names) {
           ['Labels', labels.length > 0 && h('div.tags', labels)],
         ]),
       ),
+      DIAGNOSED_KINDS.has(id) && diagnosisCard({ kind: id, ...target }),
       conditionCard(object.status?.conditions),
       details ? details.cards : yamlCard(kind, target),
       eventCard(eventsOf(kind.kind, target)),

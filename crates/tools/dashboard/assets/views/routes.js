@@ -4,6 +4,7 @@ import { h } from '../lib/dom.js';
 import { count } from '../lib/format.js';
 import { search } from '../lib/lists.js';
 import { param } from '../lib/router.js';
+import { kindId } from '../model/kinds.js';
 import { GATEWAYS, INGRESSES, readGatewayRoute, routes, SERVICES } from '../model/network.js';
 import { scope } from '../model/scope.js';
 import { clusterAccess, ruleUrls } from '../model/urls.js';
@@ -13,6 +14,7 @@ import { externalLink, objectHref, openButton, resourceLink } from '../ui/links.
 import { problemLine } from '../ui/lists.js';
 import { age, card, empty, note, unavailable } from '../ui/parts.js';
 import { pagedTable, table } from '../ui/table.js';
+import { requestPathCard } from './explanation.js';
 import { usageGraphs } from './graphs.js';
 
 /** @import {Backend, Route, Rule} from '../model/network.js' */
@@ -116,7 +118,10 @@ export function routeDetails(object, kind) {
         null,
         table(columns, route.rules, (rule) => String(route.rules.indexOf(rule))),
       ),
-      COUNTED_ROUTES.has(kind.kind) && usageGraphs(kind, route),
+      COUNTED_ROUTES.has(kind.kind) && [
+        requestPathCard({ kind: kindId(kind), namespace: route.namespace, name: route.name }),
+        usageGraphs(kind, route),
+      ],
     ],
   };
 }

@@ -15,6 +15,7 @@ import { applicationHref, externalLink, objectHref, openButton, resourceLink } f
 import { podTable } from '../ui/lists.js';
 import { age, badge, card, empty, unavailable } from '../ui/parts.js';
 import { pagedTable, table } from '../ui/table.js';
+import { requestPathCard } from './explanation.js';
 
 /** @import {Application} from '../model/applications.js' */
 /** @import {Service} from '../model/network.js' */
@@ -167,6 +168,7 @@ export function serviceDetails(object) {
       ],
     ],
     cards: [
+      requestPathCard({ kind: 'services', namespace, name }),
       urls.length === 0 &&
         selector.length > 0 &&
         Boolean(port) &&
