@@ -26,6 +26,7 @@ import { otherTheme, switchTheme } from './theme.js';
  * @property {Child} [subtitle]
  * @property {Child} [actions]
  * @property {boolean} [isScoped] Whether the selected namespace applies.
+ * @property {boolean} [isLoading] Whether this only stands in for the view.
  * @property {Child} body
  */
 
@@ -62,7 +63,8 @@ export function shell(page) {
 
 /** @param {string} current The path of the current section. */
 function sidebar(current) {
-  const onclick = () => (isMenuOpen = false);
+  // A listener that returned false would cancel the navigation.
+  const onclick = () => void (isMenuOpen = false);
   const groups = [...groupBy(visibleSections(), ({ group = '' }) => group)].map(([group, sections]) =>
     h(
       'div.group',

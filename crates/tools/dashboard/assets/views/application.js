@@ -12,9 +12,11 @@ import { eventCard, podTable } from '../ui/lists.js';
 import { age, badge, card, facts, missing, note } from '../ui/parts.js';
 import { rolloutBar } from '../ui/rollout.js';
 import { deleteButton, workloadButtons } from './actions.js';
-import { explanationCard } from './explanation.js';
+import { diagnosisCard, explanationCard } from './explanation.js';
+import { usageGraphs } from './graphs.js';
 import { referenceLinks } from './references.js';
 import { exposureOf } from './services.js';
+import { terminalButton } from './terminal.js';
 
 /**
  * @param {string} namespace
@@ -30,6 +32,7 @@ export function applicationPage(namespace, plural, name) {
   const { problem } = app;
   const stuck = problem && app.pods.find((pod) => isUnwell(pod) && !pod.isFinished);
   const pods = [...app.pods].sort((a, b) => Number(isUnwell(b)) - Number(isUnwell(a)));
+  const target = { kind: kindId(app), namespace, name };
   const exposure = exposureOf(app);
   return {
     title: name,
@@ -38,6 +41,7 @@ export function applicationPage(namespace, plural, name) {
     actions: [
       openButton(exposure.urls[0]),
       logsButton(namespace, app.id),
+      terminalButton(app.pods),
       workloadButtons(app),
       yamlButton(app, app),
       historyButton(app, app),
@@ -55,12 +59,9 @@ export function applicationPage(namespace, plural, name) {
           ['Created', age(app.created, ' ago')],
         ]),
       ),
-      stuck &&
-        explanationCard(
-          { kind: app.schedule ? 'pods' : kindId(app), namespace, name: app.schedule ? stuck.name : name },
-          app,
-        ),
+      app.schedule ? diagnosisCard(target) : stuck && explanationCard(target, app),
       exposure.card,
+      usageGraphs({ group: app.group, version: 'v1', plural }, app, { podLabels: app.podLabels }),
       pods.length > 0 &&
         card('Pods', h('span.muted', number(pods.length)), podTable(pods, { namespace: false, node: true })),
       eventCard(eventsOf(app.kind, app)),
