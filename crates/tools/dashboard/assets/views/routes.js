@@ -4,14 +4,18 @@ import { h } from '../lib/dom.js';
 import { count } from '../lib/format.js';
 import { search } from '../lib/lists.js';
 import { param } from '../lib/router.js';
+import { kindId } from '../model/kinds.js';
 import { GATEWAYS, INGRESSES, readGatewayRoute, routes, SERVICES } from '../model/network.js';
 import { scope } from '../model/scope.js';
 import { clusterAccess, ruleUrls } from '../model/urls.js';
+import { COUNTED_ROUTES } from '../model/usage-history.js';
 import { searchBox } from '../ui/controls.js';
 import { externalLink, objectHref, openButton, resourceLink } from '../ui/links.js';
 import { problemLine } from '../ui/lists.js';
 import { age, card, empty, note, unavailable } from '../ui/parts.js';
 import { pagedTable, table } from '../ui/table.js';
+import { requestPathCard } from './explanation.js';
+import { usageGraphs } from './graphs.js';
 
 /** @import {Backend, Route, Rule} from '../model/network.js' */
 /** @import {Access} from '../model/urls.js' */
@@ -114,6 +118,10 @@ export function routeDetails(object, kind) {
         null,
         table(columns, route.rules, (rule) => String(route.rules.indexOf(rule))),
       ),
+      COUNTED_ROUTES.has(kind.kind) && [
+        requestPathCard({ kind: kindId(kind), namespace: route.namespace, name: route.name }),
+        usageGraphs(kind, route),
+      ],
     ],
   };
 }
