@@ -105,8 +105,12 @@ impl<'a> OneOff<'a> {
             object["metadata"] = self.owned_metadata(name_of(&object));
             object["spec"]["selector"] = json!({ONE_OFF: self.name});
             object["spec"]["publishNotReadyAddresses"] = true.into();
-            cluster.objects.apply(&object, &cluster.namespace).await?;
+            // With the policy `Local`, a Service only reports its ports once the container runs.
+            let mut probe = object.clone();
+            probe["spec"]["externalTrafficPolicy"] = "Cluster".into();
+            cluster.objects.apply(&probe, &cluster.namespace).await?;
             self.await_ports(&cluster.path(&object)?).await?;
+            cluster.objects.apply(&object, &cluster.namespace).await?;
         }
         Ok(())
     }
