@@ -112,8 +112,11 @@ async fn compose_services_keep_their_addresses_and_containers() {
     let kubectl = cluster.kubectl();
     let pod_ip = async || {
         let selector = "app.kubernetes.io/name=api";
-        let pods = kubectl.json(&["get", "pods", "-l", selector]).await.unwrap();
-        pods["items"][0]["status"]["podIP"].as_str().unwrap().to_owned()
+        eventually("the pod reports its address", || async {
+            let pods = kubectl.json(&["get", "pods", "-l", selector]).await.unwrap();
+            pods["items"][0]["status"]["podIP"].as_str().map(str::to_owned)
+        })
+        .await
     };
 
     up('a');
