@@ -46,7 +46,8 @@ impl Authentication {
             };
             watched.push(WatchedFile::load("authentication-config", path, Box::new(apply))?);
         }
-        let poll_period = if config.relaxed_timing { RELAXED_POLL_PERIOD } else { POLL_PERIOD };
+        let poll_period =
+            if config.has_relaxed_timing() { RELAXED_POLL_PERIOD } else { POLL_PERIOD };
         Ok(Self { tokens, oidc, files: watched, poll_period })
     }
 

@@ -361,7 +361,7 @@ fn consensus_config(
 }
 
 fn timing(config: &ServerConfig) -> Timing {
-    if config.relaxed_timing { Timing::relaxed() } else { Timing::default() }
+    if config.has_relaxed_timing() { Timing::relaxed() } else { Timing::default() }
 }
 
 /// Which resources a replica encrypts on its disk, and with which keyring.

@@ -110,9 +110,9 @@ pub struct ServerConfig {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_certificates: bool,
     /// Whether Raft's heartbeats and time-outs are several times slower, which saves CPU time if
-    /// all replicas share one machine. `kontiki up` turns this on.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub relaxed_timing: bool,
+    /// all replicas share one machine. For the default, see [`Self::has_relaxed_timing`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relaxed_timing: Option<bool>,
     /// Bearer tokens: CSV of token,user,uid,"group,group".
     pub token_auth_file: Option<PathBuf>,
     /// OIDC providers: an `AuthenticationConfiguration` of `apiserver.config.k8s.io` in YAML.
@@ -209,7 +209,7 @@ impl Default for ServerConfig {
             event_ttl: None,
             allow_loopback_extensions: false,
             local_certificates: false,
-            relaxed_timing: false,
+            relaxed_timing: None,
             token_auth_file: None,
             authentication_config: None,
             allow_service_external_ips: false,
@@ -266,6 +266,13 @@ fn one_line(text: &str) -> String {
 }
 
 impl ServerConfig {
+    /// The timing is relaxed by default for replicas like those of `kontiki up`. That command does
+    /// not write the key, because earlier releases would refuse it after a rollback.
+    pub fn has_relaxed_timing(&self) -> bool {
+        let shares_a_machine = self.shared_listen.is_some() && self.peer_listen.ip().is_loopback();
+        self.relaxed_timing.unwrap_or(shares_a_machine)
+    }
+
     /// Fills in derived defaults and validates the combination of settings.
     pub fn complete(mut self) -> Result<Self> {
         if self.name.is_empty() {
@@ -473,5 +480,15 @@ mod tests {
             };
             assert_eq!(config.complete().is_ok(), is_valid, "{pods} {services}");
         }
+    }
+
+    #[test]
+    fn timing_is_only_relaxed_for_replicas_on_one_machine() {
+        let is_relaxed = |text: &str| parse::<ServerConfig>(text).unwrap().has_relaxed_timing();
+        let (shared, loopback) = ("shared-listen = '127.0.0.1:1'", "peer-listen = '127.0.0.1:2'");
+        assert!(is_relaxed(&format!("{shared}\n{loopback}")));
+        assert!(!is_relaxed(&format!("{shared}\n{loopback}\nrelaxed-timing = false")));
+        assert!(!is_relaxed(&format!("{shared}\npeer-listen = '192.0.2.1:2'")));
+        assert!(!is_relaxed(loopback));
     }
 }

@@ -222,7 +222,6 @@ fn server_config(layout: &Layout, settings: &Settings, idx: u32) -> ServerConfig
         // Webhooks under development usually run on the same machine.
         allow_loopback_extensions: true,
         local_certificates: true,
-        relaxed_timing: true,
         name,
         ..ServerConfig::default()
     }
