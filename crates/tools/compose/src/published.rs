@@ -54,6 +54,15 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     if let Some(note) = keep_client_addresses(project, nodes.len() == 1) {
         eprintln!("note: {note}");
     }
+    let has_udp = |it: &&Value| {
+        is_exposed(it) && items(&it["spec"]["ports"]).iter().any(|port| port["protocol"] == "UDP")
+    };
+    for object in project.objects().filter(has_udp).filter(|_| cluster.is_at_localhost) {
+        eprintln!(
+            "note: unlike under Docker, the UDP ports of {} do not answer at localhost; use the address that `ps` shows",
+            label_of(object, NAME)
+        );
+    }
     Ok(())
 }
 

@@ -13,3 +13,7 @@ expected:
   address from the LAN: <neighbour>
 expected_without_subject:
   record from *: no answer
+allowed:
+  - fact: "* from localhost"
+    kontiki: no answer
+    note: do not answer at localhost
