@@ -12,6 +12,9 @@ use crate::units::literal;
 
 /// Docker's default for `stop_grace_period`.
 const GRACE_SECONDS: i64 = 10;
+/// With 0, a pod would be deleted before its containers have ended, and its successor would find
+/// its ports and volumes in use.
+const MIN_GRACE_SECONDS: i64 = 1;
 
 pub fn take(
     service: &mut Mapping<'_>,
@@ -36,7 +39,7 @@ pub fn take(
     container.options.stop_signal = service.text("stop_signal")?;
     let grace = service.seconds("stop_grace_period")?.unwrap_or(GRACE_SECONDS);
     let of_pod = &mut pod.spec["terminationGracePeriodSeconds"];
-    *of_pod = grace.max(of_pod.as_i64().unwrap_or(0)).into();
+    *of_pod = grace.max(of_pod.as_i64().unwrap_or(MIN_GRACE_SECONDS)).into();
     Ok(())
 }
 
