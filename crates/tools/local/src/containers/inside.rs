@@ -158,12 +158,32 @@ fn standard_streams() -> Result<impl tunnel::Io> {
 
 /// Lets the relay connect to the ports of the nodes, until it closes standard input.
 pub async fn serve_ports() -> Result<()> {
-    tunnel::serve(standard_streams()?, |_| true).await
+    let successors = take_over("serve-ports.sock").await?;
+    tokio::select! {
+        result = tunnel::serve(standard_streams()?, |_| true) => result,
+        _ = successors.accept() => Ok(()),
+    }
+}
+
+/// Tells the previous process with this socket to exit, and listens for the next one. An engine
+/// with `live-restore` never closes the standard input of commands from before its restart.
+async fn take_over(socket: &str) -> Result<UnixListener> {
+    let _ = UnixStream::connect(Path::new(DATA).join(socket)).await;
+    listen_in_volume(socket)
+}
+
+fn listen_in_volume(socket: &str) -> Result<UnixListener> {
+    let path = Path::new(DATA).join(socket);
+    // The previous process has left its socket behind.
+    let _ = std::fs::remove_file(&path);
+    UnixListener::bind(&path).with_context(|| format!("cannot listen at {}", path.display()))
 }
 
 /// Opens the ports of the API in the nodes' network, and passes their connections to the relay
 /// until it closes standard input. Pods use `pod_api`, and agents the loopback address.
 pub async fn offer_api(pod_api: SocketAddr, ports: &[u16]) -> Result<()> {
+    // If the previous process has not yet closed the ports, the relay tries again.
+    let successors = take_over("offer-api.sock").await?;
     let (tunnel, closed) = Tunnel::open(standard_streams()?).await?;
     let mut forwarders = Vec::new();
     for address in ports.iter().copied().map(loopback).chain([pod_api]) {
@@ -171,17 +191,16 @@ pub async fn offer_api(pod_api: SocketAddr, ports: &[u16]) -> Result<()> {
             tunnel::listen(address).with_context(|| format!("cannot listen at {address}"))?;
         forwarders.push(tunnel.forward(listener, address.port()));
     }
-    closed.await
+    tokio::select! {
+        result = closed => result,
+        _ = successors.accept() => Ok(()),
+    }
 }
 
 /// Holds the nodes' network namespace, and lets the containers of published ports connect to its
 /// 127.0.0.1. Some ports are open only there, such as host ports with that address.
 pub async fn hold_network() -> Result<()> {
-    let path = Path::new(DATA).join(PORTS_SOCKET);
-    // The last container has left its socket behind.
-    let _ = std::fs::remove_file(&path);
-    let listener = UnixListener::bind(&path)
-        .with_context(|| format!("cannot listen at {}", path.display()))?;
+    let listener = listen_in_volume(PORTS_SOCKET)?;
     loop {
         match listener.accept().await {
             Ok((stream, _)) => drop(spawn(TaskKind::Connection, tunnel::serve(stream, |_| true))),
