@@ -26,7 +26,7 @@ pub struct Nodes {
     pub exist: bool,
     /// Whether all schedulable nodes follow the lifecycles of containers.
     pub have_lifecycle: bool,
-    /// Whether all nodes are current agents with Docker Engine on one machine, as in a local cluster.
+    /// Whether all nodes are current agents on one machine with Docker, as in a local cluster.
     pub are_one_docker_host: bool,
 }
 

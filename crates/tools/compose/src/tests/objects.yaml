@@ -1,5 +1,5 @@
-# networks: services without a common network cannot resolve each other's names, but can reach each other's addresses; keep them apart with a NetworkPolicy
 # services.db.volumes: the node that runs the service mounts its own /srv/shop/init
+# services.api.tmpfs: its files stay when the container restarts, until it is replaced
 # services.web.logging is ignored: output goes to the node's rotated log, which `kontiki compose logs` shows
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -42,6 +42,86 @@ metadata:
     app.kubernetes.io/part-of: shop
   name: shop-password
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    kontiki.io/compose-project: shop
+  labels:
+    app.kubernetes.io/managed-by: kontiki-compose
+    app.kubernetes.io/part-of: shop
+  name: shop-from-shop-default-ea80c79a
+spec:
+  ingress:
+  - from:
+    - podSelector:
+        matchLabels:
+          compose-network.kontiki.io/shop-default-4aececf0: ""
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: kube-system
+      podSelector:
+        matchLabels:
+          app.kubernetes.io/name: kontiki-proxy
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/part-of: shop
+      compose-network.kontiki.io/shop-default-4aececf0: ""
+  policyTypes:
+  - Ingress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    kontiki.io/compose-project: shop
+  labels:
+    app.kubernetes.io/managed-by: kontiki-compose
+    app.kubernetes.io/part-of: shop
+  name: shop-from-shop-front-840c38a8
+spec:
+  ingress:
+  - from:
+    - podSelector:
+        matchLabels:
+          compose-network.kontiki.io/shop-front-309e68ba: ""
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: kube-system
+      podSelector:
+        matchLabels:
+          app.kubernetes.io/name: kontiki-proxy
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/part-of: shop
+      compose-network.kontiki.io/shop-front-309e68ba: ""
+  policyTypes:
+  - Ingress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    kontiki.io/compose-project: shop
+  labels:
+    app.kubernetes.io/managed-by: kontiki-compose
+    app.kubernetes.io/name: web
+    app.kubernetes.io/part-of: shop
+  name: shop-web-published-a37869d1
+spec:
+  ingress:
+  - ports:
+    - port: 443
+      protocol: TCP
+    - port: 80
+      protocol: TCP
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: web
+      app.kubernetes.io/part-of: shop
+  policyTypes:
+  - Ingress
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -69,6 +149,7 @@ spec:
       labels:
         app.kubernetes.io/name: db
         app.kubernetes.io/part-of: shop
+        compose-network.kontiki.io/shop-default-4aececf0: ""
     spec:
       automountServiceAccountToken: false
       containers:
@@ -143,6 +224,7 @@ spec:
       labels:
         app.kubernetes.io/name: migrate
         app.kubernetes.io/part-of: shop
+        compose-network.kontiki.io/shop-default-4aececf0: ""
     spec:
       automountServiceAccountToken: false
       containers:
@@ -204,6 +286,7 @@ spec:
       labels:
         app.kubernetes.io/name: api
         app.kubernetes.io/part-of: shop
+        compose-network.kontiki.io/shop-default-4aececf0: ""
     spec:
       automountServiceAccountToken: false
       containers:
@@ -311,6 +394,7 @@ spec:
       labels:
         app.kubernetes.io/name: web
         app.kubernetes.io/part-of: shop
+        compose-network.kontiki.io/shop-front-309e68ba: ""
     spec:
       affinity:
         nodeAffinity:
