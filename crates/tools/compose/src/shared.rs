@@ -172,8 +172,8 @@ impl Shared {
                     return Ok(File::HostPath(path));
                 }
                 found => {
-                    // Compose mounts the file itself, with its mode. The copy belongs to root, so it
-                    // has to stay readable for all.
+                    // Compose mounts the file itself, with its mode. The copy belongs to root, so
+                    // it has to stay readable for all.
                     mode |= found.map_or(0, |found| found.permissions().mode() & 0o777);
                     let failed = || format!("{}: cannot read {path}", entry.path_in_file);
                     Some(fs::read(&path).with_context(failed)?)

@@ -26,7 +26,8 @@ pub struct Args {
     /// With --apply: also overwrite later changes, and go on if some objects cannot be undone
     #[arg(long, requires = "apply", conflicts_with = "object")]
     force: bool,
-    /// With --apply: also delete claims and volumes, their owners, and namespaces and CRDs with contents
+    /// With --apply: also delete claims and volumes, their owners, and namespaces and CRDs with
+    /// contents
     #[arg(long, requires = "apply", conflicts_with = "object")]
     delete_data: bool,
     /// The revision to restore, from `kontiki history` [default: take back the last change by a

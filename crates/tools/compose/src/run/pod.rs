@@ -80,8 +80,8 @@ impl<'a> OneOff<'a> {
         Pod::decode(&pod.with_context(|| format!("the pod {} was deleted", self.name))?)
     }
 
-    /// The metadata of an object that is deleted with the pod. It lacks the label of the manager, so
-    /// that `up` does not take it for outdated.
+    /// The metadata of an object that is deleted with the pod. It lacks the label of the manager,
+    /// so that `up` does not take it for outdated.
     fn owned_metadata(&self, purpose: &str) -> Value {
         json!({
             "name": unique_name(&format!("run-{}-{purpose}", self.name)),
@@ -90,8 +90,8 @@ impl<'a> OneOff<'a> {
         })
     }
 
-    /// Creates copies of the service's published Services that lead to this pod. `is_isolated` means
-    /// that the project has NetworkPolicies, which would block their clients.
+    /// Creates copies of the service's published Services that lead to this pod. `is_isolated`
+    /// means that the project has NetworkPolicies, which would block their clients.
     pub async fn publish(&self, service: &Service, is_isolated: bool) -> Result<()> {
         let cluster = self.cluster;
         if let Some(mut spec) = isolation::open_published_ports(service).filter(|_| is_isolated) {
