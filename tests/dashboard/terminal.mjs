@@ -93,8 +93,8 @@ export async function terminalFitsAPhoneAndHasItsMissingKeys({ open }) {
   await page.setViewportSize({ width: 390, height: 700 });
   await eventually(async () => (await lines(page).count()) < wideRows);
 
-  // A phone's keyboard sends text without keys.
-  await page.keyboard.insertText('stty size; sleep 3600');
+  // A phone's keyboard sends text without keys. The new size may reach the container after the text.
+  await page.keyboard.insertText('until stty size | grep " 4.$"; do sleep 0.2; done; sleep 3600');
   await page.keyboard.press('Enter');
   await see(lines(page), /^\d+ 4\d$/);
   await button(page, 'Ctrl').click();

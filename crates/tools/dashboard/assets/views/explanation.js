@@ -97,9 +97,9 @@ function traceTable({ request, steps }) {
   const columns = [
     { title: 'Step', width: '9rem', cell: ({ stage }) => stage },
     { title: 'Result', width: '7rem', cell: ({ outcome }) => badge(OUTCOMES[outcome]) },
-    { title: `Requests for ${request}`, class: 'prose', cell: ({ message }) => message },
+    { title: 'Finding', class: 'prose', cell: ({ message }) => message },
   ];
-  return table(columns, numbered, ({ index }) => String(index));
+  return [h('h3.trace', `Requests for ${request}`), table(columns, numbered, ({ index }) => String(index))];
 }
 
 /**
