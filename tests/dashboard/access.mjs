@@ -74,7 +74,7 @@ export async function userWithFewRightsSeesLessAndNoErrors({ open }) {
     ['objects/secrets/team/keys', 'no access to secrets'],
     // Every ServiceAccount may also list ClusterTrustBundles.
     ['objects', '3 kinds'],
-    ['search?q=api', /^Search2 objects(?! so far)/],
+    ['search?q=team/api', /^Search2 objects(?! so far)/],
     ['yaml/deployments.apps/team/api', 'replicas: 1'],
     ['apply', 'may not change anything'],
   ]) {
