@@ -188,7 +188,12 @@ fn lifecycle_action(inputs: &StatusInputs<'_>, name: &str) -> Option<Action> {
 fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> ContainerStatus {
     let newest = inputs.containers.newest(&spec.name);
     let held = lifecycle_action(inputs, &spec.name).and_then(lifecycle::waiting);
-    let waiting = inputs.waiting.get(&spec.name).or(held.as_ref());
+    // A failed start that is not retried is the container's result, and nothing to wait for.
+    let is_over = newest.is_some_and(|found| {
+        matches!(found.state, RuntimeState::Exited { started_ms: 0, code, .. }
+            if !should_restart(spec, inputs.pod.restart_policy(), code))
+    });
+    let waiting = inputs.waiting.get(&spec.name).filter(|_| !is_over).or(held.as_ref());
     let running = newest.filter(|found| found.state.is_running());
     let ready = match running {
         // An init container is only ready once it has completed.
