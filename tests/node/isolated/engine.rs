@@ -65,14 +65,6 @@ pub struct Engine {
     process: Child,
 }
 
-/// Writes the wrapper of `crun` into a folder, and returns its path.
-pub fn write_crun(dir: &Path) -> PathBuf {
-    let crun = dir.join("crun");
-    std::fs::write(&crun, CRUN).unwrap();
-    std::fs::set_permissions(&crun, std::fs::Permissions::from_mode(0o755)).unwrap();
-    crun
-}
-
 fn ip(args: &[&str]) -> bool {
     let output = Command::new("ip").args(args).output();
     output.unwrap().status.success()
@@ -115,7 +107,9 @@ impl Engine {
             let tmpfs = Some("tmpfs");
             mount(tmpfs, &data, tmpfs, MsFlags::empty(), Some(&*options)).unwrap();
         }
-        write_crun(dir.path());
+        let crun = dir.path().join("crun");
+        std::fs::write(&crun, CRUN).unwrap();
+        std::fs::set_permissions(&crun, std::fs::Permissions::from_mode(0o755)).unwrap();
         std::fs::write(dir.path().join("daemon.json"), "{}").unwrap();
         // A killed test may have left the bridge behind.
         let _ = ip(&["link", "delete", BRIDGE]);
@@ -258,10 +252,11 @@ async fn pods_outlive_a_restart_of_an_engine_with_live_restore() {
     .await;
 
     engine.restart(Signal::SIGTERM).await;
-    // The agent can only delete a pod once it is in contact with the engine again.
+    // The agent can only remove a pod's containers once it is in contact with the engine again.
     kubectl.run(&["delete", "pod", "always"]).await.unwrap();
+    eventually_within(TIMEOUT, "only the other pod runs", || async {
+        (engine.docker(&["ps", "-q"])?.lines().count() == 2).then_some(())
+    })
+    .await;
     assert_eq!(wait_for_pod(&kubectl, "once", &["Running"], 0).await, before);
-    assert_eq!(engine.docker(&["ps", "-q"]).unwrap().lines().count(), 2);
-    // With live-restore, the engine would leave the containers behind when it ends.
-    kubectl.run(&["delete", "pods", "--all"]).await.unwrap();
 }

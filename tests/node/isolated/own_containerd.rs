@@ -6,14 +6,14 @@ use std::process::{Command, Stdio};
 use kontiki_config::AgentConfig;
 use kontiki_tests::{KillOnDrop, LocalCluster, eventually, run_checked};
 
-use super::engine::{wait_for_pod, write_crun};
+use super::engine::wait_for_pod;
 use crate::workload::pod;
 
 const OBJECTS: &str = "
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
 metadata: {name: light}
-handler: crun
+handler: second
 ---
 apiVersion: v1
 kind: Pod
@@ -47,9 +47,8 @@ disable_apparmor = true
 cni = {{conf_dir = {lists:?}, bin_dirs = [{plugins:?}], use_internal_loopback = true}}
 [plugins."io.containerd.cri.v1.runtime".containerd.runtimes]
 runc = {{runtime_type = "io.containerd.runc.v2", options = {{Root = "{dir}/runc"}}}}
-crun = {{runtime_type = "io.containerd.runc.v2", options = {{Root = "{dir}/crun-state", BinaryName = {crun:?}}}}}
+second = {{runtime_type = "io.containerd.runc.v2", options = {{Root = "{dir}/second"}}}}
 "#,
-        crun = write_crun(dir),
         dir = dir.display(),
     );
     std::fs::write(dir.join("config.toml"), config).unwrap();
@@ -92,12 +91,11 @@ async fn node_runs_pods_on_an_existing_containerd_and_its_handlers() {
     .await;
 
     kubectl.apply(OBJECTS).await.unwrap();
-    for (name, state_dir) in [("plain", "runc"), ("light", "crun-state")] {
+    for (name, state_dir) in [("plain", "runc"), ("light", "second")] {
         wait_for_pod(&kubectl, name, &["Running"], 0).await;
         let found = pod(&kubectl, name).await.unwrap();
         let id = found["status"]["containerStatuses"][0]["containerID"].as_str().unwrap();
         let id = id.strip_prefix("containerd://").unwrap();
         assert!(dir.path().join(state_dir).join("k8s.io").join(id).is_dir(), "{name}");
     }
-    kubectl.run(&["delete", "pods", "--all"]).await.unwrap();
 }
