@@ -79,7 +79,11 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
   await enter(page, 'exit 3');
   await see(page.getByRole('status'), 'exit code 3');
 
-  await page.getByLabel('Command').fill(`echo "two  words"`);
+  const [field, command] = [page.getByLabel('Command'), `echo "two  words"`];
+  await eventually(async () => {
+    await field.fill(command);
+    return (await field.inputValue()) === command;
+  });
   await button(page, 'New session').click();
   await see(page.getByRole('status'), 'The command has ended.');
   assert.equal(await lines(page).first().textContent(), 'two  words');
