@@ -35,9 +35,12 @@ pub enum Absence {
 
 /// All replicas, then gateways, then nodes. Only those that `only` selects are waited for.
 pub async fn find(cluster: &Cluster, only: &[String]) -> Result<Vec<Found>, Error> {
-    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    let mut deadline = None;
     loop {
         let found = retry(RETRY_TIMEOUT, async || look(cluster).await).await?;
+        // Processes hash their binaries for their first answer, which can time out on a slow
+        // machine. So the wait only begins after that.
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECONNECT_TIMEOUT);
         let is_settled = |it: &Found| it.status.is_ok() || !it.target.is_selected(only);
         if found.iter().all(is_settled) || Instant::now() >= deadline {
             return Ok(found);
