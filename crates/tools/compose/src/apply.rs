@@ -15,8 +15,8 @@ use kontiki_client::json::{text, true_condition};
 use kontiki_io::output::{self, Progress};
 use serde_json::{Value, json};
 
-pub(crate) use self::remove::delete;
 pub use self::remove::down;
+pub(crate) use self::remove::{STOP_MARGIN, delete};
 use crate::cluster::Cluster;
 use crate::lifecycle::{Request, Target};
 use crate::names::{MANAGED_BY, PART_OF, hash, label_of, name_of};

@@ -13,6 +13,7 @@ use kontiki_io::output::Progress;
 use kontiki_runtime::compose::{LIFECYCLE_ANNOTATION, Lifecycle, Lifecycles, RestartPolicy};
 use serde_json::{Value, json};
 
+use crate::apply::STOP_MARGIN;
 use crate::apply::{self, nodes};
 use crate::cluster::{Cluster, is_named};
 use crate::progress::{self, has_run, is_held};
@@ -22,9 +23,6 @@ use crate::workload::Record;
 const WAIT_SECONDS: u32 = 300;
 /// Shorter than the interval of other waits, because a restart only takes a moment.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long after its grace period a container may take to stop. One on a node that is down never
-/// does.
-const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default, clap::Args)]
 pub struct StopArgs {

@@ -20,7 +20,7 @@ use crate::workload::{Record, mounted};
 const CLAIM: &str = "PersistentVolumeClaim";
 /// How long after their grace period pods may take to be gone. Those of a node that is down never
 /// are.
-const STOP_MARGIN: Duration = Duration::from_secs(30);
+pub const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Deletes a project's objects, and waits until its containers have stopped. Returns how many
 /// objects there were. Volumes that `file` marks as external stay, even if the project has created

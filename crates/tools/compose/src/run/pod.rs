@@ -12,6 +12,7 @@ use kontiki_io::output;
 use kontiki_runtime::compose::{LIFECYCLE_ANNOTATION, POD_ANNOTATION, PodOptions};
 use serde_json::{Value, json};
 
+use crate::apply::STOP_MARGIN;
 use crate::cluster::Cluster;
 use crate::names::{self, NAME, ONE_OFF, PART_OF, name_of, unique_name};
 use crate::service::Service;
@@ -20,8 +21,6 @@ use crate::{isolation, ps};
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of attempts to read a Service's address, which it gets shortly after its creation.
 const ADDRESS_POLLS: usize = 50;
-/// How long after its grace period a pod may take to be gone.
-const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// Leaves room for the random suffix in a name of 63 bytes.
 const MAX_PREFIX_BYTES: usize = 46;
 
