@@ -71,12 +71,25 @@ async fn list(api: &Client) -> Option<Vec<Value>> {
     list["items"].as_array().cloned()
 }
 
+/// Whether containerd has killed a container because the agent died during the call that started
+/// it. The program may have run, so this counts as a failed start, as it does under a kubelet.
+fn is_aborted(state: &Value) -> bool {
+    let message = state["terminated"]["message"].as_str().unwrap_or_default();
+    state["terminated"]["reason"] == "StartError"
+        && message.starts_with("failed to start containerd task")
+        && message.contains("context canceled")
+}
+
 /// Whether a pod's status reports the expected outcome.
 fn has_expected_status(pod: &Value, code: Option<u64>) -> bool {
     let (status, container) = (&pod["status"], &pod["status"]["containerStatuses"][0]);
     let Some(code) = code else {
-        return status["phase"] == "Running" && container["restartCount"] == 0;
+        let is_explained = container["restartCount"] == 0 || is_aborted(&container["lastState"]);
+        return status["phase"] == "Running" && is_explained;
     };
+    if is_aborted(&container["state"]) {
+        return status["phase"] == "Failed";
+    }
     let phase = if code == 0 { "Succeeded" } else { "Failed" };
     status["phase"] == phase && container["state"]["terminated"]["exitCode"] == code
 }
