@@ -27,10 +27,7 @@ const EXTENSION: &str = "json";
 const PARTIAL_EXTENSION: &str = "new";
 
 /// Changes whenever the machine starts.
-static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    id.unwrap_or_default().trim().to_owned()
-});
+static BOOT_ID: LazyLock<String> = LazyLock::new(crate::machine::boot_id);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
