@@ -50,6 +50,9 @@ pub fn exit_if_once(spec: &ContainerSpec) -> Option<(Duration, i32)> {
     once.then_some((Duration::from_millis(100), 0))
 }
 
+/// Containers with this argument fail to start, like those whose program does not exist.
+pub const MISSING: &str = "--missing";
+
 const CALLS: usize = 1024;
 /// Interval at which a stalled call checks whether it may return.
 const STALL_POLL: Duration = Duration::from_millis(50);
@@ -326,7 +329,17 @@ impl Fake {
             if state.starts_fail {
                 return Err(Error::Refused("no container can be started".into()));
             }
+            let spec = state.specs.get(id);
+            let is_missing = spec.is_some_and(|it| it.cmd.iter().flatten().any(|it| it == MISSING));
             let container = state.container(id)?;
+            if is_missing {
+                let (code, error) = (127, "executable file not found".to_owned());
+                let (oom, finished_ms, started_ms) = (false, started_ms, 0);
+                let refused = Error::Refused(error.clone());
+                container.state =
+                    ContainerState::Exited { code, oom, started_ms, finished_ms, error };
+                return Err(refused);
+            }
             container.state = ContainerState::Running { started_ms };
             container.pid = 1;
             self.emit_event(container, EventKind::Started);

@@ -14,6 +14,16 @@ async fn corrected_image_is_tried_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_start_that_is_not_retried_is_reported_with_its_own_exit_code() {
+    let main = json!({"name": "main", "image": "img:1", "args": [kontiki_runtime::fake::MISSING]});
+    let mut rig = Rig::new(pod(json!({"restartPolicy": "Never", "containers": [main]}))).await;
+    rig.advance(SECOND).await;
+    assert_eq!(rig.phase(), "Failed");
+    let ended = rig.ended(0);
+    assert_eq!((&ended["exitCode"], &ended["reason"]), (&json!(127), &json!("ContainerCannotRun")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_sandbox_is_retried_after_a_pause() {
     let mut rig = Rig::plain().await;
     rig.fake.set_starts_fail(true);
