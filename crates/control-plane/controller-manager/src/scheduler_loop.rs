@@ -309,7 +309,9 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let now_ms = self.monotonic_ms();
         let due = self.scheduler.next_deadline_ms().map(|due| due.saturating_sub(now_ms));
         let sleep = tokio::time::sleep(Duration::from_millis(due.unwrap_or(3_600_000)));
-        let can_continue = self.scheduler.has_work() && self.can_decide();
+        // Only a decision clears a deadline that has passed, so waiting for one would be a busy
+        // loop for as long as proposals in flight prevent decisions.
+        let (has_work, can_decide) = (self.scheduler.has_work(), self.can_decide());
         tokio::select! {
             biased;
             Some((pending, results)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
@@ -317,8 +319,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             }
             () = self.events.settled() => {}
             () = self.feed.changed() => {}
-            () = tokio::task::yield_now(), if can_continue => {}
-            () = sleep, if !self.scheduler.has_work() => {}
+            () = tokio::task::yield_now(), if can_decide && has_work => {}
+            () = sleep, if can_decide && !has_work => {}
         }
         None
     }

@@ -1,7 +1,7 @@
 //! Tests of the scheduler's loop: a pod keeps its reservation while its binding is in flight or
 //! waits for volumes, and large batches of bindings are split.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use kontiki_base::resources::{PODS, ResourceId};
@@ -184,6 +184,47 @@ impl ReplicatedStore for ReactingStore {
     }
 }
 
+/// Refuses the first proposal, and delays the following ones. Each causes a new pod, until as many
+/// as possible are in flight.
+#[derive(Clone)]
+struct CongestedStore {
+    inner: ReactingStore,
+    n_proposals: Arc<AtomicUsize>,
+}
+
+impl ReplicatedStore for CongestedStore {
+    fn store(&self) -> &Store {
+        self.inner.store()
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.inner.read_barrier()
+    }
+
+    fn wait_revision(&self, _: Revision, _: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.read_barrier()
+    }
+
+    fn propose(
+        &self,
+        proposal: Proposal,
+        lane: Lane,
+    ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
+        Box::pin(async move {
+            let n = self.n_proposals.fetch_add(1, Ordering::SeqCst);
+            if n < MAX_IN_FLIGHT {
+                let next = Proposal::batch(vec![pod(&format!("pod-{n}"), None)]);
+                apply(&self.inner.store, &self.inner.index, next);
+            }
+            if n == 0 {
+                return Err(ProposeError::NoLeader);
+            }
+            tokio::time::sleep(Duration::from_secs(20)).await;
+            self.inner.propose(proposal, lane).await
+        })
+    }
+}
+
 /// The names of the pods that are bound to `n1`.
 fn bound(store: &Store) -> Vec<String> {
     let snapshot = store.snapshot();
@@ -211,6 +252,15 @@ async fn binding_with_unknown_outcome_keeps_its_reservation() {
 #[tokio::test(start_paused = true)]
 async fn binding_keeps_its_reservation_across_a_relist() {
     assert_eq!(count_bound_pods(FirstBinding::DelayedBySnapshot).await, 1);
+}
+
+/// The paused clock only advances while the loop is idle, so this would never end in a busy loop.
+#[tokio::test(start_paused = true)]
+async fn backoff_that_ends_while_proposals_are_in_flight_causes_no_busy_loop() {
+    let inner = ReactingStore::new(vec![node("8"), pod("refused", None)], |_| Vec::new());
+    let backend = CongestedStore { inner, n_proposals: Arc::default() };
+    run_scheduler(backend.clone()).await;
+    assert_eq!(bound(backend.store()).len(), 1 + MAX_IN_FLIGHT);
 }
 
 fn node(cpu: &str) -> Op {
