@@ -6,6 +6,7 @@ mod helper;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::rc::Rc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_client::json::{items, text};
@@ -17,7 +18,7 @@ use crate::Options;
 use crate::api::Api;
 use crate::apply::{FIELD_MANAGER, Outcome};
 use crate::findings::{Findings, Topic};
-use crate::object::{CLAIM, Key, NAMESPACE, Object, POD, VOLUME, containers};
+use crate::object::{CLAIM, Key, NAMESPACE, Object, POD, Resource, VOLUME, containers};
 use crate::plan::Item;
 use crate::record::{Action, DATA_COPIED, SOURCE_UID};
 use crate::source::Source;
@@ -165,12 +166,16 @@ fn is_running(pod: &Object) -> bool {
     pod.kind() == POD && pod.json["status"]["phase"] == "Running"
 }
 
+/// Helper pods, and pods and Jobs that have ended, do not count as users of their claims.
+fn can_use_claims(object: &Object) -> bool {
+    !object.is_finished() && object.label(HELPER_LABEL).is_none()
+}
+
 /// The pods and workloads that use each claim, running pods first.
 fn users_of_claims(objects: &[Object]) -> BTreeMap<Key, Vec<&Object>> {
     let claims = Vec::from_iter(objects.iter().filter(|it| it.kind() == CLAIM).map(|it| &it.key));
     let mut users: BTreeMap<Key, Vec<&Object>> = BTreeMap::new();
-    for object in objects.iter().filter(|it| !it.is_finished() && it.label(HELPER_LABEL).is_none())
-    {
+    for object in objects.iter().filter(|it| can_use_claims(it)) {
         let Some(pod) = object.pod_spec() else {
             continue;
         };
@@ -323,25 +328,22 @@ impl Copier<'_> {
     }
 
     async fn require_unused(&self, claims: &[&Key]) -> Result<()> {
-        let namespace = &claims[0].namespace;
-        let mut user = None;
-        let visit = |pod: &Value| {
-            let is_helper = pod["metadata"]["labels"][HELPER_LABEL].is_string();
-            let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
-            if !is_helper
-                && !has_ended
-                && mounted_claims(&pod["spec"]).any(|name| claims.iter().any(|it| it.name == name))
-            {
-                user = Some(text(&pod["metadata"]["name"]).to_owned());
-            }
-        };
-        self.target.client().list(&format!("/api/v1/namespaces/{namespace}/pods"), visit).await?;
-        match user {
-            Some(pod) => bail!(
-                "the pod {pod} already uses it here; delete the workload and the claim here, or name the claim in --skip-data"
-            ),
-            None => Ok(()),
+        let resource = Rc::new(Resource {
+            api_version: "v1".to_owned(),
+            kind: "Pod".to_owned(),
+            plural: "pods".to_owned(),
+            is_namespaced: true,
+        });
+        let pods = self.target.list(&resource, &claims[0].namespace).await?;
+        let is_wanted = |name: &str| claims.iter().any(|it| it.name == name);
+        for pod in pods.iter().filter(|it| can_use_claims(it)) {
+            ensure!(
+                !mounted_claims(pod.spec()).any(is_wanted),
+                "the pod {} already uses it here; delete the workload and the claim here, or name the claim in --skip-data",
+                pod.key.name
+            );
         }
+        Ok(())
     }
 
     /// Returns the size of the archives.
