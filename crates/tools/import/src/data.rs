@@ -136,6 +136,18 @@ pub fn plan<'a>(
                     "Stop the writes first. Or scale it to zero there, add --source-helper-pods, and scale it up here.",
                 );
             }
+            if let Reader::Mounts(directories) = &reader
+                && directories.iter().all(|it| !it.sub_path.is_empty())
+            {
+                let paths = Vec::from_iter(directories.iter().map(|it| it.sub_path.as_str()));
+                warn(
+                    &format!(
+                        "Only the subPaths that running pods mount are copied: {}.",
+                        paths.join(", ")
+                    ),
+                    "Add --source-helper-pods now to copy all files: a claim is filled only once.",
+                );
+            }
             if restricted.contains(key.namespace.as_str()) {
                 warn(
                     "The namespace has the Pod Security level restricted, which refuses the pod that writes the files.",

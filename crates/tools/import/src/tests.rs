@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::apply::{final_patch, single_step_query, with_generation};
 use crate::data::{self, Reader};
+use crate::findings::Findings;
 use crate::object::{Object, Resource};
 use crate::plan::{Item, Plan, Stage};
 use crate::record::{self, Action, COPY_DIGEST, Conflict, SOURCE_DIGEST, SOURCE_UID};
@@ -400,7 +401,9 @@ fn files_are_read_where_they_are_mounted_and_a_claim_without_a_reader_stops_the_
     let objects = vec![claim("db"), claim("idle"), object("v1 Pod shop/db", pod)];
     let options = Options { copy_data: true, ..Options::default() };
     with_plan(objects, Vec::new(), &options, |source, plan| {
-        let copies = data::plan(source, &plan.items, &options, &mut Default::default()).unwrap();
+        let mut findings = Findings::default();
+        let copies = data::plan(source, &plan.items, &options, &mut findings).unwrap();
+        assert!(findings.0.keys().any(|it| it.problem.ends_with("mount are copied: pg.")));
         let directory = data::Directory {
             pod: "db".into(),
             container: "db".into(),
