@@ -97,7 +97,7 @@ struct Options {
     #[arg(long, requires = "copy_data")]
     source_helper_pods: bool,
     /// Image of the temporary pods; it needs sh, tar and the tools of BusyBox
-    #[arg(long, value_name = "IMAGE", default_value = "busybox:1.37")]
+    #[arg(long, value_name = "IMAGE", default_value = "busybox:1.37", requires = "copy_data")]
     helper_image: String,
 }
 

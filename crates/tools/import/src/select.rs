@@ -55,6 +55,10 @@ impl<'a> Selection<'a> {
         component_namespaces.retain(|name| !options.namespaces.iter().any(|it| it == name));
         for namespace in existing {
             let name = &namespace.key.name;
+            ensure!(
+                !(is_deleted(namespace) && options.namespaces.contains(name)),
+                "the namespace {name:?} is being deleted in the old cluster; remove it from --namespace"
+            );
             let is_named = options.namespaces.is_empty() || options.namespaces.contains(name);
             let is_excluded = options.excluded_namespaces.contains(name)
                 || component_namespaces.contains(name.as_str());

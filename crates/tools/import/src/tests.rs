@@ -416,3 +416,24 @@ fn files_are_read_where_they_are_mounted_and_a_claim_without_a_reader_stops_the_
         assert!(data::require_readers(&copies).unwrap_err().to_string().contains("shop/idle"));
     });
 }
+
+#[test]
+fn a_named_namespace_that_is_being_deleted_is_an_error() {
+    let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let objects = [object("v1 Namespace shop", deleted)];
+    assert!(Selection::new(&objects, &Options::default()).unwrap().namespaces.is_empty());
+    let options = Options { namespaces: vec!["shop".to_owned()], ..Options::default() };
+    let error = Selection::new(&objects, &options).err().unwrap();
+    assert!(error.to_string().contains("is being deleted"), "{error}");
+}
+
+#[test]
+fn the_helper_image_is_only_accepted_when_files_are_copied() {
+    let is_accepted = |line: &str| {
+        let command = <Options as clap::Args>::augment_args(clap::Command::new("import"));
+        command.try_get_matches_from(line.split(' ')).is_ok()
+    };
+    assert!(is_accepted("import"));
+    assert!(is_accepted("import --copy-data --helper-image tools:1"));
+    assert!(!is_accepted("import --helper-image tools:1"));
+}
