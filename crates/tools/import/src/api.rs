@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use http::header::CONTENT_TYPE;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_client::api::ApiClient;
@@ -61,12 +60,9 @@ impl Api {
     /// merge patch. A repeated `POST` can find the object that its first attempt has created.
     pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
-        let content_type =
-            if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let headers = [(CONTENT_TYPE, content_type)];
         let (mut delay, mut attempts) = (RETRY_DELAY, 0);
         loop {
-            let request = self.client.send_with(method, path, &headers, body.clone());
+            let request = self.client.send_with(method, path, &[], body.clone());
             let result = timeout(REQUEST_TIMEOUT, request)
                 .await
                 .with_context(|| format!("{method} {path} got no response"))?;

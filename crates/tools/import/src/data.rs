@@ -64,10 +64,9 @@ pub fn plan<'a>(
     findings: &mut Findings,
 ) -> Result<Vec<ClaimCopy<'a>>> {
     let claims = || imported.iter().filter(|it| it.source.kind() == CLAIM);
-    let name_of = |key: &Key| format!("{}/{}", key.namespace, key.name);
     for name in &options.skip_data {
         ensure!(
-            claims().any(|it| name_of(&it.source.key) == *name),
+            claims().any(|it| it.source.key.namespaced_name() == *name),
             "--skip-data: {name:?} is not the NAMESPACE/NAME of an imported claim"
         );
     }
@@ -99,7 +98,7 @@ pub fn plan<'a>(
         let has_files = claim.json["status"]["phase"] == "Bound"
             && !shared.contains(text(&claim.spec()["volumeName"]));
         let is_copied = item.existing.is_some_and(|it| it.annotation(DATA_COPIED).is_some());
-        if !has_files || is_copied || options.skip_data.contains(&name_of(key)) {
+        if !has_files || is_copied || options.skip_data.contains(&key.namespaced_name()) {
             continue;
         }
         let mut warn =
@@ -368,7 +367,7 @@ impl Copier<'_> {
         let key = &copy.claim.key;
         let mut bytes = 0;
         if writer.prepare(index).await? {
-            eprintln!("Copying the files of {}/{}", key.namespace, key.name);
+            eprintln!("Copying the files of {}", key.namespaced_name());
             bytes = match (&copy.reader, &self.source_helpers) {
                 (Reader::Mounts(directories), _) => {
                     self.transfer(key, directories, writer, index).await?

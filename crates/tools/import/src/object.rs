@@ -85,6 +85,11 @@ impl Key {
     pub fn group_kind(&self) -> GroupKind<'_> {
         (&self.group, &self.kind)
     }
+
+    /// `NAMESPACE/NAME`, as `--skip-data` takes it.
+    pub fn namespaced_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
 }
 
 impl fmt::Display for Key {

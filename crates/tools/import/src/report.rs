@@ -28,7 +28,8 @@ pub struct Report<'a> {
 impl Report<'_> {
     pub fn print(&self) {
         let Self { from, to, .. } = self;
-        println!("From {} ({}) to {} ({})", from.0, from.1, to.0, to.1);
+        let title = format!("From {} ({}) to {} ({})", from.0, from.1, to.0, to.1);
+        println!("{}", single_line(&title));
         self.print_objects();
         let releases = self.helm_releases();
         if !releases.is_empty() {
@@ -37,7 +38,7 @@ impl Report<'_> {
         if !self.copies.is_empty() {
             println!(
                 "\nFiles to copy: {}",
-                abridge(self.copies.iter().map(|it| name(&it.claim.key)))
+                abridge(self.copies.iter().map(|it| it.claim.key.namespaced_name()))
             );
         }
         let mut skipped: BTreeMap<Skip, usize> = BTreeMap::new();
@@ -133,7 +134,7 @@ impl Report<'_> {
             "helmReleases": self.helm_releases(),
             "objects": Value::from_iter(objects),
             "skipped": Value::from_iter(skipped),
-            "claimsToCopy": Value::from_iter(self.copies.iter().map(|it| name(&it.claim.key))),
+            "claimsToCopy": Value::from_iter(self.copies.iter().map(|it| it.claim.key.namespaced_name())),
             "findings": Value::from_iter(findings),
             "written": outcome.written,
             "postponed": outcome.postponed,
@@ -147,7 +148,11 @@ impl Report<'_> {
 pub fn print_outcome(outcome: &Outcome) {
     println!("\nObjects imported: {}", outcome.written);
     for (key, bytes) in &outcome.copied {
-        println!("Files of {} copied: {}", name(key), output::size(*bytes));
+        println!(
+            "Files of {} copied: {}",
+            single_line(&key.namespaced_name()),
+            output::size(*bytes)
+        );
     }
     for (warning, objects) in &outcome.warnings {
         let objects = abridge(objects.iter().cloned());
@@ -166,10 +171,6 @@ fn entry(key: &Key, field: &str, value: impl Into<Value>) -> Value {
         json!({"group": key.group, "kind": key.kind, "namespace": key.namespace, "name": key.name});
     entry[field] = value.into();
     entry
-}
-
-fn name(key: &Key) -> String {
-    format!("{}/{}", key.namespace, key.name)
 }
 
 /// The reason's name in JSON, and its text after a count.
