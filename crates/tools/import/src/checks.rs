@@ -66,7 +66,7 @@ const LOAD_BALANCER_ANNOTATIONS: [&str; 6] = [
 
 /// Adds the findings about the objects that will be written, and about those that are left out.
 pub fn run(inventory: &Inventory, selection: &Selection<'_>, target: &Target, plan: &mut Plan<'_>) {
-    let Plan { items, findings } = plan;
+    let Plan { items, findings, is_incomplete } = plan;
     let mut objects: BTreeMap<&Key, &Value> =
         target.objects.iter().map(|(key, object)| (key, &object.json)).collect();
     let written = || items.iter().filter(|it| it.action.writes());
@@ -80,6 +80,7 @@ pub fn run(inventory: &Inventory, selection: &Selection<'_>, target: &Target, pl
         forecast.check(item, findings);
     }
     check_unread(inventory, findings);
+    *is_incomplete |= !inventory.unreadable.is_empty();
     for (object, reason) in &selection.skipped {
         check_skipped(object, *reason, selection, findings);
     }
@@ -433,10 +434,10 @@ fn check_unread(inventory: &Inventory, findings: &mut Findings) {
             Topic::Access,
             resource,
             &problem,
-            "Import as an administrator, or apply such objects yourself.",
+            "Import again with the right to list it and while its API is available, or apply such objects yourself.",
         );
     }
-    for version in inventory.aggregated.iter().filter(|it| !it.contains("metrics.k8s.io/")) {
+    for version in &inventory.aggregated {
         findings.add(
             Topic::Api,
             version,

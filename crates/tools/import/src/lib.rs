@@ -118,12 +118,14 @@ async fn import(args: Args) -> Result<()> {
     let source = Source::new(&source_config)?;
     let api = Api::new(args.kubeconfig.api_client().await?);
 
-    let served = api.discover(|_| true).await.with_context(|| cannot_read(&to_name))?.resources;
-    let inventory =
-        source.read(&options.namespaces, &served).await.with_context(|| cannot_read(&from_name))?;
+    let discovery = api.discover(|_| true).await.with_context(|| cannot_read(&to_name))?;
+    let inventory = source
+        .read(&options.namespaces, &discovery.resources)
+        .await
+        .with_context(|| cannot_read(&from_name))?;
     let selection = Selection::new(&inventory.objects, options)?;
     let target =
-        Target::read(&api, served, &selection).await.with_context(|| cannot_read(&to_name))?;
+        Target::read(&api, discovery, &selection).await.with_context(|| cannot_read(&to_name))?;
     ensure!(
         !target.is_same_cluster(&inventory.objects),
         "the contexts {from_name:?} and {to_name:?} lead to the same cluster; name the cluster to import into with --context"
@@ -171,7 +173,7 @@ async fn import(args: Args) -> Result<()> {
     }
     if args.format.is_document() {
         args.format.print(&report.to_json(args.dry_run, &outcome))?;
-    } else if !has_work {
+    } else if !has_work && !plan.is_incomplete {
         println!("\nNothing to import.");
     } else if !args.dry_run {
         report::print_outcome(&outcome);
@@ -179,6 +181,10 @@ async fn import(args: Args) -> Result<()> {
     ensure!(
         outcome.failures.is_empty(),
         "the import is incomplete; remove the causes, and run the command again to continue"
+    );
+    ensure!(
+        args.dry_run || !plan.is_incomplete,
+        "the import is incomplete, because some resources could not be read; remove the causes that the plan names, and run the command again"
     );
     Ok(())
 }

@@ -12,7 +12,7 @@ use self::adapt::Adapter;
 use crate::Options;
 use crate::findings::{Findings, Topic};
 use crate::object::{
-    ADMISSION, CLAIM, CRD, JOB, NAMESPACE, Object, REGISTRATION, SERVICE, STORAGE_CLASS,
+    ADMISSION, CLAIM, CRD, JOB, NAMESPACE, Object, REGISTRATION, SERVICE, STORAGE_CLASS, group_of,
 };
 use crate::record::{Action, Conflict, SOURCE_UID};
 use crate::select::{Selection, defined_kind};
@@ -81,12 +81,14 @@ pub struct Item<'a> {
 pub struct Plan<'a> {
     pub items: Vec<Item<'a>>,
     pub findings: Findings,
+    /// Whether objects may be missing because a request to either cluster has failed.
+    pub is_incomplete: bool,
 }
 
 impl<'a> Plan<'a> {
     pub fn new(selection: &Selection<'a>, target: &'a Target, options: &Options) -> Self {
         let mut findings = Findings::default();
-        let objects = importable(selection, target, &mut findings);
+        let (objects, is_incomplete) = importable(selection, target, &mut findings);
         let uids: BTreeSet<&str> = objects.iter().map(|it| it.uid()).collect();
         let converted: BTreeSet<_> = objects
             .iter()
@@ -126,23 +128,24 @@ impl<'a> Plan<'a> {
             });
         }
         items.sort_by(|a, b| (a.stage, &a.source.key).cmp(&(b.stage, &b.source.key)));
-        Self { items, findings }
+        Self { items, findings, is_incomplete }
     }
 }
 
 /// Leaves out the objects that the target cannot store, and the definitions and classes of which
-/// it has its own.
+/// it has its own. Also returns whether a failed discovery has left out any object.
 fn importable<'a>(
     selection: &Selection<'a>,
     target: &Target,
     findings: &mut Findings,
-) -> Vec<&'a Object> {
+) -> (Vec<&'a Object>, bool) {
     let definitions = selection.objects.iter().filter(|it| it.kind() == CRD);
     let defined: BTreeSet<_> = definitions
         .filter(|it| !target.objects.contains_key(&it.key))
         .map(|it| defined_kind(it))
         .collect();
     let mut objects = Vec::new();
+    let mut is_incomplete = false;
     for &object in &selection.objects {
         let is_provided = matches!(object.kind(), STORAGE_CLASS | CRD)
             && (object.kind() == STORAGE_CLASS || object.key.name.ends_with(".k8s.io"))
@@ -152,6 +155,16 @@ fn importable<'a>(
                 .is_some_and(|it| it.annotation(SOURCE_UID).is_none());
         if !defined.contains(&object.kind()) && !target.served.contains(&object.resource) {
             let (kind, version) = (&object.key.kind, &object.resource.api_version);
+            let failure = target.unavailable.iter().find(|it| group_of(&it.0) == object.key.group);
+            if let Some((failed, error)) = failure {
+                let problem = format!(
+                    "{kind} is not imported, because the discovery of {failed} failed here: {error:#}."
+                );
+                let remedy = "Import again once `kubectl get apiservices` shows it as available.";
+                findings.add(Topic::Api, &object.key, &problem, remedy);
+                is_incomplete = true;
+                continue;
+            }
             let remedy = match object.key.group.as_str() {
                 "traefik.io" | "traefik.containo.us" => {
                     "Replace it by an Ingress or an HTTPRoute, or install Traefik here and import again."
@@ -167,7 +180,7 @@ fn importable<'a>(
             objects.push(object);
         }
     }
-    objects
+    (objects, is_incomplete)
 }
 
 fn report_conflict(object: &Object, conflict: Conflict, findings: &mut Findings) {

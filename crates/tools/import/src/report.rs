@@ -130,6 +130,7 @@ impl Report<'_> {
             "from": {"context": self.from.0, "server": self.from.1},
             "to": {"context": self.to.0, "server": self.to.1},
             "dryRun": is_dry_run,
+            "incomplete": self.plan.is_incomplete || !outcome.failures.is_empty(),
             "namespaces": self.selection.namespaces,
             "helmReleases": self.helm_releases(),
             "objects": Value::from_iter(objects),

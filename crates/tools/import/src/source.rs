@@ -14,7 +14,7 @@ use kontiki_client::json::{items, text};
 use crate::api::{Api, CONCURRENT_READS, MAX_OBJECTS};
 use crate::data::Directory;
 use crate::data::exec::Process;
-use crate::object::{CRD, GroupKind, NAMESPACE, Object, Resource, STORAGE, escape};
+use crate::object::{CRD, GroupKind, NAMESPACE, Object, Resource, STORAGE, escape, group_of};
 
 /// Prints the directory `$1` as an archive. The other arguments are options that exclude paths,
 /// which some builds of BusyBox lack.
@@ -32,7 +32,8 @@ pub struct Inventory {
     pub objects: Vec<Object>,
     /// The resources that could not be listed, each with the error.
     pub unreadable: Vec<(String, String)>,
-    /// The API versions that aggregated API servers provide. Their objects are not read.
+    /// The API versions that aggregated API servers provide, except the metrics APIs. Their
+    /// objects are not read.
     pub aggregated: BTreeSet<String>,
 }
 
@@ -47,7 +48,7 @@ impl Source {
         let namespaces: BTreeSet<&str> = namespaces.iter().map(String::as_str).collect();
         let mut inventory =
             Inventory { aggregated: self.aggregated().await?, ..Inventory::default() };
-        let discovery = self.api.discover(|it| !inventory.aggregated.contains(it)).await?;
+        let discovery = self.api.discover(|it| inventory.is_wanted(it)).await?;
         for (version, error) in discovery.failures {
             inventory.unreadable.push((version, format!("{error:#}")));
         }
@@ -116,12 +117,18 @@ impl Source {
             .iter()
             .map(|it| &it["spec"])
             .filter(|spec| spec["service"].is_object())
-            .map(|spec| format!("{}/{}", text(&spec["group"]), text(&spec["version"])));
+            .map(|spec| format!("{}/{}", text(&spec["group"]), text(&spec["version"])))
+            .filter(|version| !is_metrics_api(version));
         Ok(versions.collect())
     }
 }
 
 impl Inventory {
+    /// The metrics APIs are recognized by name, because not every user may list APIServices.
+    fn is_wanted(&self, api_version: &str) -> bool {
+        !self.aggregated.contains(api_version) && !is_metrics_api(api_version)
+    }
+
     /// A resource that the user may not list is reported. Any other error ends the import, because
     /// workloads must not start without objects that merely could not be read this time.
     fn add(&mut self, resource: &Resource, listed: Result<Vec<Object>>) -> Result<()> {
@@ -138,6 +145,14 @@ impl Inventory {
         );
         Ok(())
     }
+}
+
+/// These APIs store no objects, so an import is complete without them.
+fn is_metrics_api(api_version: &str) -> bool {
+    matches!(
+        group_of(api_version),
+        "metrics.k8s.io" | "custom.metrics.k8s.io" | "external.metrics.k8s.io"
+    )
 }
 
 /// CRDs are read before the rest. The other kinds here describe the old cluster's machines or its
@@ -189,6 +204,14 @@ mod tests {
 
     use super::*;
     use crate::tests::{object, resource};
+
+    #[test]
+    fn metrics_apis_are_not_discovered_even_if_apiservices_cannot_be_listed() {
+        let inventory = Inventory::default();
+        assert!(!inventory.is_wanted("metrics.k8s.io/v1beta1"));
+        assert!(!inventory.is_wanted("external.metrics.k8s.io/v1beta1"));
+        assert!(inventory.is_wanted("v1") && inventory.is_wanted("apps/v1"));
+    }
 
     #[test]
     fn custom_resources_are_read_in_a_version_that_needs_no_conversion() {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use anyhow::{Context as _, Result};
 use futures::{StreamExt as _, stream};
 
-use crate::api::{Api, CONCURRENT_READS};
+use crate::api::{Api, CONCURRENT_READS, Discovery};
 use crate::object::{
     GATEWAY, GroupKind, Key, NAMESPACE, NETWORKING, Object, Resource, SERVICE, STORAGE,
     STORAGE_CLASS,
@@ -28,15 +28,14 @@ const CONSULTED: [GroupKind<'static>; 8] = [
 #[derive(Default)]
 pub struct Target {
     pub served: Vec<Rc<Resource>>,
+    /// The API versions whose discovery failed, each with the error.
+    pub unavailable: Vec<(String, anyhow::Error)>,
     pub objects: BTreeMap<Key, Object>,
 }
 
 impl Target {
-    pub async fn read(
-        api: &Api,
-        served: Vec<Rc<Resource>>,
-        selection: &Selection<'_>,
-    ) -> Result<Self> {
+    pub async fn read(api: &Api, discovery: Discovery, selection: &Selection<'_>) -> Result<Self> {
+        let Discovery { resources: served, failures: unavailable } = discovery;
         // An object and its copy can only be compared in the same version.
         let imported: BTreeMap<GroupKind<'_>, &Rc<Resource>> =
             selection.objects.iter().map(|it| (it.kind(), &it.resource)).collect();
@@ -60,7 +59,7 @@ impl Target {
         while let Some(list) = lists.next().await {
             objects.extend(list?.into_iter().map(|it| (it.key.clone(), it)));
         }
-        Ok(Self { served, objects })
+        Ok(Self { served, unavailable, objects })
     }
 
     pub fn all(&self, kind: GroupKind<'static>) -> impl Iterator<Item = &Object> {

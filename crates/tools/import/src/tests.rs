@@ -70,8 +70,8 @@ fn with_plan(
     objects.push(plain("v1 Namespace shop"));
     let served =
         objects.iter().filter(|it| !it.is_custom()).map(|it| it.resource.clone()).collect();
-    let target =
-        Target { served, objects: existing.into_iter().map(|it| (it.key.clone(), it)).collect() };
+    let existing = existing.into_iter().map(|it| (it.key.clone(), it)).collect();
+    let target = Target { served, objects: existing, ..Target::default() };
     let inventory = Inventory { objects, ..Inventory::default() };
     let selection = Selection::new(&inventory.objects, options).unwrap();
     let mut plan = Plan::new(&selection, &target, options);
@@ -436,4 +436,33 @@ fn the_helper_image_is_only_accepted_when_files_are_copied() {
     assert!(is_accepted("import"));
     assert!(is_accepted("import --copy-data --helper-image tools:1"));
     assert!(!is_accepted("import --helper-image tools:1"));
+}
+
+#[test]
+fn failed_requests_that_leave_objects_out_make_the_plan_incomplete() {
+    const WEB: &str = "Deployment shop/web";
+    let outcome = |unavailable: &str, unreadable: Vec<(String, String)>, subject: &str| {
+        let objects = vec![plain("v1 Namespace shop"), plain("apps/v1 Deployment shop/web")];
+        let target = Target {
+            served: vec![objects[0].resource.clone()],
+            unavailable: vec![(unavailable.to_owned(), anyhow::anyhow!("no endpoints (503)"))],
+            ..Target::default()
+        };
+        let inventory = Inventory { objects, unreadable, ..Inventory::default() };
+        let options = Options::default();
+        let selection = Selection::new(&inventory.objects, &options).unwrap();
+        let mut plan = Plan::new(&selection, &target, &options);
+        checks::run(&inventory, &selection, &target, &mut plan);
+        (plan.is_incomplete, problems(&plan, subject))
+    };
+    let (is_incomplete, text) = outcome("apps/v1", Vec::new(), WEB);
+    assert!(is_incomplete && text.contains("apps/v1 failed here: no endpoints (503)"), "{text}");
+    assert!(!text.contains("not served"), "{text}");
+
+    let (is_incomplete, text) = outcome("other.io/v1", Vec::new(), WEB);
+    assert!(!is_incomplete && text.contains("not served"), "{text}");
+
+    let unreadable = vec![("batch/v1".to_owned(), "timeout (504)".to_owned())];
+    let (is_incomplete, text) = outcome("other.io/v1", unreadable, "batch/v1");
+    assert!(is_incomplete && text.contains("timeout (504)"), "{text}");
 }
