@@ -22,7 +22,7 @@ use crate::data::Copier;
 use crate::object::{CLAIM, CRD, Key, NETWORKING, Object, SECRET, SERVICE, escape, members};
 use crate::plan::{Item, Stage};
 use crate::portable::{is_cluster_finalizer, portable, remove};
-use crate::record::{self, Action, COPY_DIGEST, SOURCE_DIGEST, SOURCE_UID};
+use crate::record::{self, Action, COPY_DIGEST, SOURCE_DIGEST, SOURCE_UID, STATUS_PENDING};
 
 pub const FIELD_MANAGER: &str = "?fieldManager=kontiki-import";
 const CONCURRENT_WRITES: usize = 32;
@@ -185,8 +185,7 @@ async fn store(api: &Api, item: &Item<'_>) -> Result<Stored> {
         (_, None) => create(api, item, &mut warnings).await?,
     };
     let path = item.source.path();
-    // After the first import, the status belongs to this cluster's controllers.
-    if let Some(status) = item.status.as_ref().filter(|_| item.action != Action::Update) {
+    if let Some(status) = pending_status(item, &copy) {
         let generation = |object: &Object| object.json["metadata"]["generation"].clone();
         let status = with_generation(status, &generation(item.source), &generation(&copy));
         if copy.json["status"] != status {
@@ -218,6 +217,12 @@ async fn store(api: &Api, item: &Item<'_>) -> Result<Stored> {
     Ok(Stored { uid: copy.uid().to_owned(), digest, is_complete, warnings })
 }
 
+/// The status to write. After the first import, it belongs to this cluster's controllers. The
+/// action cannot tell, because a later run resumes or updates both new and old copies.
+pub fn pending_status<'a>(item: &'a Item<'_>, copy: &Object) -> Option<&'a Value> {
+    copy.annotation(STATUS_PENDING).and(item.status.as_ref())
+}
+
 /// The query of a create that leaves nothing for the second step, if the object allows one.
 pub fn single_step_query(item: &Item<'_>) -> Option<String> {
     if !item.owners.is_empty() || item.status.is_some() || item.source.kind() == CRD {
@@ -232,7 +237,8 @@ pub fn single_step_query(item: &Item<'_>) -> Option<String> {
     }
 }
 
-async fn create(api: &Api, item: &Item<'_>, warnings: &mut Vec<String>) -> Result<Object> {
+/// The body of the request that creates the copy.
+pub fn new_copy(item: &Item<'_>) -> Value {
     let source = item.source;
     let mut body = item.desired.clone();
     record_source(&mut body, item);
@@ -245,6 +251,15 @@ async fn create(api: &Api, item: &Item<'_>, warnings: &mut Vec<String>) -> Resul
     if let Some(status) = item.status.as_ref().filter(|_| source.is_custom()) {
         body["status"] = status.clone();
     }
+    if item.status.is_some() {
+        body["metadata"]["annotations"][STATUS_PENDING] = "true".into();
+    }
+    body
+}
+
+async fn create(api: &Api, item: &Item<'_>, warnings: &mut Vec<String>) -> Result<Object> {
+    let source = item.source;
+    let mut body = new_copy(item);
     let query = single_step_query(item);
     if query.is_some() {
         // If the target stores something else, such as a new default, a second step corrects this.
@@ -342,8 +357,8 @@ pub fn final_patch(item: &Item<'_>, digest: &str, uids: &BTreeMap<&str, String>)
     // An empty list would leave the field managers as they are; an empty entry clears them.
     let managers =
         if item.managed_fields.is_empty() { json!([{}]) } else { json!(item.managed_fields) };
-    let mut patch =
-        json!({"metadata": {"annotations": {COPY_DIGEST: digest}, "managedFields": managers}});
+    let annotations = json!({COPY_DIGEST: digest, STATUS_PENDING: null});
+    let mut patch = json!({"metadata": {"annotations": annotations, "managedFields": managers}});
     if !owners.is_empty() {
         patch["metadata"]["ownerReferences"] = owners.into();
     }

@@ -16,6 +16,8 @@ pub const SOURCE_UID: &str = "import.kontiki.io/source-uid";
 pub const SOURCE_DIGEST: &str = "import.kontiki.io/source-digest";
 /// The digest of the copy as it was stored. Another digest means that it was edited.
 pub const COPY_DIGEST: &str = "import.kontiki.io/copy-digest";
+/// Marks a new copy that gets the original's status. It is removed when [`COPY_DIGEST`] is added.
+pub const STATUS_PENDING: &str = "import.kontiki.io/status-pending";
 /// Marks a claim whose files have been copied.
 pub const DATA_COPIED: &str = "import.kontiki.io/data-copied";
 const DIGEST_BYTES: usize = 16;

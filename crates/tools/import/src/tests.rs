@@ -5,12 +5,14 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use crate::apply::{final_patch, single_step_query, with_generation};
+use crate::apply::{final_patch, new_copy, pending_status, single_step_query, with_generation};
 use crate::data::{self, Reader};
 use crate::findings::Findings;
 use crate::object::{Object, Resource};
 use crate::plan::{Item, Plan, Stage};
-use crate::record::{self, Action, COPY_DIGEST, Conflict, SOURCE_DIGEST, SOURCE_UID};
+use crate::record::{
+    self, Action, COPY_DIGEST, Conflict, SOURCE_DIGEST, SOURCE_UID, STATUS_PENDING,
+};
 use crate::select::Selection;
 use crate::source::Inventory;
 use crate::target::Target;
@@ -465,4 +467,23 @@ fn failed_requests_that_leave_objects_out_make_the_plan_incomplete() {
     let unreadable = vec![("batch/v1".to_owned(), "timeout (504)".to_owned())];
     let (is_incomplete, text) = outcome("other.io/v1", unreadable, "batch/v1");
     assert!(is_incomplete && text.contains("timeout (504)"), "{text}");
+}
+
+#[test]
+fn status_is_written_after_an_interrupted_create_but_not_after_an_interrupted_update() {
+    let status = json!({"leader": "a"});
+    let database = object("db.io/v1 Database shop/db", json!({"status": status}));
+    let objects = vec![database, definition("db.io", "Database")];
+    with_plan(objects, Vec::new(), &Options::default(), |_, plan| {
+        let item = item(plan, "Database shop/db");
+        let decide = |copy: &Object| Action::decide(&item.desired, item.source.uid(), copy, false);
+        let mut copy = Object::new(&item.source.resource, new_copy(item));
+        assert_eq!((decide(&copy), pending_status(item, &copy)), (Action::Resume, Some(&status)));
+
+        let patch = final_patch(item, "digest", &BTreeMap::new()).unwrap();
+        assert_eq!(patch["metadata"]["annotations"].get(STATUS_PENDING), Some(&Value::Null));
+        // An update removes the copy's digest again, but does not restore the mark.
+        copy.json["metadata"]["annotations"].as_object_mut().unwrap().remove(STATUS_PENDING);
+        assert_eq!((decide(&copy), pending_status(item, &copy)), (Action::Resume, None));
+    });
 }
