@@ -93,15 +93,8 @@ impl Api {
         limit: Duration,
         is_reached: impl Fn(&Value) -> bool,
     ) -> Result<Value> {
-        let mut remaining = limit;
-        loop {
-            let object = self.get(path).await?.unwrap_or(Value::Null);
-            if is_reached(&object) || remaining.is_zero() {
-                return Ok(object);
-            }
-            sleep(POLL_INTERVAL).await;
-            remaining = remaining.saturating_sub(POLL_INTERVAL);
-        }
+        let last = poll_until(|| self.get(path), limit, is_reached).await?;
+        last.with_context(|| format!("GET {path} got no response"))
     }
 
     /// The objects in a namespace, or in the whole cluster if `namespace` is empty.
@@ -174,5 +167,46 @@ impl Api {
             })
         };
         Ok(items(&list["resources"]).iter().filter(is_stored).map(to_resource).collect())
+    }
+}
+
+/// Returns `None` if no read has finished within `limit`.
+async fn poll_until<F: Future<Output = Result<Option<Value>>>>(
+    read: impl Fn() -> F,
+    limit: Duration,
+    is_reached: impl Fn(&Value) -> bool,
+) -> Result<Option<Value>> {
+    let mut last: Option<Value> = None;
+    let attempts = async {
+        loop {
+            last = Some(read().await?.unwrap_or(Value::Null));
+            if last.as_ref().is_some_and(&is_reached) {
+                return anyhow::Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(limit, attempts).await.unwrap_or(Ok(()))?;
+    Ok(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_responses_count_towards_the_limit_of_a_poll() {
+        let reads = &Cell::new(0_u32);
+        let read = move || async move {
+            sleep(Duration::from_secs(10)).await;
+            reads.set(reads.get() + 1);
+            anyhow::Ok(Some(Value::from(reads.get())))
+        };
+        let (short, long) = (Duration::from_secs(5), Duration::from_secs(25));
+        assert_eq!(poll_until(read, long, |_| false).await.unwrap(), Some(Value::from(2)));
+        assert_eq!(poll_until(read, long, |_| true).await.unwrap(), Some(Value::from(3)));
+        assert_eq!(poll_until(read, short, |_| true).await.unwrap(), None);
     }
 }
