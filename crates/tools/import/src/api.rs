@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use http::header::CONTENT_TYPE;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_client::api::ApiClient;
@@ -61,12 +60,9 @@ impl Api {
     /// merge patch. A repeated `POST` can find the object that its first attempt has created.
     pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
-        let content_type =
-            if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let headers = [(CONTENT_TYPE, content_type)];
         let (mut delay, mut attempts) = (RETRY_DELAY, 0);
         loop {
-            let request = self.client.send_with(method, path, &headers, body.clone());
+            let request = self.client.send_with(method, path, &[], body.clone());
             let result = timeout(REQUEST_TIMEOUT, request)
                 .await
                 .with_context(|| format!("{method} {path} got no response"))?;
@@ -97,15 +93,8 @@ impl Api {
         limit: Duration,
         is_reached: impl Fn(&Value) -> bool,
     ) -> Result<Value> {
-        let mut remaining = limit;
-        loop {
-            let object = self.get(path).await?.unwrap_or(Value::Null);
-            if is_reached(&object) || remaining.is_zero() {
-                return Ok(object);
-            }
-            sleep(POLL_INTERVAL).await;
-            remaining = remaining.saturating_sub(POLL_INTERVAL);
-        }
+        let last = poll_until(|| self.get(path), limit, is_reached).await?;
+        last.with_context(|| format!("GET {path} got no response"))
     }
 
     /// The objects in a namespace, or in the whole cluster if `namespace` is empty.
@@ -178,5 +167,46 @@ impl Api {
             })
         };
         Ok(items(&list["resources"]).iter().filter(is_stored).map(to_resource).collect())
+    }
+}
+
+/// Returns `None` if no read has finished within `limit`.
+async fn poll_until<F: Future<Output = Result<Option<Value>>>>(
+    read: impl Fn() -> F,
+    limit: Duration,
+    is_reached: impl Fn(&Value) -> bool,
+) -> Result<Option<Value>> {
+    let mut last: Option<Value> = None;
+    let attempts = async {
+        loop {
+            last = Some(read().await?.unwrap_or(Value::Null));
+            if last.as_ref().is_some_and(&is_reached) {
+                return anyhow::Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(limit, attempts).await.unwrap_or(Ok(()))?;
+    Ok(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_responses_count_towards_the_limit_of_a_poll() {
+        let reads = &Cell::new(0_u32);
+        let read = move || async move {
+            sleep(Duration::from_secs(10)).await;
+            reads.set(reads.get() + 1);
+            anyhow::Ok(Some(Value::from(reads.get())))
+        };
+        let (short, long) = (Duration::from_secs(5), Duration::from_secs(25));
+        assert_eq!(poll_until(read, long, |_| false).await.unwrap(), Some(Value::from(2)));
+        assert_eq!(poll_until(read, long, |_| true).await.unwrap(), Some(Value::from(3)));
+        assert_eq!(poll_until(read, short, |_| true).await.unwrap(), None);
     }
 }

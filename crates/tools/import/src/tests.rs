@@ -5,11 +5,14 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use crate::apply::{final_patch, single_step_query, with_generation};
+use crate::apply::{final_patch, new_copy, pending_status, single_step_query, with_generation};
 use crate::data::{self, Reader};
+use crate::findings::Findings;
 use crate::object::{Object, Resource};
 use crate::plan::{Item, Plan, Stage};
-use crate::record::{self, Action, COPY_DIGEST, Conflict, SOURCE_DIGEST, SOURCE_UID};
+use crate::record::{
+    self, Action, COPY_DIGEST, Conflict, SOURCE_DIGEST, SOURCE_UID, STATUS_PENDING,
+};
 use crate::select::Selection;
 use crate::source::Inventory;
 use crate::target::Target;
@@ -69,8 +72,8 @@ fn with_plan(
     objects.push(plain("v1 Namespace shop"));
     let served =
         objects.iter().filter(|it| !it.is_custom()).map(|it| it.resource.clone()).collect();
-    let target =
-        Target { served, objects: existing.into_iter().map(|it| (it.key.clone(), it)).collect() };
+    let existing = existing.into_iter().map(|it| (it.key.clone(), it)).collect();
+    let target = Target { served, objects: existing, ..Target::default() };
     let inventory = Inventory { objects, ..Inventory::default() };
     let selection = Selection::new(&inventory.objects, options).unwrap();
     let mut plan = Plan::new(&selection, &target, options);
@@ -400,7 +403,9 @@ fn files_are_read_where_they_are_mounted_and_a_claim_without_a_reader_stops_the_
     let objects = vec![claim("db"), claim("idle"), object("v1 Pod shop/db", pod)];
     let options = Options { copy_data: true, ..Options::default() };
     with_plan(objects, Vec::new(), &options, |source, plan| {
-        let copies = data::plan(source, &plan.items, &options, &mut Default::default()).unwrap();
+        let mut findings = Findings::default();
+        let copies = data::plan(source, &plan.items, &options, &mut findings).unwrap();
+        assert!(findings.0.keys().any(|it| it.problem.ends_with("mount are copied: pg.")));
         let directory = data::Directory {
             pod: "db".into(),
             container: "db".into(),
@@ -411,5 +416,74 @@ fn files_are_read_where_they_are_mounted_and_a_claim_without_a_reader_stops_the_
         assert_eq!(copies[0].reader, Reader::Mounts(vec![directory]));
         assert!(data::require_readers(&copies[..1]).is_ok());
         assert!(data::require_readers(&copies).unwrap_err().to_string().contains("shop/idle"));
+    });
+}
+
+#[test]
+fn a_named_namespace_that_is_being_deleted_is_an_error() {
+    let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let objects = [object("v1 Namespace shop", deleted)];
+    assert!(Selection::new(&objects, &Options::default()).unwrap().namespaces.is_empty());
+    let options = Options { namespaces: vec!["shop".to_owned()], ..Options::default() };
+    let error = Selection::new(&objects, &options).err().unwrap();
+    assert!(error.to_string().contains("is being deleted"), "{error}");
+}
+
+#[test]
+fn the_helper_image_is_only_accepted_when_files_are_copied() {
+    let is_accepted = |line: &str| {
+        let command = <Options as clap::Args>::augment_args(clap::Command::new("import"));
+        command.try_get_matches_from(line.split(' ')).is_ok()
+    };
+    assert!(is_accepted("import"));
+    assert!(is_accepted("import --copy-data --helper-image tools:1"));
+    assert!(!is_accepted("import --helper-image tools:1"));
+}
+
+#[test]
+fn failed_requests_that_leave_objects_out_make_the_plan_incomplete() {
+    const WEB: &str = "Deployment shop/web";
+    let outcome = |unavailable: &str, unreadable: Vec<(String, String)>, subject: &str| {
+        let objects = vec![plain("v1 Namespace shop"), plain("apps/v1 Deployment shop/web")];
+        let target = Target {
+            served: vec![objects[0].resource.clone()],
+            unavailable: vec![(unavailable.to_owned(), anyhow::anyhow!("no endpoints (503)"))],
+            ..Target::default()
+        };
+        let inventory = Inventory { objects, unreadable, ..Inventory::default() };
+        let options = Options::default();
+        let selection = Selection::new(&inventory.objects, &options).unwrap();
+        let mut plan = Plan::new(&selection, &target, &options);
+        checks::run(&inventory, &selection, &target, &mut plan);
+        (plan.is_incomplete, problems(&plan, subject))
+    };
+    let (is_incomplete, text) = outcome("apps/v1", Vec::new(), WEB);
+    assert!(is_incomplete && text.contains("apps/v1 failed here: no endpoints (503)"), "{text}");
+    assert!(!text.contains("not served"), "{text}");
+
+    let (is_incomplete, text) = outcome("other.io/v1", Vec::new(), WEB);
+    assert!(!is_incomplete && text.contains("not served"), "{text}");
+
+    let unreadable = vec![("batch/v1".to_owned(), "timeout (504)".to_owned())];
+    let (is_incomplete, text) = outcome("other.io/v1", unreadable, "batch/v1");
+    assert!(is_incomplete && text.contains("timeout (504)"), "{text}");
+}
+
+#[test]
+fn status_is_written_after_an_interrupted_create_but_not_after_an_interrupted_update() {
+    let status = json!({"leader": "a"});
+    let database = object("db.io/v1 Database shop/db", json!({"status": status}));
+    let objects = vec![database, definition("db.io", "Database")];
+    with_plan(objects, Vec::new(), &Options::default(), |_, plan| {
+        let item = item(plan, "Database shop/db");
+        let decide = |copy: &Object| Action::decide(&item.desired, item.source.uid(), copy, false);
+        let mut copy = Object::new(&item.source.resource, new_copy(item));
+        assert_eq!((decide(&copy), pending_status(item, &copy)), (Action::Resume, Some(&status)));
+
+        let patch = final_patch(item, "digest", &BTreeMap::new()).unwrap();
+        assert_eq!(patch["metadata"]["annotations"].get(STATUS_PENDING), Some(&Value::Null));
+        // An update removes the copy's digest again, but does not restore the mark.
+        copy.json["metadata"]["annotations"].as_object_mut().unwrap().remove(STATUS_PENDING);
+        assert_eq!((decide(&copy), pending_status(item, &copy)), (Action::Resume, None));
     });
 }
