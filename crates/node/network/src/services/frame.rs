@@ -90,12 +90,15 @@ impl<A: Address> Frame<A> {
     meta l4proto tcp reject with tcp reset
     reject
   }}
+  chain to_host_port {{
+    meta l4proto {{ tcp, udp, sctp }} dnat {ip} to {ip} daddr . meta l4proto . th dport map @host_ports_at
+    {ip} daddr != {others} fib daddr type local meta l4proto {{ tcp, udp, sctp }} dnat {ip} to meta l4proto . th dport map @host_ports
+  }}
   chain dispatch {{
     {ip} daddr . meta l4proto . th dport vmap @services
     {to_dns}
     {ip} daddr != {loopback} fib daddr type local meta l4proto . th dport vmap @node_ports
-    meta l4proto {{ tcp, udp, sctp }} dnat {ip} to {ip} daddr . meta l4proto . th dport map @host_ports_at
-    {ip} daddr != {others} fib daddr type local meta l4proto {{ tcp, udp, sctp }} dnat {ip} to meta l4proto . th dport map @host_ports
+    jump to_host_port
   }}
   chain refusals {{
     {ip} daddr . meta l4proto . th dport vmap @refused
@@ -107,6 +110,9 @@ impl<A: Address> Frame<A> {
 
     /// The hooks that rewrite packets: destinations on the way in, sources on the way out. Before
     /// them, packets with forged loopback addresses are dropped.
+    ///
+    /// A pod of another node on this machine gets Services from that node's table, which lacks this
+    /// node's host ports. They have a later hook, so that the pod's own node takes precedence.
     fn translation(&self) -> String {
         let (bridge, pod_cidr, cluster_cidr) = (&self.bridge, self.pod_cidr, self.cluster_cidr);
         let (ip, loopback) = (A::NFT_FAMILY, A::LOOPBACK);
@@ -145,6 +151,10 @@ impl<A: Address> Frame<A> {
     type nat hook prerouting priority dstnat; policy accept;
     iifname \"ktk*\" iifname != \"{bridge}\" return
     {from_lan}jump dispatch
+  }}
+  chain from_other_bridges {{
+    type nat hook prerouting priority dstnat + 1; policy accept;
+    iifname \"ktk*\" iifname != \"{bridge}\" fib daddr type local jump to_host_port
   }}
   chain output {{
     type nat hook output priority -100; policy accept;

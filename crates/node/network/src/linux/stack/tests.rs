@@ -1,12 +1,14 @@
-//! Tests in the real kernel that an object whose rules are rejected holds up no other.
+//! Tests of the tables in the real kernel.
 
-use std::net::Ipv4Addr;
+use std::fs::File;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 
 use super::*;
-use crate::{Endpoint, Service, Target};
+use crate::{Endpoint, HostPort, Service, Target};
 
 fn frame() -> Frame {
     Frame {
@@ -71,4 +73,51 @@ async fn rejected_objects_are_set_aside_until_they_change() {
     stack.apply(false, vec![service(4, None)]);
     let (names, rules) = update(&stack, "tcp dport 1002 accept").await;
     assert!(names.is_empty() && rules.contains("10.96.0.4 ") && rules.contains("dport 1002"));
+}
+
+async fn run_ip(commands: &[&str]) {
+    for command in commands {
+        let arguments: Vec<&str> = command.split(' ').collect();
+        programs::require("ip", &arguments).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn pod_of_another_node_on_the_machine_reaches_a_host_port() {
+    unshare(CloneFlags::CLONE_NEWNET).unwrap();
+    let client = File::open("/proc/thread-self/ns/net").unwrap();
+    let client_path = format!("/proc/{}/fd/{}", std::process::id(), client.as_raw_fd());
+    unshare(CloneFlags::CLONE_NEWNET).unwrap();
+    // `ktk1` stands for the other node's bridge, and a local socket for this node's pod.
+    run_ip(&[
+        &format!("link add ktk1 type veth peer name eth0 netns {client_path}"),
+        "link set ktk1 up",
+        "link set lo up",
+        "address add 10.244.2.1/24 dev ktk1",
+        "address add 10.244.1.2/32 dev lo",
+        "address add 192.0.2.1/32 dev lo",
+    ])
+    .await;
+    let pod_ip = Ipv4Addr::new(10, 244, 1, 2);
+    let _pod = TcpListener::bind((pod_ip, 80)).unwrap();
+    let isolation = || {
+        let port = HostPort { ip: None, protocol: Protocol::Tcp, port: 9000, pod_port: 80 };
+        let ports = BTreeMap::from([("pod".to_owned(), vec![port])]);
+        let mut rules = PolicyRules::default();
+        rules.base.add_host_ports(&ports, |_| Some(pod_ip));
+        rules
+    };
+    let stack = Stack::<Ipv4Addr>::default();
+    stack.apply(true, Vec::new());
+    let frame = Frame { n_pods: 256, lan_access: false, ..frame() };
+    stack.update(frame, &Machine::default(), isolation).await.unwrap();
+
+    setns(&client, CloneFlags::CLONE_NEWNET).unwrap();
+    run_ip(&[
+        "link set eth0 up",
+        "address add 10.244.2.2/24 dev eth0",
+        "route add default via 10.244.2.1",
+    ])
+    .await;
+    TcpStream::connect((Ipv4Addr::new(192, 0, 2, 1), 9000)).unwrap();
 }
