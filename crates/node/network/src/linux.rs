@@ -174,6 +174,8 @@ impl Linux {
     async fn configure_inner(&self, mut network: NodeNetwork) -> Result<()> {
         programs::set_sysctl("net/ipv4/ip_forward", "1")?;
         let is_built_in = self.is_built_in();
+        // Another network's plugins assign IPv6 addresses too, although the node ignores them.
+        let pod_ranges = lan::PodRanges::of(&network);
         if let Some(plugins) = &self.plugins {
             // This comes first, so that the runtime has read the list when the first pod starts.
             plugins.update_files(is_built_in).await;
@@ -193,7 +195,7 @@ impl Linux {
         *self.network.lock() = Some(network);
         match &self.lan_filter {
             // Another program may have removed the table.
-            Some(filter) => filter.forget().await,
+            Some(filter) => filter.reset(pod_ranges).await,
             None => lan::remove(&self.names.table).await?,
         }
         self.update_rules().await?;

@@ -6,23 +6,44 @@
 //! machine's IPv6 addresses in a cluster without IPv6.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use super::firewall::{INET, NftTables};
 use super::{Linux, listeners, programs};
 use crate::services::ownership::Socket;
-use crate::{Error, NodeNetwork, PodNetwork as _, Protocol, Result};
+use crate::{Cidr, Error, NodeNetwork, PodNetwork as _, Protocol, Result};
 
 #[derive(Default)]
 pub struct Filter {
-    /// The transaction that was applied last. Held while `nft` runs.
-    applied: tokio::sync::Mutex<String>,
+    /// Held while `nft` runs.
+    state: tokio::sync::Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` until the network is configured.
+    pods: Option<PodRanges>,
+    /// The transaction that was applied last.
+    applied: String,
+}
+
+/// The addresses of all pods of the cluster.
+#[derive(Clone, Copy)]
+pub struct PodRanges {
+    ipv4: Cidr,
+    ipv6: Option<Cidr<Ipv6Addr>>,
+}
+
+impl PodRanges {
+    pub fn of(network: &NodeNetwork) -> Self {
+        Self { ipv4: network.cluster_cidr, ipv6: network.ipv6.as_ref().map(|it| it.cluster_cidr) }
+    }
 }
 
 impl Filter {
     /// Makes the next update apply the table even if it has not changed.
-    pub async fn forget(&self) {
-        self.applied.lock().await.clear();
+    pub async fn reset(&self, pods: PodRanges) {
+        *self.state.lock().await = State { pods: Some(pods), applied: String::new() };
     }
 }
 
@@ -31,8 +52,8 @@ impl Linux {
         let Some(filter) = &self.lan_filter else {
             return Ok(());
         };
-        let mut applied = filter.applied.lock().await;
-        let Some(network) = self.network.lock().clone() else {
+        let mut state = filter.state.lock().await;
+        let Some(pods) = state.pods.filter(|_| self.network.lock().is_some()) else {
             return Ok(());
         };
         let mut sockets = listeners::of_this_process().map_err(|error| Error::Kernel {
@@ -40,10 +61,10 @@ impl Linux {
             reason: error.to_string(),
         })?;
         sockets.extend(self.api_sockets());
-        let text = text(&table_name(&self.names.table), &network, self.is_built_in(), &sockets);
-        if *applied != text {
+        let text = text(&table_name(&self.names.table), pods, self.is_built_in(), &sockets);
+        if state.applied != text {
             programs::nft(&text).await?;
-            *applied = text;
+            state.applied = text;
         }
         Ok(())
     }
@@ -72,22 +93,25 @@ fn table_name(node_table: &str) -> String {
 
 fn text(
     table: &str,
-    network: &NodeNetwork,
+    pods: PodRanges,
     is_built_in: bool,
     sockets: &BTreeSet<Socket<IpAddr>>,
 ) -> String {
-    let cluster_cidr = network.cluster_cidr;
+    let PodRanges { ipv4, ipv6 } = pods;
     let mut rules =
         ["ct direction reply accept", "iifname \"lo\" accept", "iifname \"ktk*\" accept"]
             .map(String::from)
             .to_vec();
     if !is_built_in {
         // Links that CNI plugins create can have any name.
-        rules.push(format!("ip saddr {cluster_cidr} accept"));
+        rules.push(format!("ip saddr {ipv4} accept"));
+        rules.extend(ipv6.map(|cidr| format!("ip6 saddr {cidr} accept")));
+        // Pods may look for their gateway from a link-local address.
+        rules.push("icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept".into());
     }
     // A neighbour can route packets for pods and for the bridge's address through this machine.
-    rules.push(format!("ip daddr {cluster_cidr} drop"));
-    rules.extend(network.ipv6.iter().map(|it| format!("ip6 daddr {} drop", it.cluster_cidr)));
+    rules.push(format!("ip daddr {ipv4} drop"));
+    rules.extend(ipv6.map(|cidr| format!("ip6 daddr {cidr} drop")));
     let forward = rules.join("\n    ");
     rules.extend(sockets.iter().filter(|(ip, ..)| !ip.is_loopback()).map(
         |(ip, protocol, port)| {
@@ -115,4 +139,29 @@ table inet {table} {{
 }}
 "
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_and_sockets_are_closed_in_both_families() {
+        let pods = PodRanges {
+            ipv4: "10.244.0.0/16".parse().unwrap(),
+            ipv6: Some("fd00::/56".parse().unwrap()),
+        };
+        let socket = |ip: &str, port: u16| (ip.parse::<IpAddr>().unwrap(), Protocol::Tcp, port);
+        let sockets = BTreeSet::from([socket("::", 80), socket("fd99::1", 81), socket("::1", 82)]);
+        for is_built_in in [true, false] {
+            let rules = text("t", pods, is_built_in, &sockets);
+            let count = |rule: &str| rules.lines().filter(|line| line.trim() == rule).count();
+            assert_eq!(count("ip daddr 10.244.0.0/16 drop"), 2, "{rules}");
+            assert_eq!(count("ip6 daddr fd00::/56 drop"), 2, "{rules}");
+            assert_eq!(count("ip6 saddr fd00::/56 accept"), if is_built_in { 0 } else { 2 });
+            assert_eq!(count("tcp dport 80 drop"), 1, "{rules}");
+            assert_eq!(count("ip6 daddr fd99::1 tcp dport 81 drop"), 1, "{rules}");
+            assert!(!rules.contains("dport 82"), "{rules}");
+        }
+    }
 }
