@@ -190,9 +190,15 @@ fn check_key(role: Role, key: &Key, value: &Value, settings: &Settings) -> Resul
         !is_path || value.as_str().is_none_or(|path| Path::new(path).is_absolute()),
         "expected an absolute path"
     );
-    ensure!(
-        !(name == "lan-access" && value.as_bool() == Some(true) && settings.containers.is_some()),
-        "nodes in containers open their ports only at 127.0.0.1; remove the key"
-    );
+    if role == Role::Agent && settings.containers.is_some() && value.as_bool() == Some(true) {
+        ensure!(
+            name != "lan-access",
+            "nodes in containers open their ports only at 127.0.0.1; remove the key"
+        );
+        ensure!(
+            name != "remote-upgrade",
+            "nodes in containers cannot replace their binary; remove the key"
+        );
+    }
     Ok(())
 }

@@ -87,6 +87,7 @@ fn keys_that_cannot_take_effect_are_refused_by_name() {
         ("[server-1]\nlisten = '0.0.0.0:1'", "listen in [server-1]"),
         ("[server]\naudit-log-file = 'audit.log'", "absolute path"),
         ("[agent]\nlan-access = true", "only at 127.0.0.1"),
+        ("[agent]\nremote-upgrade = true", "cannot replace their binary"),
     ] {
         cluster.configure(text);
         let error = format!("{:#}", cluster.plan().unwrap_err());
