@@ -59,10 +59,26 @@ impl Configs {
             complete_agent(&mut agent.unedited, settings);
             Ok(agent)
         };
-        Ok(Self {
+        let configs = Self {
             servers: (1..=settings.servers).map(server).collect::<Result<_>>()?,
             agents: (1..=settings.nodes).map(agent).collect::<Result<_>>()?,
-        })
+        };
+        configs.check_lan_access(&file.path)?;
+        Ok(configs)
+    }
+
+    /// A node without `lan-access` closes the machine's forwarding to the pods of all nodes.
+    fn check_lan_access(&self, file: &Path) -> Result<()> {
+        let node_with = |value: bool| self.agents.iter().find(|it| it.config.lan_access == value);
+        if let (Some(open), Some(closed)) = (node_with(true), node_with(false)) {
+            bail!(
+                "lan-access is on for {} and off for {}, but the nodes share this machine's firewall; set it only below [agent] in {}",
+                open.name,
+                closed.name,
+                file.display()
+            );
+        }
+        Ok(())
     }
 
     /// What becomes of the user's edits of generated files.

@@ -97,6 +97,27 @@ fn keys_that_cannot_take_effect_are_refused_by_name() {
 }
 
 #[test]
+fn lan_access_is_the_same_for_all_nodes() {
+    let cluster = Cluster::new(2);
+    cluster.start();
+    let assert_refused = || {
+        let error = cluster.plan().unwrap_err().to_string();
+        assert!(error.contains("on for node-1 and off for node-2"), "{error}");
+    };
+    cluster.configure("[node-2]\nlan-access = false");
+    assert_refused();
+    cluster.configure("");
+    cluster.edit("node-2", |text| {
+        format!("lan-access = false\n{}", text.replace("lan-access = true\n", ""))
+    });
+    assert_refused();
+
+    cluster.configure("[agent]\nlan-access = false");
+    cluster.start();
+    assert!(!cluster.agent("node-1").lan_access && !cluster.agent("node-2").lan_access);
+}
+
+#[test]
 fn edits_of_generated_configs_are_kept_or_saved() {
     let cluster = Cluster::new(1);
     cluster.start();
