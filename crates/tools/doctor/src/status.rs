@@ -7,11 +7,14 @@ pub(crate) mod store;
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
+use kontiki_base::cluster_id::lineage;
 use kontiki_client::grpc;
 use kontiki_client::health::Quorum;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::format::FormatArgs;
+use kontiki_io::output;
 use kontiki_io::style::Style;
+use kontiki_local::{clusters, configs};
 use kontiki_proto::cluster::WatchReplicasResponse;
 use serde_json::json;
 
@@ -37,6 +40,7 @@ async fn print_status(args: Args) -> Result<()> {
     let backup = BackupStatus::get(&client_config).await?;
     let (n_nodes, has_leader) = (status.n_nodes, status.leader_id != 0);
     let pod_network = PodNetworkStatus::get(&client_config, n_nodes, has_leader).await;
+    warn_of_broken_config(&status.cluster_id);
     if args.format.is_document() {
         return args.format.print(&json!({
             "clusterId": status.cluster_id,
@@ -87,6 +91,17 @@ async fn print_status(args: Args) -> Result<()> {
     println!("pods {} of {} running\n", status.n_pods_running, status.n_pods);
     members::print_members(&status.members, &free);
     Ok(())
+}
+
+/// The relay of a local cluster reports this error only in its log.
+fn warn_of_broken_config(cluster_id: &str) {
+    let error =
+        clusters::all().iter().find_map(|it| configs::restore_error(it, lineage(cluster_id)));
+    if let Some(error) = error {
+        output::warn(&format!(
+            "after a restart of Docker, the nodes stay down until this is corrected: {error:#}"
+        ));
+    }
 }
 
 /// The virtual IP, if the cluster has one, and the name of its holder.

@@ -155,6 +155,18 @@ pub fn write(
     Ok(api)
 }
 
+/// Why the relay could not start the nodes again after a restart of the Docker Engine, if `layout`
+/// holds the cluster with this id and its configs cannot be generated.
+pub fn restore_error(layout: &Layout, cluster_id: &str) -> Option<anyhow::Error> {
+    let settings = kontiki_config::load::<Settings>(&layout.settings()).ok()?;
+    if settings.cluster_id != cluster_id || settings.containers.is_none() {
+        return None;
+    }
+    ConfigFile::load(layout, None)
+        .and_then(|file| Configs::new(layout, &settings, &file, pod_relay(layout)))
+        .err()
+}
+
 /// The address of the relay that the replicas were last configured with.
 pub fn pod_relay(layout: &Layout) -> Option<SocketAddr> {
     let path = layout.config(&Settings::server_name(1));

@@ -118,6 +118,20 @@ fn lan_access_is_the_same_for_all_nodes() {
 }
 
 #[test]
+fn broken_config_file_is_named_as_the_reason_why_nodes_cannot_be_restored() {
+    let mut cluster = Cluster::new(1);
+    cluster.settings.containers =
+        Some(toml::from_str::<ContainerSettings>("docker-host = 'unix:///d.sock'").unwrap());
+    cluster.start();
+    assert!(restore_error(&cluster.layout, "c").is_none());
+
+    cluster.configure("[agent\n");
+    let error = format!("{:#}", restore_error(&cluster.layout, "c").unwrap());
+    assert!(error.contains("config.toml") && error.contains("line 1"), "{error}");
+    assert!(restore_error(&cluster.layout, "another").is_none());
+}
+
+#[test]
 fn edits_of_generated_configs_are_kept_or_saved() {
     let cluster = Cluster::new(1);
     cluster.start();
