@@ -59,10 +59,26 @@ impl Configs {
             complete_agent(&mut agent.unedited, settings);
             Ok(agent)
         };
-        Ok(Self {
+        let configs = Self {
             servers: (1..=settings.servers).map(server).collect::<Result<_>>()?,
             agents: (1..=settings.nodes).map(agent).collect::<Result<_>>()?,
-        })
+        };
+        configs.check_lan_access(&file.path)?;
+        Ok(configs)
+    }
+
+    /// A node without `lan-access` closes the machine's forwarding to the pods of all nodes.
+    fn check_lan_access(&self, file: &Path) -> Result<()> {
+        let node_with = |value: bool| self.agents.iter().find(|it| it.config.lan_access == value);
+        if let (Some(open), Some(closed)) = (node_with(true), node_with(false)) {
+            bail!(
+                "lan-access is on for {} and off for {}, but the nodes share this machine's firewall; set it only below [agent] in {}",
+                open.name,
+                closed.name,
+                file.display()
+            );
+        }
+        Ok(())
     }
 
     /// What becomes of the user's edits of generated files.
@@ -137,6 +153,18 @@ pub fn write(
     }
     kontiki_config::save(&layout.settings(), settings)?;
     Ok(api)
+}
+
+/// Why the relay could not start the nodes again after a restart of the Docker Engine, if `layout`
+/// holds the cluster with this id and its configs cannot be generated.
+pub fn restore_error(layout: &Layout, cluster_id: &str) -> Option<anyhow::Error> {
+    let settings = kontiki_config::load::<Settings>(&layout.settings()).ok()?;
+    if settings.cluster_id != cluster_id || settings.containers.is_none() {
+        return None;
+    }
+    ConfigFile::load(layout, None)
+        .and_then(|file| Configs::new(layout, &settings, &file, pod_relay(layout)))
+        .err()
 }
 
 /// The address of the relay that the replicas were last configured with.

@@ -87,12 +87,48 @@ fn keys_that_cannot_take_effect_are_refused_by_name() {
         ("[server-1]\nlisten = '0.0.0.0:1'", "listen in [server-1]"),
         ("[server]\naudit-log-file = 'audit.log'", "absolute path"),
         ("[agent]\nlan-access = true", "only at 127.0.0.1"),
+        ("[agent]\nremote-upgrade = true", "cannot replace their binary"),
     ] {
         cluster.configure(text);
         let error = format!("{:#}", cluster.plan().unwrap_err());
         assert!(error.contains(expected) && error.contains("config.toml"), "{error}");
         assert!(!error.contains('\n'), "{error}");
     }
+}
+
+#[test]
+fn lan_access_is_the_same_for_all_nodes() {
+    let cluster = Cluster::new(2);
+    cluster.start();
+    let assert_refused = || {
+        let error = cluster.plan().unwrap_err().to_string();
+        assert!(error.contains("on for node-1 and off for node-2"), "{error}");
+    };
+    cluster.configure("[node-2]\nlan-access = false");
+    assert_refused();
+    cluster.configure("");
+    cluster.edit("node-2", |text| {
+        format!("lan-access = false\n{}", text.replace("lan-access = true\n", ""))
+    });
+    assert_refused();
+
+    cluster.configure("[agent]\nlan-access = false");
+    cluster.start();
+    assert!(!cluster.agent("node-1").lan_access && !cluster.agent("node-2").lan_access);
+}
+
+#[test]
+fn broken_config_file_is_named_as_the_reason_why_nodes_cannot_be_restored() {
+    let mut cluster = Cluster::new(1);
+    cluster.settings.containers =
+        Some(toml::from_str::<ContainerSettings>("docker-host = 'unix:///d.sock'").unwrap());
+    cluster.start();
+    assert!(restore_error(&cluster.layout, "c").is_none());
+
+    cluster.configure("[agent\n");
+    let error = format!("{:#}", restore_error(&cluster.layout, "c").unwrap());
+    assert!(error.contains("config.toml") && error.contains("line 1"), "{error}");
+    assert!(restore_error(&cluster.layout, "another").is_none());
 }
 
 #[test]
