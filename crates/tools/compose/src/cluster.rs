@@ -9,6 +9,7 @@ use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::typed::{self, Decode as _};
 use serde_json::Value;
+use tokio::sync::OnceCell;
 
 use crate::names::{
     MANAGED_BY, MANAGER, NAME, ONE_OFF, PART_OF, PROJECT, is_workload, label_of, name, name_of,
@@ -100,6 +101,7 @@ pub struct Cluster {
     pub existing: Existing,
     /// Whether the API is at a loopback address, as that of a local cluster is.
     pub(crate) is_at_localhost: bool,
+    nodes: OnceCell<Option<Value>>,
 }
 
 /// One container of a service.
@@ -173,11 +175,29 @@ impl Cluster {
             project: project.to_owned(),
             existing: Existing::new(project, former_name, found),
             is_at_localhost: is_at_localhost(server),
+            nodes: OnceCell::new(),
         })
     }
 
     pub(crate) fn path(&self, object: &Value) -> Result<String> {
         self.objects.path_of(object, &self.namespace)
+    }
+
+    /// The list of nodes as it was at the first call; `None` if the user may not read it.
+    pub(crate) async fn nodes(&self) -> Result<Option<&Value>> {
+        let list = || async {
+            let response = self.objects.send("GET", "/api/v1/nodes", None).await?;
+            if response.code == 403 { anyhow::Ok(None) } else { response.json().map(Some) }
+        };
+        Ok(self.nodes.get_or_try_init(list).await?.as_ref())
+    }
+
+    /// The path that lists the EndpointSlices of a Service.
+    pub(crate) fn endpoint_slices_path(&self, service: &str) -> String {
+        format!(
+            "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices?labelSelector=kubernetes.io/service-name%3D{service}",
+            self.namespace
+        )
     }
 
     /// The pods of a workload, the oldest first.

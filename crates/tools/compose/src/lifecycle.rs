@@ -13,14 +13,13 @@ use kontiki_io::output::Progress;
 use kontiki_runtime::compose::{LIFECYCLE_ANNOTATION, Lifecycle, Lifecycles, RestartPolicy};
 use serde_json::{Value, json};
 
-use crate::apply::STOP_MARGIN;
-use crate::apply::{self, nodes};
+use crate::apply::{self, STOP_MARGIN, nodes};
 use crate::cluster::{Cluster, is_named};
 use crate::progress::{self, has_run, is_held};
 use crate::service::Condition;
+use crate::up::WAIT_SECONDS;
 use crate::workload::Record;
 
-const WAIT_SECONDS: u32 = 300;
 /// Shorter than the interval of other waits, because a restart only takes a moment.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -190,7 +189,7 @@ fn grace_seconds(timeout: Option<i32>) -> Option<u64> {
 }
 
 fn wait_timeout(seconds: Option<u32>) -> Duration {
-    Duration::from_secs(seconds.unwrap_or(WAIT_SECONDS).into())
+    Duration::from_secs(seconds.map_or(WAIT_SECONDS, u64::from))
 }
 
 /// The project's workloads, each after those that it depends on.

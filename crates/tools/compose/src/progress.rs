@@ -100,11 +100,7 @@ fn has_met(name: &str, pods: &[Pod], condition: Condition) -> Result<bool> {
 /// Waits until a service's name leads to just those of its pods that run, because a program that
 /// cannot resolve a name may exit for good. The wait is short, and not being able to is no error.
 pub async fn wait_for_endpoints(cluster: &Cluster, workload: &Value) -> Result<()> {
-    let path = format!(
-        "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices?labelSelector=kubernetes.io/service-name%3D{}",
-        cluster.namespace,
-        name_of(workload)
-    );
+    let path = cluster.endpoint_slices_path(name_of(workload));
     for _ in 0..ENDPOINT_POLLS {
         let Ok(Some(slices)) = cluster.objects.get(&path).await else {
             break;

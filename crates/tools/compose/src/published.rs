@@ -77,8 +77,7 @@ pub async fn check_stored(cluster: &Cluster, workloads: &[&Value]) -> Result<()>
 
 /// There are none for a user who may not list nodes.
 async fn visible_nodes(cluster: &Cluster) -> Result<Vec<Node>> {
-    let response = cluster.objects.send("GET", "/api/v1/nodes", None).await?;
-    if response.code == 403 { Ok(Vec::new()) } else { Node::decode_items(&response.json()?) }
+    cluster.nodes().await?.map_or(Ok(Vec::new()), Node::decode_items)
 }
 
 fn is_exposed(object: &Value) -> bool {
@@ -155,11 +154,7 @@ async fn held_ports(cluster: &Cluster) -> Result<BTreeSet<(u16, bool)>> {
 }
 
 async fn has_endpoints(cluster: &Cluster, service: &Value) -> Result<bool> {
-    let path = format!(
-        "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices?labelSelector=kubernetes.io/service-name%3D{}",
-        cluster.namespace,
-        name_of(service)
-    );
+    let path = cluster.endpoint_slices_path(name_of(service));
     let list = cluster.objects.send("GET", &path, None).await?.json()?;
     Ok(items(&list["items"]).iter().any(|slice| !items(&slice["endpoints"]).is_empty()))
 }

@@ -30,15 +30,9 @@ pub struct Nodes {
     pub are_one_docker_host: bool,
 }
 
-/// The list of nodes; `None` if the user may not read it.
-async fn list(cluster: &Cluster) -> Result<Option<Value>> {
-    let response = cluster.objects.send("GET", "/api/v1/nodes", None).await?;
-    if response.code == 403 { Ok(None) } else { response.json().map(Some) }
-}
-
 /// The names of the nodes that are known to ignore the lifecycles of containers.
 pub async fn without_lifecycle(cluster: &Cluster) -> Result<BTreeSet<String>> {
-    Ok(list(cluster).await?.as_ref().map(names_without_lifecycle).unwrap_or_default())
+    Ok(cluster.nodes().await?.map(names_without_lifecycle).unwrap_or_default())
 }
 
 fn names_without_lifecycle(list: &Value) -> BTreeSet<String> {
@@ -51,15 +45,15 @@ fn names_without_lifecycle(list: &Value) -> BTreeSet<String> {
 
 /// Fails if an older node would run a service wrongly, and otherwise warns about such nodes.
 pub async fn check(cluster: &Cluster, project: &Project) -> Result<Nodes> {
-    let Some(list) = list(cluster).await? else {
+    let Some(list) = cluster.nodes().await? else {
         eprintln!(
             "note: you may not list nodes, so it was not checked that they are new enough for this project"
         );
         return Ok(Nodes { exist: true, have_lifecycle: true, are_one_docker_host: false });
     };
-    let nodes = Node::decode_items(&list)?;
+    let nodes = Node::decode_items(list)?;
     check_options(&nodes, project)?;
-    let unsupported = names_without_lifecycle(&list);
+    let unsupported = names_without_lifecycle(list);
     let (older, current): (Vec<&Node>, Vec<&Node>) = nodes
         .iter()
         .filter(|it| !typed::is_cordoned(it))
