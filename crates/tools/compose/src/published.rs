@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::{self, ContainerPort, Node};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::json::{items, text};
@@ -18,7 +18,6 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::cluster::Cluster;
 use crate::names::{NAME, label_of, name_of};
-use crate::progress::POLL_INTERVAL;
 use crate::project::Project;
 use crate::service::Service;
 use crate::{apply, ps};
@@ -32,7 +31,16 @@ const BIND_ATTEMPTS: usize = 10;
 const BIND_INTERVAL: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of attempts to read a Service's address, which it gets shortly after its creation.
-const ADDRESS_POLLS: usize = 25;
+const ADDRESS_POLLS: usize = 50;
+const ADDRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The result of waiting for the ports of a Service.
+pub enum PortStatus {
+    Open(Box<v1::Service>),
+    /// The message of the Service's latest warning event.
+    Refused(String),
+    Pending,
+}
 
 /// A published TCP or UDP port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,7 +171,7 @@ async fn has_endpoints(cluster: &Cluster, service: &Value) -> Result<bool> {
 pub async fn report(cluster: &Cluster, service: &Service) -> Result<()> {
     let mut found: Vec<v1::Service> = Vec::new();
     for object in service.services.iter().filter(|it| it["spec"]["ports"].is_array()) {
-        found.extend(wait_until_open(cluster, &service.name, object).await?);
+        found.extend(published_service(cluster, &service.name, object).await?);
     }
     for object in &found {
         if let Some(conflict) = conflict_on_a_node(cluster, object).await {
@@ -181,41 +189,54 @@ pub async fn report(cluster: &Cluster, service: &Service) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the ports of a Service are open, and returns the Service.
-async fn wait_until_open(
+/// Returns a Service once its ports are open. Deletes the Service if they are refused.
+async fn published_service(
     cluster: &Cluster,
     name: &str,
     object: &Value,
 ) -> Result<Option<v1::Service>> {
-    let (objects, path) = (&cluster.objects, cluster.path(object)?);
     let ports = items(&object["spec"]["ports"])
         .iter()
         .map(|it| it["port"].to_string())
         .collect::<Vec<_>>()
         .join(", ");
+    match wait_until_open(cluster, object).await? {
+        PortStatus::Open(found) => Ok(Some(*found)),
+        PortStatus::Refused(reason) => {
+            // Its NodePorts would stay open.
+            apply::delete(cluster, object).await?;
+            bail!("{name} runs, but its ports ({ports}) are not published: {reason}")
+        }
+        PortStatus::Pending => {
+            output::warn(&format!(
+                "the ports of {name} ({ports}) are not published yet: see `kubectl describe service -n {} {}`",
+                cluster.namespace,
+                name_of(object)
+            ));
+            Ok(None)
+        }
+    }
+}
+
+/// Waits until the ports of a Service are open. A warning event does not end the wait, because the
+/// Service that had a port may be about to give it up.
+pub async fn wait_until_open(cluster: &Cluster, object: &Value) -> Result<PortStatus> {
+    let path = cluster.path(object)?;
     let mut found = v1::Service::default();
     for _ in 0..ADDRESS_POLLS {
-        let stored = objects.get(&path).await?;
-        found = stored.as_ref().map(v1::Service::decode).transpose()?.unwrap_or_default();
+        let stored = cluster.objects.get(&path).await?;
+        let stored =
+            stored.with_context(|| format!("the Service {} was deleted", name_of(object)))?;
+        found = v1::Service::decode(&stored)?;
         if ps::is_open(&found) {
-            return Ok(Some(found));
+            return Ok(PortStatus::Open(Box::new(found)));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(ADDRESS_INTERVAL).await;
     }
-    let namespace = &cluster.namespace;
-    if let Some(event) = cluster.warnings(found.metadata.uid.or_empty()).await.last() {
-        // Its NodePorts would stay open.
-        apply::delete(cluster, object).await?;
-        bail!(
-            "{name} runs, but its ports ({ports}) are not published: {}",
-            event.message.or_empty()
-        );
-    }
-    output::warn(&format!(
-        "the ports of {name} ({ports}) are not published yet: see `kubectl describe service -n {namespace} {}`",
-        name_of(object)
-    ));
-    Ok(None)
+    Ok(match cluster.warnings(found.metadata.uid.or_empty()).await.pop() {
+        Some(event) => PortStatus::Refused(event.message.unwrap_or_default()),
+        None => PortStatus::Pending,
+    })
 }
 
 /// The message with which a node has left out a port of a Service. The events of nodes have no uid

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use k8s_openapi::api::core::v1::{self, Pod};
-use kontiki_apimachinery::field_path::OrEmpty as _;
+use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_client::json::{items, text};
 use kontiki_client::typed::Decode as _;
@@ -14,13 +13,12 @@ use serde_json::{Value, json};
 
 use crate::apply::STOP_MARGIN;
 use crate::cluster::Cluster;
+use crate::isolation;
 use crate::names::{self, NAME, ONE_OFF, PART_OF, name_of, unique_name};
+use crate::published::{PortStatus, wait_until_open};
 use crate::service::Service;
-use crate::{isolation, ps};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of attempts to read a Service's address, which it gets shortly after its creation.
-const ADDRESS_POLLS: usize = 50;
 /// Leaves room for the random suffix in a name of 63 bytes.
 const MAX_PREFIX_BYTES: usize = 46;
 
@@ -108,25 +106,13 @@ impl<'a> OneOff<'a> {
             let mut probe = object.clone();
             probe["spec"]["externalTrafficPolicy"] = "Cluster".into();
             cluster.objects.apply(&probe, &cluster.namespace).await?;
-            self.await_ports(&cluster.path(&object)?).await?;
+            match wait_until_open(cluster, &object).await? {
+                PortStatus::Open(_) => {}
+                PortStatus::Refused(reason) => bail!("failed to publish the ports: {reason}"),
+                PortStatus::Pending => output::warn("the container's ports are not published yet"),
+            }
             cluster.objects.apply(&object, &cluster.namespace).await?;
         }
-        Ok(())
-    }
-
-    async fn await_ports(&self, path: &str) -> Result<()> {
-        for _ in 0..ADDRESS_POLLS {
-            let found = self.cluster.objects.get(path).await?;
-            let found = v1::Service::decode(&found.context("the Service was deleted")?)?;
-            if ps::is_open(&found) {
-                return Ok(());
-            }
-            if let Some(event) = self.cluster.warnings(found.metadata.uid.or_empty()).await.last() {
-                bail!("failed to publish the ports: {}", event.message.or_empty());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        output::warn("the container's ports are not published yet");
         Ok(())
     }
 
