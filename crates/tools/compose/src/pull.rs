@@ -69,9 +69,7 @@ pub async fn run(
             continue;
         }
         let id = build::copy_to_nodes(api, &nodes, image).await?;
-        if before.as_ref() != Some(&id) {
-            mark_outdated(cluster, image, &id).await?;
-        }
+        mark_outdated(cluster, image, before.as_deref(), &id).await?;
     }
     if !failed.is_empty() && !args.ignore_pull_failures {
         bail!("failed to pull {}", failed.join(", "));
@@ -98,9 +96,20 @@ pub(crate) async fn docker(verb: &str, image: &str, is_quiet: bool) -> Result<()
     Ok(())
 }
 
-async fn mark_outdated(cluster: &Cluster, image: &str, id: &str) -> Result<()> {
+/// Whether a workload has another image than `id`. `before` is the local image before the pull. It
+/// only counts without an annotation, because `docker pull` or another project may have updated it.
+fn is_outdated(workload: &Value, before: Option<&str>, id: &str) -> bool {
+    workload["metadata"]["annotations"][PULLED_IMAGE].as_str().or(before) != Some(id)
+}
+
+async fn mark_outdated(
+    cluster: &Cluster,
+    image: &str,
+    before: Option<&str>,
+    id: &str,
+) -> Result<()> {
     let patch = json!({"metadata": {"annotations": {PULLED_IMAGE: id}}});
-    for workload in cluster.existing.workloads() {
+    for workload in cluster.existing.workloads().filter(|it| is_outdated(it, before, id)) {
         let containers = items(&workload["spec"]["template"]["spec"]["containers"]);
         if containers.iter().any(|it| it["image"] == image) {
             cluster.objects.send("PATCH", &cluster.path(workload)?, Some(&patch)).await?.check()?;
@@ -140,6 +149,15 @@ mod tests {
         for (service, flags, expected) in cases {
             assert_eq!(should_pull(&service, true, &parse_flags(flags)), expected, "{service}");
         }
+    }
+
+    #[test]
+    fn the_last_pull_counts_more_than_the_local_image() {
+        let pulled = json!({"metadata": {"annotations": {PULLED_IMAGE: "old"}}});
+        assert!(is_outdated(&pulled, Some("new"), "new"));
+        assert!(!is_outdated(&pulled, None, "old"));
+        assert!(is_outdated(&json!({}), Some("old"), "new"));
+        assert!(!is_outdated(&json!({}), Some("new"), "new"));
     }
 
     #[test]
