@@ -199,8 +199,10 @@ pub(crate) async fn run_locally(loaded: &Loaded, args: &BuildArgs) -> Result<()>
         }
         build.is_quiet = args.quiet;
         build.run(&flags).await?;
-        if args.push && loaded.document["services"][name]["image"].is_string() {
-            pull::docker("push", &build.image, args.quiet).await?;
+        if args.push {
+            for image in names_to_push(&loaded.document["services"][name]) {
+                pull::docker("push", image, args.quiet).await?;
+            }
         }
         has_built = true;
     }
@@ -208,6 +210,14 @@ pub(crate) async fn run_locally(loaded: &Loaded, args: &BuildArgs) -> Result<()>
         output::warn("no selected service has a `build` section");
     }
     Ok(())
+}
+
+/// A service's `image` and its `build.tags`. As with Compose, nothing is pushed without an `image`.
+fn names_to_push(service: &Value) -> Vec<&str> {
+    let Some(image) = service["image"].as_str() else {
+        return Vec::new();
+    };
+    std::iter::once(image).chain(items(&service["build"]["tags"]).iter().map(text)).collect()
 }
 
 /// Copies a local image to the nodes, and returns its id.
@@ -269,6 +279,13 @@ mod tests {
 
     use super::*;
     use crate::mapping::Warnings;
+
+    #[test]
+    fn tags_are_pushed_with_the_image() {
+        let build = json!({"tags": ["web:1"]});
+        assert_eq!(names_to_push(&json!({"image": "web", "build": build})), ["web", "web:1"]);
+        assert!(names_to_push(&json!({"build": build})).is_empty());
+    }
 
     #[test]
     fn build_section_becomes_docker_arguments() {
