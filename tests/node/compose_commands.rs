@@ -1,5 +1,5 @@
-//! The commands of `kontiki compose` that stay connected to containers: `run`, `exec --user`, an
-//! attached `up`, and `watch`.
+//! The commands of `kontiki compose` that stay connected to containers (`run`, `exec --user`, an
+//! attached `up`, and `watch`), and those that use a registry.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::busybox::{IMAGE, load_busybox};
+use crate::registry::{Registry, docker};
 
 struct Project {
     cluster: LocalCluster,
@@ -129,6 +130,40 @@ services:
 
     assert_eq!(project.text("down").0, 0);
     assert_eq!(project.count_one_offs().await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pushed_images_are_pulled_and_replace_containers() {
+    let scratch = tempfile::tempdir().unwrap();
+    let registry = Registry::start(scratch.path()).await;
+    let (config, image) = (registry.log_in(scratch.path()), registry.image.as_str());
+    let project = Project::new(&format!(
+        "services:
+  web: {{image: '{image}', command: [/bin/busybox, sleep, '1000'], stop_grace_period: 0s}}
+  release: {{image: '{image}', build: ., profiles: [release]}}"
+    ));
+    fs::write(project.folder.join("Dockerfile"), format!("FROM {IMAGE}\nCOPY version /\n"))
+        .unwrap();
+    // The node has no credentials, so the image can only reach it through `pull`.
+    let run_logged_in = |line: &str| {
+        let output = project.command(line).env("DOCKER_CONFIG", &config).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    };
+
+    for version in ["1", "2"] {
+        fs::write(project.folder.join("version"), version).unwrap();
+        run_logged_in("build|--push|--quiet|release");
+        docker(&["rmi", image]);
+        run_logged_in("pull|--quiet");
+        assert_eq!(project.text("up").0, 0);
+        assert_eq!(project.text("exec|web|/bin/busybox|cat|/version"), (0, version.to_owned()));
+    }
+
+    let pods = project.text("ps|--quiet");
+    run_logged_in("pull|--quiet");
+    assert_eq!(project.text("up").0, 0);
+    assert_eq!(project.text("ps|--quiet"), pods);
+    assert_eq!(project.text("pull|--quiet").0, 1, "the registry requires a login");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,20 +19,20 @@ const PASSWORD: &str = "s~~~e???t>>>";
 /// The bcrypt hash of `PASSWORD`; the registry accepts no other kind.
 const HASH: &str = "$2b$05$xzh6RJBmXN1zOU3dFijTieoxqYDNYNry0fGPP0Qr0RgWNmnUAfbee";
 
-fn docker(args: &[&str]) {
+pub fn docker(args: &[&str]) {
     run_checked(Command::new("docker").args(args));
 }
 
 /// Debian's `docker-registry` with one image. It listens on loopback, where Docker Engine does not
 /// require TLS.
-struct Registry {
+pub struct Registry {
     process: Child,
     address: String,
-    image: String,
+    pub image: String,
 }
 
 impl Registry {
-    async fn start(dir: &Path) -> Self {
+    pub async fn start(dir: &Path) -> Self {
         Self::start_with(dir, json!({"addr": "127.0.0.1:0"})).await
     }
 
@@ -65,14 +65,17 @@ impl Registry {
         registry
     }
 
-    /// Pushes the image and removes the local copy. It logs in with a separate config, because all
-    /// pods may use the host's.
-    fn push_image(&self, dir: &Path) {
+    /// Logs in with a separate config, because all pods may use the host's. Returns its directory.
+    pub fn log_in(&self, dir: &Path) -> String {
         let config = dir.join("docker").to_string_lossy().into_owned();
-        let (address, image) = (self.address.as_str(), self.image.as_str());
+        docker(&["--config", &config, "login", "-u", USER, "-p", PASSWORD, &self.address]);
+        config
+    }
+
+    /// Pushes the image and removes the local copy.
+    fn push_image(&self, dir: &Path) {
+        let (config, image) = (self.log_in(dir), self.image.as_str());
         docker(&["tag", IMAGE, image]);
-        let (user, password) = (USER, PASSWORD);
-        docker(&["--config", &config, "login", "-u", user, "-p", password, address]);
         docker(&["--config", &config, "push", image]);
         docker(&["rmi", image]);
     }
