@@ -9,8 +9,11 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::Node;
+use kontiki_apimachinery::version::is_stock_kubelet;
 use kontiki_client::api::ApiClient;
 use kontiki_client::json::{items, text};
+use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
 use kontiki_local_engine::images::{self, LocalImage};
 use serde_json::Value;
@@ -220,21 +223,43 @@ fn names_to_push(service: &Value) -> Vec<&str> {
     std::iter::once(image).chain(items(&service["build"]["tags"]).iter().map(text)).collect()
 }
 
-/// Copies a local image to the nodes, and returns its id.
+/// Copies a local image to the nodes, and returns its id. Fails if a node that [`needs_copy`] does
+/// not get it, because that node would start an older image of the same name.
 pub(crate) async fn copy_to_nodes(
     client: &ApiClient,
     nodes: &[String],
     image: &str,
 ) -> Result<String> {
     let local = LocalImage::find(image).await?;
-    let mut results = images::copy_to_nodes(client, nodes, image, Some(&local));
-    while let Some(outcome) = results.next().await {
-        // A node that cannot be reached gets no pods either, or pulls the image later.
-        if let Err(error) = outcome {
+    let results: Vec<Result<String>> =
+        images::copy_to_nodes(client, nodes, image, Some(&local)).collect().await;
+    if results.iter().any(Result::is_err) {
+        // A copy can take minutes, so the state of the nodes is read after it.
+        let current = Node::decode_items(&client.get("/api/v1/nodes").await?.json()?)?;
+        check_copies(nodes, results, &current)?;
+    }
+    Ok(local.id)
+}
+
+/// `results` are in the order of `names`.
+fn check_copies(names: &[String], results: Vec<Result<String>>, nodes: &[Node]) -> Result<()> {
+    let mut causes = Vec::new();
+    for (name, result) in names.iter().zip(results) {
+        let Err(error) = result else { continue };
+        if nodes.iter().any(|node| typed::name_of(node) == name.as_str() && needs_copy(node)) {
+            causes.push(format!("{error:#}"));
+        } else {
             eprintln!("note: {error:#}");
         }
     }
-    Ok(local.id.clone())
+    ensure!(causes.is_empty(), "{}", causes.join("; "));
+    Ok(())
+}
+
+/// A node that is not ready gets no pods, and a stock kubelet only gets images from registries.
+fn needs_copy(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+    typed::is_node_ready(node) && !info.is_some_and(|it| is_stock_kubelet(&it.kubelet_version))
 }
 
 /// Builds missing images, or all of them if `rebuild` is set, and copies them to the nodes.
@@ -279,6 +304,31 @@ mod tests {
 
     use super::*;
     use crate::mapping::Warnings;
+
+    #[test]
+    fn failed_copy_is_an_error_only_for_a_ready_agent() {
+        let node = |name: &str, ready: &str, version: &str| {
+            let status = json!({
+                "conditions": [{"type": "Ready", "status": ready}],
+                "nodeInfo": {"kubeletVersion": version},
+            });
+            Node::decode(&json!({"metadata": {"name": name}, "status": status})).unwrap()
+        };
+        let agent = "v1.37.0-kontiki.0.3.0";
+        let nodes = [
+            node("ready", "True", agent),
+            node("away", "Unknown", agent),
+            node("kubelet", "True", "v1.37.0"),
+        ];
+        let fail_on = |name: &str| {
+            let results = vec![Ok(String::new()), Err(anyhow::anyhow!("disk full").context("web"))];
+            check_copies(&["ready".to_owned(), name.to_owned()], results, &nodes)
+        };
+        assert_eq!(fail_on("ready").unwrap_err().to_string(), "web: disk full");
+        for name in ["away", "kubelet", "deleted"] {
+            assert!(fail_on(name).is_ok(), "{name}");
+        }
+    }
 
     #[test]
     fn tags_are_pushed_with_the_image() {

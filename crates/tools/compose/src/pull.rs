@@ -23,6 +23,8 @@ use crate::project::Project;
 
 /// Annotation of workloads and their pods with the id of the image that was last pulled for them.
 const PULLED_IMAGE: &str = "kontiki.io/pulled-image";
+/// Annotation of workloads whose image was pulled, but has not reached all nodes.
+const INCOMPLETE_PULL: &str = "kontiki.io/incomplete-pull";
 
 #[derive(Debug, clap::Args)]
 pub struct PullArgs {
@@ -34,7 +36,7 @@ pub struct PullArgs {
     /// Skip images that can be built
     #[arg(long)]
     ignore_buildable: bool,
-    /// Succeed even if some images cannot be pulled
+    /// Succeed even if some images cannot be pulled, or copied to the nodes
     #[arg(long)]
     ignore_pull_failures: bool,
     /// Pull policy for all services [default: each service's `pull_policy`, or always]
@@ -54,25 +56,39 @@ pub async fn run(
     loaded.select(&args.services, args.include_deps);
     images::engine().await?;
     let nodes = images::node_names(api).await?;
-    let (mut seen, mut failed) = (BTreeSet::new(), Vec::new());
+    let (mut seen, mut failed) = (BTreeSet::new(), BTreeSet::new());
     for (_, service) in loaded.services() {
         let Some(image) = service["image"].as_str() else {
             continue;
         };
         let before = LocalImage::find(image).await.ok().map(|it| it.id);
-        if !should_pull(service, before.is_some(), args) || !seen.insert(image) {
+        // An image that the policy `missing` finds on this machine may be missing on the nodes.
+        let needs_copy = should_pull(service, false, args);
+        let needs_pull = should_pull(service, before.is_some(), args);
+        if !needs_copy || !seen.insert((image, needs_pull)) {
             continue;
         }
-        if let Err(error) = docker("pull", image, args.quiet).await {
+        if needs_pull && let Err(error) = docker("pull", image, args.quiet).await {
             output::warn(&format!("{error:#}"));
-            failed.push(image);
+            failed.insert(image);
             continue;
         }
-        let id = build::copy_to_nodes(api, &nodes, image).await?;
-        mark_outdated(cluster, image, before.as_deref(), &id).await?;
+        match build::copy_to_nodes(api, &nodes, image).await {
+            Ok(id) => {
+                let annotations = json!({PULLED_IMAGE: id, INCOMPLETE_PULL: null});
+                let is_selected = |it: &Value| is_outdated(it, before.as_deref(), &id);
+                annotate_users(cluster, image, is_selected, &annotations).await?;
+            }
+            Err(error) => {
+                output::warn(&format!("{error:#}"));
+                failed.insert(image);
+                let annotations = json!({INCOMPLETE_PULL: "true"});
+                annotate_users(cluster, image, |_| true, &annotations).await?;
+            }
+        }
     }
     if !failed.is_empty() && !args.ignore_pull_failures {
-        bail!("failed to pull {}", failed.join(", "));
+        bail!("failed to pull {}", Vec::from_iter(failed).join(", "));
     }
     Ok(())
 }
@@ -97,21 +113,24 @@ pub(crate) async fn docker(verb: &str, image: &str, is_quiet: bool) -> Result<()
 }
 
 /// Whether a workload has another image than `id`. `before` is the local image before the pull. It
-/// only counts without an annotation, because `docker pull` or another project may have updated it.
+/// only counts without annotations, because `docker pull` or an earlier `pull` may have updated it.
 fn is_outdated(workload: &Value, before: Option<&str>, id: &str) -> bool {
-    workload["metadata"]["annotations"][PULLED_IMAGE].as_str().or(before) != Some(id)
+    let annotations = &workload["metadata"]["annotations"];
+    annotations[INCOMPLETE_PULL].is_string()
+        || annotations[PULLED_IMAGE].as_str().or(before) != Some(id)
 }
 
-async fn mark_outdated(
+/// Patches the annotations of the selected workloads that use an image.
+async fn annotate_users(
     cluster: &Cluster,
     image: &str,
-    before: Option<&str>,
-    id: &str,
+    is_selected: impl Fn(&Value) -> bool,
+    annotations: &Value,
 ) -> Result<()> {
-    let patch = json!({"metadata": {"annotations": {PULLED_IMAGE: id}}});
-    for workload in cluster.existing.workloads().filter(|it| is_outdated(it, before, id)) {
+    let patch = json!({"metadata": {"annotations": annotations}});
+    for workload in cluster.existing.workloads() {
         let containers = items(&workload["spec"]["template"]["spec"]["containers"]);
-        if containers.iter().any(|it| it["image"] == image) {
+        if is_selected(workload) && containers.iter().any(|it| it["image"] == image) {
             cluster.objects.send("PATCH", &cluster.path(workload)?, Some(&patch)).await?.check()?;
         }
     }
@@ -158,6 +177,12 @@ mod tests {
         assert!(!is_outdated(&pulled, None, "old"));
         assert!(is_outdated(&json!({}), Some("old"), "new"));
         assert!(!is_outdated(&json!({}), Some("new"), "new"));
+    }
+
+    #[test]
+    fn pull_after_a_failed_copy_replaces_containers() {
+        let workload = json!({"metadata": {"annotations": {INCOMPLETE_PULL: "true"}}});
+        assert!(is_outdated(&workload, Some("new"), "new"));
     }
 
     #[test]
