@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
@@ -16,7 +16,7 @@ use kontiki_client::https::Response;
 use kontiki_client::typed::{last_terminated, running, terminated, unix_ms, waiting};
 use kontiki_io::output;
 
-use crate::cluster::{Cluster, Replica};
+use crate::cluster::{Cluster, Replica, is_named};
 use crate::units;
 
 /// How often new containers are looked for while following.
@@ -46,6 +46,9 @@ pub async fn run(
     options: &Options,
 ) -> Result<()> {
     let mut follower = Follower::new(api, options)?;
+    if let Some(index) = options.index {
+        check_index(&cluster.replicas(services).await?, services, index)?;
+    }
     loop {
         let mut replicas = cluster.replicas(services).await?;
         replicas.retain(|it| options.index.is_none_or(|index| it.index == index));
@@ -63,6 +66,22 @@ pub async fn run(
             return Ok(());
         }
     }
+}
+
+/// Fails unless each named service, or any service if none is named, has this container.
+fn check_index(replicas: &[Replica], services: &[String], index: usize) -> Result<()> {
+    let selected: Vec<&Replica> = replicas.iter().filter(|it| it.index == index).collect();
+    for service in services {
+        ensure!(
+            selected.iter().any(|it| is_named(&it.service, service)),
+            "service {service} has no container {index}; see `kontiki compose ps --all`"
+        );
+    }
+    ensure!(
+        !selected.is_empty(),
+        "no service has a container {index}; see `kontiki compose ps --all`"
+    );
+    Ok(())
 }
 
 type Stream<'a> = LocalBoxFuture<'a, Result<()>>;
@@ -240,7 +259,25 @@ fn lines(prefix: &str, bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::lines;
+    use k8s_openapi::api::core::v1::Pod;
+
+    use super::{Replica, check_index, lines};
+
+    #[test]
+    fn index_must_select_a_container() {
+        let replicas = [("db", 1), ("web", 1), ("web", 2)].map(|(service, index)| Replica {
+            service: service.to_owned(),
+            index,
+            container: service.to_owned(),
+            pod: Pod::default(),
+        });
+        let both = ["web".to_owned(), "db".to_owned()];
+        assert!(check_index(&replicas, &both, 1).is_ok());
+        let error = check_index(&replicas, &both, 2).unwrap_err().to_string();
+        assert!(error.starts_with("service db has no container 2"), "{error}");
+        assert!(check_index(&replicas, &[], 2).is_ok());
+        assert!(check_index(&replicas, &[], 3).is_err());
+    }
 
     #[test]
     fn lines_are_prefixed_and_cannot_control_the_terminal() {

@@ -89,6 +89,13 @@ impl Selection {
         for name in flags.attach.iter().chain(&flags.exit_code_from) {
             ensure!(started.contains(name), "service {name:?} is not among those that are started");
         }
+        for name in &flags.no_attach {
+            let is_enabled = loaded.document["services"].get(name).is_some();
+            ensure!(
+                is_enabled || loaded.disabled.contains_key(name),
+                "--no-attach: there is no service {name:?}"
+            );
+        }
         let owned = loaded.names(&args.services, false);
         let mut attached = if flags.attach.is_empty() {
             let mut names = if flags.attach_dependencies { started } else { owned.clone() };
@@ -306,6 +313,8 @@ mod tests {
         };
         assert_eq!(select("--foreground").unwrap(), "db web / db quiet web");
         assert_eq!(select("--no-attach db").unwrap(), "web / db quiet web");
+        assert_eq!(select("--no-attach quiet web").unwrap(), "web / web");
+        assert_eq!(select("--no-attach missing"), None);
         assert_eq!(select("--attach quiet").unwrap(), "quiet / db quiet web");
         assert_eq!(select("--foreground web").unwrap(), "web / web");
         assert_eq!(select("--attach-dependencies web").unwrap(), "db web / web");
