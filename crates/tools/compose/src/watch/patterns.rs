@@ -43,8 +43,10 @@ impl Patterns {
             };
             let text = String::from_utf8_lossy(&bytes);
             let lines = text.trim_start_matches('\u{feff}').lines();
-            return Self::new(context, lines.filter(|line| !line.starts_with('#')))
-                .with_context(|| path.display().to_string());
+            // In an ignore file, a leading slash stands for the context.
+            let patterns = Self::new(Path::new("/"), lines.filter(|line| !line.starts_with('#')))
+                .with_context(|| path.display().to_string())?;
+            return Ok(Self { root: context.to_owned(), ..patterns });
         }
         Ok(Self::default())
     }
@@ -119,6 +121,12 @@ mod tests {
         }
         assert!(patterns.matches_all_in(&root.join("modules")));
         assert!(!patterns.matches_all_in(&root.join("out")));
+
+        // As with `/app/tmp` in the context `/app`.
+        std::fs::write(root.join(".dockerignore"), format!("{}/tmp", root.display())).unwrap();
+        let patterns = Patterns::of_build(root, "Dockerfile").unwrap();
+        assert!(!patterns.matches(&root.join("tmp")));
+        assert!(patterns.matches(&root.join(root.strip_prefix("/").unwrap()).join("tmp")));
 
         std::fs::write(root.join("Dockerfile.dockerignore"), "[").unwrap();
         let error = Patterns::of_build(root, "Dockerfile").err().unwrap();
