@@ -11,7 +11,9 @@ use anyhow::{Context, Result, ensure};
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::version::is_stock_kubelet;
+use kontiki_base::status::Reason;
 use kontiki_client::api::ApiClient;
+use kontiki_client::error::reason_of;
 use kontiki_client::json::{items, text};
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
@@ -246,7 +248,10 @@ fn check_copies(names: &[String], results: Vec<Result<String>>, nodes: &[Node]) 
     let mut causes = Vec::new();
     for (name, result) in names.iter().zip(results) {
         let Err(error) = result else { continue };
-        if nodes.iter().any(|node| typed::name_of(node) == name.as_str() && needs_copy(node)) {
+        let is_needed =
+            nodes.iter().any(|it| typed::name_of(it) == name.as_str() && needs_copy(it));
+        // A user who may not load images relies on a registry, or on nodes that share the engine.
+        if is_needed && reason_of(&error) != Reason::Forbidden {
             causes.push(format!("{error:#}"));
         } else {
             eprintln!("note: {error:#}");
@@ -328,6 +333,8 @@ mod tests {
         for name in ["away", "kubelet", "deleted"] {
             assert!(fail_on(name).is_ok(), "{name}");
         }
+        let forbidden = kontiki_client::error::with_reason(Reason::Forbidden, "no").context("web");
+        assert!(check_copies(&["ready".to_owned()], vec![Err(forbidden)], &nodes).is_ok());
     }
 
     #[test]
