@@ -300,12 +300,22 @@ impl Merge {
         if let Some(fields) = current.as_object_mut().filter(|_| is_map(before) && is_map(after)) {
             let maps = [before, after].into_iter().filter_map(Value::as_object);
             for name in BTreeSet::from_iter(maps.flat_map(|it| it.keys())) {
+                if before.get(name) == after.get(name) {
+                    continue;
+                }
                 let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
                 let mut field = fields.remove(name).unwrap_or_default();
                 self.take_back(&mut field, &before[name], &after[name], &path);
-                let is_added = before.get(name).is_none() && after.get(name).is_some();
-                if !(field.is_null() || is_added && field == json!({})) {
+                // In a custom resource, a null can mean something else than an absent field.
+                let is_absent = match before.get(name) {
+                    Some(old) => field.is_null() && !old.is_null(),
+                    None => field.is_null() || field == json!({}),
+                };
+                if !is_absent {
                     fields.insert(name.clone(), field);
+                } else if field.is_object() && field == after[name] {
+                    // The apply has added an empty map, which has no fields to report.
+                    self.reverted.push(path);
                 }
             }
             return;
@@ -336,5 +346,15 @@ mod tests {
         let mut again = Merge::default();
         again.take_back(&mut current, &before, &after, "");
         assert!(again.reverted.is_empty(), "{:?}", again.reverted);
+    }
+
+    #[test]
+    fn merge_keeps_nulls_and_takes_back_an_empty_map() {
+        let before = json!({"spec": {"kept": null, "set": null}});
+        let after = json!({"spec": {"kept": null, "selector": {}, "set": 1}});
+        let (mut current, mut merge) = (after.clone(), Merge::default());
+        merge.take_back(&mut current, &before, &after, "");
+        assert_eq!(current, before);
+        assert_eq!(merge.reverted, ["spec.selector", "spec.set"]);
     }
 }
