@@ -32,6 +32,7 @@ use rustls::ClientConfig;
 use self::connection::{Kubelet, dial, into_tunnel};
 use super::tunnel::{LogRequest, LogStream, NodeRequest, NodeTunnel};
 use crate::extensions::outbound::{Error, Identity, Trust, forbidden_reason};
+use crate::server::ApiServer;
 
 /// The user in the client certificate that replicas present to kubelets. A default binding gives it
 /// the role `system:kubelet-api-admin`, which kubelets ask about.
@@ -78,8 +79,7 @@ impl Kubelets {
     /// The kubelet of a node, or why it cannot be called. `None` unless the node runs one.
     fn find(&self, name: &str) -> Option<Result<Kubelet, Status>> {
         let node = self.store.snapshot().find(NODES, "", name)?.typed::<Node>().ok()?;
-        let info = node.status.as_ref()?.node_info.as_ref()?;
-        is_stock_kubelet(&info.kubelet_version).then(|| self.locate(name, &node))
+        has_kubelet(&node).then(|| self.locate(name, &node))
     }
 
     fn locate(&self, name: &str, node: &Node) -> Result<Kubelet, Status> {
@@ -180,6 +180,19 @@ async fn open(
             Ok(into_tunnel(dial((ip, to.port).into()).await?))
         }
     }
+}
+
+impl ApiServer {
+    /// Whether a node runs Kubernetes' own kubelet, so that a replica dials its pods itself.
+    pub fn runs_stock_kubelet(&self, node: &str) -> bool {
+        let node = self.store().snapshot().find(NODES, "", node);
+        node.and_then(|it| it.typed::<Node>().ok()).is_some_and(|it| has_kubelet(&it))
+    }
+}
+
+fn has_kubelet(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+    info.is_some_and(|it| is_stock_kubelet(&it.kubelet_version))
 }
 
 fn find_pod(store: &Store, node: &str, uid: &str) -> Result<Arc<Object>, Status> {

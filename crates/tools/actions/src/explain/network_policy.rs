@@ -9,6 +9,7 @@ use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, Network
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pod::node_name;
+use kontiki_apimachinery::version::is_stock_kubelet;
 use kontiki_apimachinery::{ip, label_selector};
 use kontiki_client::typed::{name_of, namespace_of};
 use kontiki_routes::NODE_LABEL;
@@ -58,6 +59,9 @@ pub async fn check(
         };
         let peer = Peer::of_pod(reader, to.pod).await;
         if !egress.allows(&peer, to) {
+            if let Some(message) = egress.left_to_plugin(reader, from).await {
+                return trace.unknown(STAGE, message);
+            }
             let (client, namespace) = (name_of(*from), namespace_of(*from));
             let summary = format!(
                 "NetworkPolicies keep pod {client} from reaching port {port} of pod {name}."
@@ -71,6 +75,9 @@ pub async fn check(
     };
     if ingress.names.is_empty() {
         return trace.pass(STAGE, format!("No policy isolates pod {name}."));
+    }
+    if let Some(message) = ingress.left_to_plugin(reader, to.pod).await {
+        return trace.unknown(STAGE, message);
     }
     let namespace = namespace_of(to.pod);
     let remedy = format!("Add an ingress rule for it to a policy in namespace {namespace}.");
@@ -145,7 +152,7 @@ async fn check_proxy(
     };
     let has_proxy = |node: &Node| {
         let label = node.metadata.labels.as_ref().and_then(|it| it.get(NODE_LABEL));
-        label.is_none_or(|it| it != "false")
+        label.is_none_or(|it| it != "false") && !runs_stock_kubelet(node)
     };
     // The nodes of a local cluster may share one machine.
     let is_local = |node: &Node| {
@@ -171,6 +178,11 @@ async fn check_proxy(
         ),
         None => trace.pass(STAGE, admitted),
     }
+}
+
+fn runs_stock_kubelet(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+    info.is_some_and(|it| is_stock_kubelet(&it.kubelet_version))
 }
 
 fn host_ip(pod: &Pod) -> Option<IpAddr> {
@@ -239,6 +251,17 @@ impl Isolation {
             self.names.push(name);
             self.rules.extend(rules);
         }
+    }
+
+    /// Says why there is no verdict if the isolated pod's node has no agent to enforce policies.
+    async fn left_to_plugin(&self, reader: &Reader<'_>, pod: &Pod) -> Option<String> {
+        let node = reader.get_quietly::<Node>("/api/v1/nodes", node_name(pod)?).await;
+        matches!(&node, Lookup::Found(node) if runs_stock_kubelet(node)).then(|| {
+            let (name, policies) = (name_of(pod), self.names.join(", "));
+            format!(
+                "Pod {name} is on a stock kubelet, whose network plugin may or may not enforce {policies}."
+            )
+        })
     }
 
     fn rules_for(&self, to: Destination<'_>) -> impl Iterator<Item = &Rule> {

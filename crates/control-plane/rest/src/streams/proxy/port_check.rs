@@ -15,7 +15,7 @@ use kontiki_apiserver::{Context, NodeRequest, NodeStreamRequest, ProxyRoute, Pro
 use kontiki_base::status::Status;
 use kontiki_base::task::TaskKind;
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::encoding::respond::{self, Response};
 use crate::reverse_proxy;
@@ -41,8 +41,7 @@ pub(super) async fn serve(
     if ![CONNECT, HEAD].contains(&mode) {
         return Err(Status::bad_request(format!("{PARAMETER}: expected {CONNECT} or {HEAD}")));
     }
-    let outcome = timeout(TIMEOUT, check(state, context, backend, mode == HEAD)).await;
-    let outcome = outcome.unwrap_or(Outcome::TimedOut);
+    let outcome = check(state, context, backend, node, mode == HEAD).await;
     // The right to the proxy may cover a single port, and never those on the loopback interface.
     let listeners = if outcome == Outcome::Refused && state.api.may_forward_ports(context, target) {
         let listing = listeners(state, context, node, &pod.pod_uid);
@@ -58,19 +57,37 @@ async fn check(
     state: &AppState,
     context: &Context,
     backend: &ProxyTarget,
+    node: &str,
     sends_request: bool,
 ) -> Outcome {
-    let stream = match state.api.dial_proxy(&context.user.name, backend).await {
-        Ok(stream) => stream,
-        Err(status) => return dial_failure(status.message),
+    let deadline = Instant::now() + TIMEOUT;
+    let stream = match timeout_at(deadline, state.api.dial_proxy(&context.user.name, backend)).await
+    {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(status)) => return dial_failure(status.message),
+        Err(_) => return dial_timeout(state.api.runs_stock_kubelet(node)),
     };
     if !sends_request {
         return Outcome::Connected;
     }
-    match reverse_proxy::send_http1(stream, new_request(Method::HEAD), TaskKind::Connection).await {
-        Ok(response) => Outcome::Answered { status: response.status().as_u16() },
-        Err(error) => Outcome::ProtocolError { message: error.to_string() },
+    let response =
+        reverse_proxy::send_http1(stream, new_request(Method::HEAD), TaskKind::Connection);
+    match timeout_at(deadline, response).await {
+        Ok(Ok(response)) => Outcome::Answered { status: response.status().as_u16() },
+        Ok(Err(error)) => Outcome::ProtocolError { message: error.to_string() },
+        Err(_) => Outcome::TimedOut,
     }
+}
+
+/// An agent dials from the pod's own node. The pod of a stock kubelet is dialed from the replica,
+/// which may have no route to it or be blocked by a NetworkPolicy.
+fn dial_timeout(is_stock_kubelet: bool) -> Outcome {
+    if !is_stock_kubelet {
+        return Outcome::TimedOut;
+    }
+    let message = "its node runs a stock kubelet, and the API server's own connection timed out; \
+                   the server may have no route to the pod";
+    Outcome::Unreachable { message: message.to_owned() }
 }
 
 /// Agents report the error of a connection only as text.
@@ -110,4 +127,20 @@ fn new_request(method: Method) -> http::Request<Body> {
     request.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("kontiki-explain"));
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_on_the_way_to_the_pod_is_not_blamed_on_it() {
+        let failure = |text: &str| dial_failure(format!("error trying to reach service: {text}"));
+        let refused = "dial tcp 10.244.1.2:80: Connection refused (os error 111)";
+        assert_eq!(failure(refused), Outcome::Refused);
+        let unrouted = "dial tcp 10.244.1.2:80: Network is unreachable (os error 101)";
+        assert!(matches!(failure(unrouted), Outcome::Unreachable { .. }));
+        assert_eq!(dial_timeout(false), Outcome::TimedOut);
+        assert!(matches!(dial_timeout(true), Outcome::Unreachable { .. }));
+    }
 }

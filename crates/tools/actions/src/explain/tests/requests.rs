@@ -129,3 +129,18 @@ async fn policies_are_evaluated_for_the_proxies_of_other_nodes() {
         assert_eq!(outcomes(&explanation)[3], ("NetworkPolicy", expected), "{rule}");
     }
 }
+
+#[tokio::test]
+async fn stock_kubelet_has_no_proxy_and_may_not_enforce_policies() {
+    let kubelet =
+        |name: &str| named(name, json!({"status": {"nodeInfo": {"kubeletVersion": "v1.34.0"}}}));
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
+    let policies = ("/networkpolicies", json!([named("closed", json!({"spec": spec}))]));
+    for (nodes, expected) in [
+        (("/nodes", json!([named("one", json!({})), kubelet("two")])), StepOutcome::Passed),
+        (("nodes/one", kubelet("one")), StepOutcome::Unknown),
+    ] {
+        let explanation = explain_url(&[policies.clone(), nodes]).await;
+        assert_eq!(outcomes(&explanation)[3], ("NetworkPolicy", expected));
+    }
+}
