@@ -135,10 +135,10 @@ impl Explanation {
             ("", "Node") => node::explain(&Node::decode(object)?, now_ms),
             ("networking.k8s.io", "Ingress") => {
                 let ingress = Ingress::decode(object)?;
-                Box::pin(ingress::explain(&reader, &ingress, url, &client)).await?
+                Box::pin(ingress::explain(&reader, &ingress, url, &client)).await
             }
             (route::GROUP, "HTTPRoute" | "GRPCRoute") => {
-                Box::pin(route::explain(&reader, resource, object, url, &client)).await?
+                Box::pin(route::explain(&reader, resource, object, url, &client)).await
             }
             ("batch", "CronJob") => {
                 let cron_job = CronJob::decode(object)?;

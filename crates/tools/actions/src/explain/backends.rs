@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use anyhow::Result;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::networking::v1::IngressClass;
@@ -52,7 +51,7 @@ pub async fn follow(
     proxy: &Client<'_>,
     owner: &str,
     explanation: &mut Explanation,
-) -> Result<()> {
+) {
     let mut services: BTreeMap<(String, String), Lookup<Inspected>> = BTreeMap::new();
     for hop in &hops {
         let key = (hop.namespace.clone(), hop.service.clone());
@@ -61,11 +60,7 @@ pub async fn follow(
         }
         let collection = core(&hop.namespace, "services");
         let inspected = match reader.get::<Service>(&collection, &hop.service).await {
-            Lookup::Found(service) => {
-                let inspected = service::inspect(reader, service).await?;
-                explanation.add_backend_causes(&inspected, owner);
-                Lookup::Found(inspected)
-            }
+            Lookup::Found(service) => inspect(reader, service, owner, explanation).await,
             Lookup::Missing => Lookup::Missing,
             Lookup::Unknown => Lookup::Unknown,
         };
@@ -77,7 +72,25 @@ pub async fn follow(
         traces.push(follow_hop(reader, hop, service, proxy));
     }
     explanation.add_traces(join_all(traces).await);
-    Ok(())
+}
+
+/// Adds a backend's causes to an explanation. The result is unknown if its pods cannot be read.
+pub async fn inspect(
+    reader: &Reader<'_>,
+    service: Service,
+    owner: &str,
+    explanation: &mut Explanation,
+) -> Lookup<Inspected> {
+    match service::inspect(reader, service).await {
+        Ok(inspected) => {
+            explanation.add_backend_causes(&inspected, owner);
+            Lookup::Found(inspected)
+        }
+        Err(error) => {
+            reader.add_note(format!("failed to read pods: {error:#}"));
+            Lookup::Unknown
+        }
+    }
 }
 
 async fn follow_hop(
@@ -92,7 +105,9 @@ async fn follow_hop(
     }
     match service {
         Lookup::Missing => trace.stop("Service", format!("Service {name} does not exist.")),
-        Lookup::Unknown => trace.unknown("Service", format!("Service {name} cannot be read.")),
+        Lookup::Unknown => {
+            trace.unknown("Service", format!("Service {name} or its pods cannot be read."))
+        }
         Lookup::Found(found) if service_type(&found.service) == "ExternalName" => {
             trace.unknown("Service", format!("Service {name} is a DNS alias, which is not tried."));
         }

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use anyhow::Result;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_apimachinery::field_path::OrEmpty as _;
@@ -19,7 +18,7 @@ use super::locate::UrlRequest;
 use super::network_policy::Client;
 use super::reader::{Lookup, Reader, core};
 use super::trace::Trace;
-use super::{Cause, Explanation, certificates, service};
+use super::{Cause, Explanation, certificates};
 
 pub const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
 const STAGE: &str = "Ingress";
@@ -31,7 +30,7 @@ pub async fn explain(
     ingress: &Ingress,
     url: Option<&UrlRequest>,
     controller: &Client<'_>,
-) -> Result<Explanation> {
+) -> Explanation {
     let name = name_of(ingress);
     let references = References::read(reader, namespace_of(ingress), ingress).await;
     let balancer = ingress.status.as_ref().and_then(|it| it.load_balancer.as_ref());
@@ -84,16 +83,15 @@ pub async fn explain(
     // The Services beyond those that are tried are still checked for their endpoints.
     let mut others = references.services.clone();
     others.retain(|name, _| url.is_none() && hops.iter().all(|it| it.service != *name));
-    backends::follow(reader, hops, client, "Ingress", &mut explanation).await?;
+    backends::follow(reader, hops, client, "Ingress", &mut explanation).await;
     for service in others.into_values() {
-        let inspected = service::inspect(reader, Arc::unwrap_or_clone(service)).await?;
-        explanation.add_backend_causes(&inspected, "Ingress");
+        backends::inspect(reader, Arc::unwrap_or_clone(service), "Ingress", &mut explanation).await;
     }
     if !explanation.has_reached_services(url) {
         explanation.causes.extend(missing);
     }
     explanation.causes.extend(ignored);
-    Ok(explanation)
+    explanation
 }
 
 /// The rules of an Ingress, whichever controller serves it.

@@ -1,7 +1,6 @@
 //! Why an HTTPRoute or a GRPCRoute does not answer: no Gateway has accepted it, or one of its
 //! backends fails. Its status says what its Gateways' controller has found.
 
-use anyhow::Result;
 use k8s_openapi::api::core::v1::Service;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::{items, text};
@@ -15,7 +14,7 @@ use super::connection::Protocol;
 use super::locate::UrlRequest;
 use super::network_policy::Client;
 use super::reader::{Lookup, Reader, core};
-use super::trace::Trace;
+use super::trace::{StepOutcome, Trace};
 use super::{Cause, Explanation};
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
@@ -28,7 +27,7 @@ pub async fn explain(
     route: &Value,
     url: Option<&UrlRequest>,
     controller: &Client<'_>,
-) -> Result<Explanation> {
+) -> Explanation {
     let (namespace, name) = (Meta::new(route).namespace(), Meta::new(route).name());
     let stage = if resource.kind == "HTTPRoute" { "HTTPRoute" } else { "GRPCRoute" };
     let parents = items(&route["status"]["parents"]);
@@ -49,6 +48,7 @@ pub async fn explain(
     let proxy = if is_own { Some(backends::proxy(reader, controller).await) } else { None };
     let client = proxy.as_ref().unwrap_or(controller);
 
+    let has_unresolved = accepting.iter().any(|it| has_unresolved_reference(it));
     let mut hops = Vec::new();
     for (idx, rule) in items(&route["spec"]["rules"]).iter().enumerate() {
         if url.is_some_and(|it| it.rule != idx) {
@@ -58,21 +58,34 @@ pub async fn explain(
             explanation.workload.push(format!("  rule {} answers with a redirect", idx + 1));
         }
         for backend in items(&rule["backendRefs"]) {
-            let is_service = matches!(text(&backend["kind"]), "" | "Service");
-            if !is_service || backend["weight"] == 0 {
+            if backend["weight"] == 0 {
                 continue;
             }
-            let service = text(&backend["name"]);
+            let (kind, service) = (text(&backend["kind"]), text(&backend["name"]));
+            if !matches!(kind, "" | "Service") || !text(&backend["group"]).is_empty() {
+                reader.add_note(format!(
+                    "backend {service} is not a core Service, and was not tried"
+                ));
+                continue;
+            }
             let number = backend["port"].as_i64().and_then(|it| i32::try_from(it).ok());
             let port = number.unwrap_or_default();
             let target = backend["namespace"].as_str().unwrap_or(namespace);
             let mut trace = Trace::new(format!("rule {} to {service}:{port}", idx + 1));
+            // The status names one unresolved reference, which may be another backend's.
+            let is_granted = if target != namespace && has_unresolved {
+                has_grant(reader, stage, namespace, target, service).await
+            } else {
+                Some(true)
+            };
             if accepting.is_empty() {
                 trace.stop(stage, "No Gateway has accepted the route.");
             } else if let Some(cause) = &no_listener {
                 trace.stop(stage, cause.summary.as_str());
-            } else if target != namespace && accepting.iter().any(|it| lacks_grant(it)) {
+            } else if is_granted == Some(false) {
                 trace.stop(stage, format!("No ReferenceGrant in namespace {target} allows it."));
+            } else if is_granted.is_none() {
+                trace.unknown(stage, format!("The ReferenceGrants of {target} cannot be read."));
             } else {
                 trace.pass(stage, format!("The route is accepted by {}.", gateways.join(", ")));
             }
@@ -94,10 +107,19 @@ pub async fn explain(
             None => hop.protocol = Protocol::Tcp,
         }
     }
-    backends::follow(reader, hops, client, "route", &mut explanation).await?;
+    backends::follow(reader, hops, client, "route", &mut explanation).await;
+    if stage == "GRPCRoute" {
+        for trace in &mut explanation.traces {
+            let last = trace.steps.last().map(|it| (it.stage, it.outcome));
+            if last == Some(("Pod", StepOutcome::Passed)) {
+                trace
+                    .unknown("Pod", "No gRPC call is tried, so the port may serve something else.");
+            }
+        }
+    }
     let mut causes = status_causes(stage, name, parents, explanation.has_reached_services(url));
     causes.append(&mut explanation.causes);
-    Ok(Explanation { causes, ..explanation })
+    Explanation { causes, ..explanation }
 }
 
 /// The entries of a route's status whose Gateways have accepted it.
@@ -111,8 +133,32 @@ fn condition<'a>(parent: &'a Value, type_: &str) -> Option<&'a Value> {
     items(&parent["conditions"]).iter().find(|it| it["type"] == type_)
 }
 
-fn lacks_grant(parent: &Value) -> bool {
-    condition(parent, "ResolvedRefs").is_some_and(|it| it["reason"] == "RefNotPermitted")
+fn has_unresolved_reference(parent: &Value) -> bool {
+    condition(parent, "ResolvedRefs").is_some_and(|it| it["status"] == "False")
+}
+
+/// Whether the routes of a kind and a namespace may use a Service of the namespace `target`; `None`
+/// if that cannot be read.
+async fn has_grant(
+    reader: &Reader<'_>,
+    kind: &str,
+    namespace: &str,
+    target: &str,
+    service: &str,
+) -> Option<bool> {
+    let resource = reader.resources().iter().find(|it| it.kind == "ReferenceGrant")?;
+    let grants = reader.list_untyped(&resource.path(target, "")).await?;
+    let is_from =
+        |it: &Value| it["group"] == GROUP && it["kind"] == kind && it["namespace"] == namespace;
+    let is_to = |it: &Value| {
+        text(&it["group"]).is_empty()
+            && it["kind"] == "Service"
+            && (it["name"].is_null() || it["name"] == service)
+    };
+    Some(grants.iter().any(|grant| {
+        items(&grant["spec"]["from"]).iter().any(is_from)
+            && items(&grant["spec"]["to"]).iter().any(is_to)
+    }))
 }
 
 fn status_causes(kind: &str, name: &str, parents: &[Value], has_backends: bool) -> Vec<Cause> {

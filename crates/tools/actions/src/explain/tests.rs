@@ -72,7 +72,14 @@ async fn client(responses: &[(&'static str, Value)]) -> ObjectClient {
         discovery("metrics.k8s.io", &[("pods", "PodMetrics")]),
         discovery("apps", &[("statefulsets", "StatefulSet")]),
         discovery("networking.k8s.io", &[("ingresses", "Ingress")]),
-        discovery("gateway.networking.k8s.io", &[("httproutes", "HTTPRoute")]),
+        discovery(
+            "gateway.networking.k8s.io",
+            &[
+                ("httproutes", "HTTPRoute"),
+                ("grpcroutes", "GRPCRoute"),
+                ("referencegrants", "ReferenceGrant"),
+            ],
+        ),
     ];
     let mut server = Server(BTreeMap::from_iter(responses.iter().cloned()));
     server.0.insert("/api", json!([discovery("", &core)]));

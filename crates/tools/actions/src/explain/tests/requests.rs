@@ -144,3 +144,35 @@ async fn stock_kubelet_has_no_proxy_and_may_not_enforce_policies() {
         assert_eq!(outcomes(&explanation)[3], ("NetworkPolicy", expected));
     }
 }
+
+#[tokio::test]
+async fn grpc_route_is_judged_by_each_backend_and_says_what_is_not_tried() {
+    let backend = |name: &str| json!({"name": name, "namespace": "other", "port": 80});
+    let parent = json!({"parentRef": {"name": "public"}, "conditions": [
+        {"type": "Accepted", "status": "True"},
+        {"type": "ResolvedRefs", "status": "False", "reason": "RefNotPermitted"},
+    ]});
+    let rule = json!({"backendRefs": [backend("web"), backend("private")]});
+    let route = json!({"spec": {"rules": [rule]}, "status": {"parents": [parent]}});
+    let from =
+        json!({"group": "gateway.networking.k8s.io", "kind": "GRPCRoute", "namespace": "shop"});
+    let to = json!({"group": "", "kind": "Service", "name": "web"});
+    let mut responses = vec![
+        ("grpcroutes/orders", named("orders", route)),
+        ("other/referencegrants", json!([{"spec": {"from": [from], "to": [to]}}])),
+        service("web", &json!(8080)),
+        ("/pods", json!([ready_pod()])),
+        (":8080/proxy", json!({"outcome": "connected"})),
+    ];
+    let explanation = explain(&responses).await;
+    let steps = outcomes(&explanation);
+    assert_eq!(steps[0], ("GRPCRoute", StepOutcome::Passed));
+    assert_eq!(steps[4..], [("Pod", StepOutcome::Passed), ("Pod", StepOutcome::Unknown)]);
+    assert_eq!(explanation.traces[1].steps[0].outcome, StepOutcome::Failed);
+
+    responses.extend([("other/referencegrants", FORBIDDEN), ("/pods", FORBIDDEN)]);
+    assert_eq!(
+        outcomes(&explain(&responses).await),
+        [("GRPCRoute", StepOutcome::Unknown), ("Service", StepOutcome::Unknown)]
+    );
+}
