@@ -49,6 +49,7 @@ use self::network_policy::Client;
 use self::reader::Reader;
 use self::service::Inspected;
 pub use self::trace::{Step, StepOutcome, Trace};
+use crate::apply::target::group_of;
 use crate::placement;
 
 /// The findings that need no list of the cluster's nodes and pods.
@@ -118,7 +119,7 @@ impl Explanation {
             None => None,
         };
         let client = client_pod.as_ref().map_or(Client::Unknown, Client::Pod);
-        let group = resource.api_version.split_once('/').map_or("", |(group, _)| group);
+        let group = group_of(&resource.api_version);
         // The futures are boxed, because together they would be large.
         let mut explanation = match (group, resource.kind.as_str()) {
             ("", "Pod") => {

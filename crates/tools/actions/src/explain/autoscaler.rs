@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::reader::{Lookup, Reader};
 use super::{Cause, Explanation};
+use crate::apply::target::group_of;
 
 /// The version in which an autoscaler has its metrics and conditions.
 pub const API_VERSION: &str = "autoscaling/v2";
@@ -64,10 +65,6 @@ async fn target(reader: &Reader<'_>, autoscaler: &HorizontalPodAutoscaler) -> Lo
         }
         None => Lookup::Missing,
     }
-}
-
-fn group_of(api_version: &str) -> &str {
-    api_version.split_once('/').map_or("", |(group, _)| group)
 }
 
 /// A utilization is a percentage of the request, so each container that counts needs one.

@@ -11,7 +11,7 @@ use kontiki_routes::issuance::{ISSUER_ANNOTATION, stand_in_name};
 use serde_json::Value;
 
 use super::recreate::is_kind;
-use crate::apply::target::escape;
+use crate::apply::target::{escape, group_of};
 
 const DATA_KINDS: [&str; 4] =
     ["PersistentVolumeClaim", "PersistentVolume", "VolumeSnapshot", "VolumeSnapshotContent"];
@@ -271,10 +271,6 @@ fn distinct_resources(objects: &ObjectClient) -> Vec<&Resource> {
     let mut seen = BTreeSet::new();
     let resources = objects.resources().iter();
     resources.filter(|&it| seen.insert((group_of(&it.api_version), &it.kind))).collect()
-}
-
-fn group_of(api_version: &str) -> &str {
-    api_version.split_once('/').map_or("", |(group, _)| group)
 }
 
 #[cfg(test)]
