@@ -66,7 +66,7 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
         cluster.kontiki(&["history"]).status.success().then_some(())
     })
     .await;
-    // Returns the revisions that the apply prints.
+    // Returns the ID that the apply prints.
     let apply = |items: Value| {
         let path = cluster.scratch().join("app.json");
         let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
@@ -77,7 +77,7 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
     };
     let config = |namespace: &str, data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "app", "namespace": namespace}, "data": data});
     apply(json!([config("default", json!({"a": "1"}))]));
-    let revisions = apply(json!([
+    let id = apply(json!([
         config("default", json!({"a": "2", "b": "2"})),
         {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}},
         config("shop", json!({})),
@@ -108,13 +108,18 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
         owner = serde_json::from_str(&output).unwrap();
     }
 
-    let refused = cluster.kontiki(&["undo", "--apply", &revisions]);
+    let foreign = format!("{}@000000000000", id.split_once('@').unwrap().0);
+    let refused = cluster.kontiki(&["undo", "--apply", &foreign, "--force"]);
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && message.contains("another cluster"), "{refused:?}");
+
+    let refused = cluster.kontiki(&["undo", "--apply", &id]);
     let plan = String::from_utf8_lossy(&refused.stdout);
     assert!(!refused.status.success() && plan.contains("conflict: data.b"), "{refused:?}");
-    cluster.run_ok(&["undo", "--apply", &revisions, "--force", "--dry-run"]);
+    cluster.run_ok(&["undo", "--apply", &id, "--force", "--dry-run"]);
     assert!(get(&client, &created).await.is_some());
 
-    cluster.run_ok(&["undo", "--apply", &revisions, "--force"]);
+    cluster.run_ok(&["undo", "--apply", &id, "--force"]);
     let reverted = get(&client, "/api/v1/namespaces/default/configmaps/app").await.unwrap();
     assert_eq!(reverted["data"], json!({"a": "1", "c": "3"}));
     assert!(get(&client, &created).await.is_none());
@@ -122,7 +127,7 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
         assert!(get(&client, kept).await.unwrap()["metadata"]["deletionTimestamp"].is_null());
     }
 
-    let again = cluster.run_ok(&["undo", "--apply", &revisions, "--delete-data"]);
+    let again = cluster.run_ok(&["undo", "--apply", &id, "--delete-data"]);
     assert_eq!(again.matches("already undone").count(), 2, "{again}");
     eventually("the namespace is gone", || async {
         get(&client, SHOP).await.is_none().then_some(())

@@ -105,7 +105,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("history deployment/web", "who changed what, and when"),
     ("diff deployment/web", "what the last change did"),
     ("undo deployment/web", "take the last change back"),
-    ("undo --apply 1234-1236,1240", "take a whole apply back"),
+    ("undo --apply 1234-1236@5f0c2a9e41b7", "take a whole apply back"),
     ("undo namespace/shop", "bring it back with its objects"),
     ("undo configmap/settings --to 1234", "return to a revision"),
     ("token create --role node", "print the command that adds a node"),

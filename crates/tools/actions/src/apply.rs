@@ -15,7 +15,6 @@ mod three_way;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::manifests::{Index, planned};
@@ -24,7 +23,7 @@ use serde_json::Value;
 
 use self::request::{Answer, Request};
 use self::target::Target;
-use crate::undo::Revisions;
+use crate::undo::ApplyId;
 
 /// Attempts per object, where concurrent writes cause conflicts.
 const MAX_ATTEMPTS: usize = 20;
@@ -53,7 +52,7 @@ pub async fn apply(
     plan_index: Option<&str>,
     report: impl FnMut(Applied),
 ) -> Result<()> {
-    let mut written = Revisions::default();
+    let mut written = ApplyId::default();
     apply_recording(objects, manifests, namespace, plan_index, &mut written, report).await
 }
 
@@ -64,7 +63,7 @@ pub async fn apply_recording(
     manifests: &[Value],
     namespace: &str,
     plan_index: Option<&str>,
-    written: &mut Revisions,
+    written: &mut ApplyId,
     mut report: impl FnMut(Applied),
 ) -> Result<()> {
     let targets = target::resolve(objects, manifests, namespace);
@@ -92,7 +91,7 @@ pub async fn apply_recording(
 
 struct Applier<'a> {
     objects: &'a ObjectClient,
-    written: &'a mut Revisions,
+    written: &'a mut ApplyId,
     n_polls: usize,
 }
 
@@ -137,7 +136,7 @@ impl Applier<'_> {
                 Ok(new) => {
                     let outcome = outcome(current.as_ref(), &new);
                     if outcome != UNCHANGED {
-                        self.written.0.extend(Meta::new(&new).resource_version().parse::<u64>());
+                        self.written.record(&new);
                     }
                     return Ok(applied(Ok(outcome), warnings));
                 }

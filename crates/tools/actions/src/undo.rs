@@ -2,6 +2,7 @@
 //! the API: it needs the same rights, passes admission, fails if somebody else has changed the
 //! object in the meantime, and can itself be undone. A [`Rollback`] takes back a whole apply.
 
+mod apply_id;
 mod contents;
 mod data;
 mod recreate;
@@ -17,6 +18,7 @@ use kontiki_client::objects::{MANAGER, ObjectClient};
 use kontiki_client::secrets;
 use serde_json::Value;
 
+pub use self::apply_id::ApplyId;
 pub use self::contents::{Content, Contents, RestoreOutcome};
 pub use self::revisions::{ParseRevisionsError, Revisions};
 pub use self::rollback::{Rollback, RollbackOptions, RollbackOutcome, RollbackStep};

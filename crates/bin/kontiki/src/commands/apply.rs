@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use kontiki_actions::apply::{Applied, apply_recording};
-use kontiki_actions::undo::Revisions;
+use kontiki_actions::undo::ApplyId;
 use kontiki_client::json::text;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::ManifestArgs;
@@ -49,10 +49,11 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
     };
-    let (index, mut written) = (args.check.as_deref(), Revisions::default());
+    let (index, mut written) = (args.check.as_deref(), ApplyId::default());
     let applied =
         apply_recording(&objects, &manifests, &namespace, index, &mut written, report).await;
     if !written.is_empty() {
+        written.identify_cluster(&objects).await;
         eprintln!("To take this back: {}", undo_command(&written, &args.kubeconfig)?);
     }
     applied?;
@@ -63,7 +64,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 /// The command line that takes an apply back on the same cluster.
-fn undo_command(written: &Revisions, kubeconfig: &KubeconfigArgs) -> Result<String> {
+fn undo_command(written: &ApplyId, kubeconfig: &KubeconfigArgs) -> Result<String> {
     let flags = kubeconfig.to_args();
     let flags = shlex::try_join(flags.iter().map(String::as_str))?;
     Ok(format!("kontiki undo --apply {written} {flags}").trim_end().to_owned())

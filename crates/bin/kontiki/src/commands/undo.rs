@@ -3,7 +3,7 @@
 
 use anyhow::{Result, bail};
 use kontiki_actions::undo::{
-    Content, RestoreOutcome, Revisions, Rollback, RollbackOptions, RollbackOutcome, RollbackStep,
+    ApplyId, Content, RestoreOutcome, Rollback, RollbackOptions, RollbackOutcome, RollbackStep,
     undo,
 };
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -20,9 +20,9 @@ pub struct Args {
     /// Its namespace [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
-    /// Take back a whole apply, by the revisions that it has printed
-    #[arg(long, value_name = "REVISIONS", conflicts_with_all = ["object", "namespace", "to"])]
-    apply: Option<Revisions>,
+    /// Take back a whole apply, by the ID that it has printed
+    #[arg(long, value_name = "ID", conflicts_with_all = ["object", "namespace", "to"])]
+    apply: Option<ApplyId>,
     /// With --apply: also overwrite later changes, and go on if some objects cannot be undone
     #[arg(long, requires = "apply", conflicts_with = "object")]
     force: bool,
@@ -42,8 +42,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    if let Some(revisions) = &args.apply {
-        return undo_apply(&args, revisions).await;
+    if let Some(id) = &args.apply {
+        return undo_apply(&args, id).await;
     }
     let target =
         ObjectArgs { object: args.object, namespace: args.namespace, kubeconfig: args.kubeconfig };
@@ -77,9 +77,9 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 /// Shows the result of a dry run, and only then writes.
-async fn undo_apply(args: &Args, revisions: &Revisions) -> Result<()> {
+async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
-    let rollback = Rollback::find(&objects, revisions).await?;
+    let rollback = Rollback::find(&objects, id).await?;
     let options = RollbackOptions { force: args.force, delete_data: args.delete_data };
     let mut plan = Vec::new();
     rollback.run(&objects, options, true, |step| plan.push(step)).await;

@@ -14,7 +14,9 @@ pub struct Revisions(pub(crate) BTreeSet<u64>);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseRevisionsError {
-    #[error("expected the revisions that `kontiki apply` has printed, such as 1234-1236,1240")]
+    #[error(
+        "expected the ID that `kontiki apply` has printed, such as 1234-1236,1240@5f0c2a9e41b7"
+    )]
     Syntax,
     #[error("at most {} revisions can be undone at once", MAX_REVISIONS)]
     TooMany,

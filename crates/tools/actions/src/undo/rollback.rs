@@ -15,6 +15,7 @@ use kontiki_client::history::{ChangeType, History, ObjectRef, Version};
 use kontiki_client::objects::ObjectClient;
 use serde_json::{Value, json};
 
+use super::apply_id::ApplyId;
 use super::data::{self, DataGuard};
 use super::revisions::{MAX_REVISIONS, Revisions};
 use super::{reverted, write};
@@ -66,9 +67,16 @@ pub struct Rollback {
 }
 
 impl Rollback {
-    pub async fn find(objects: &ObjectClient, revisions: &Revisions) -> Result<Self> {
+    /// Fails unless the apply was made in this cluster.
+    pub async fn find(objects: &ObjectClient, id: &ApplyId) -> Result<Self> {
+        let revisions = &id.revisions;
         let mut changes = persistent::recent(objects, None, MAX_REVISIONS).await?.changes;
         changes.retain(|it| revisions.0.contains(&it.revision));
+        if !is_same_cluster(objects, id, changes.first()).await {
+            bail!(
+                "this apply was made in another cluster, or you may not read the object that identifies its cluster, so nothing was undone; select its cluster with --context or --kubeconfig"
+            );
+        }
         if changes.is_empty() {
             bail!(
                 "the history has no change at these revisions that you may see; see `kontiki history`"
@@ -140,21 +148,14 @@ impl Undoer<'_> {
         if !is_creation && change.change != ChangeType::Changed {
             bail!("an apply deletes nothing; `kontiki undo {}` restores it", change.title());
         }
-        let plural = change.resource.split('.').next().unwrap_or_default();
-        let resource =
-            self.objects.resources().iter().find(|it| {
-                it.plural == plural && change.api_version.as_ref() == Some(&it.api_version)
-            });
-        let resource = match resource {
-            Some(resource) => resource.clone(),
+        let object_ref = match changed_object(self.objects, change) {
+            Some(object_ref) => object_ref,
             None if is_creation && change.api_version.is_none() => {
                 return Ok(RollbackOutcome::AlreadyUndone);
             }
             None => bail!("its kind is not served"),
         };
-        let path = resource.path(&change.namespace, &escape(&change.name));
-        let (namespace, name) = (change.namespace.clone(), change.name.clone());
-        let object_ref = ObjectRef { resource, namespace, name };
+        let path = object_ref.resource.path(&change.namespace, &escape(&change.name));
         let history = object_ref.history(self.objects).await?;
         let position = history.versions.iter().position(|it| it.revision == change.revision);
         let Some(idx) = position else {
@@ -244,6 +245,29 @@ impl Undoer<'_> {
         write(self.objects, "PUT", path, &reverted(current, content), self.is_dry_run).await?;
         Ok(RollbackOutcome::Reverted(list_fields(&merge.reverted)))
     }
+}
+
+/// `last` is the newest change at the apply's revisions.
+async fn is_same_cluster(objects: &ObjectClient, id: &ApplyId, last: Option<&Change>) -> bool {
+    if id.matches_system_namespace(objects).await {
+        return true;
+    }
+    let Some(object_ref) = last.and_then(|it| changed_object(objects, it)) else {
+        return false;
+    };
+    let history = object_ref.history(objects).await;
+    history.is_ok_and(|history| history.versions.iter().any(|it| id.matches_object(&it.object)))
+}
+
+/// `None` if the object's kind is not served.
+fn changed_object(objects: &ObjectClient, change: &Change) -> Option<ObjectRef> {
+    let plural = change.resource.split('.').next().unwrap_or_default();
+    let resource = objects
+        .resources()
+        .iter()
+        .find(|it| it.plural == plural && change.api_version.as_ref() == Some(&it.api_version))?;
+    let (namespace, name) = (change.namespace.clone(), change.name.clone());
+    Some(ObjectRef { resource: resource.clone(), namespace, name })
 }
 
 fn has_older(history: &History, change: &Change) -> bool {
