@@ -10,6 +10,8 @@ pub(crate) mod last_applied;
 pub(crate) mod messages;
 pub(crate) mod request;
 pub(crate) mod target;
+#[cfg(test)]
+mod tests;
 mod three_way;
 
 use std::time::Duration;
@@ -129,14 +131,26 @@ impl Applier<'_> {
                         "the object has changed since the plan; run `kontiki plan` again"
                     ));
                 }
+            }
+            // Without a precondition, a patch that changes nothing may return the revision of
+            // somebody else's write. The last attempt has none, so that a busy object is applied.
+            let is_conditional = planned_state.is_some() || n_attempts + 1 < MAX_ATTEMPTS;
+            if is_conditional {
                 request.require_current_version();
             }
-            let Answer { result, warnings } = request.send(self.objects, endpoint, false).await?;
+            let Answer { result, mut warnings } =
+                request.send(self.objects, endpoint, false).await?;
             match result {
                 Ok(new) => {
                     let outcome = outcome(current.as_ref(), &new);
                     if outcome != UNCHANGED {
-                        self.written.record(&new);
+                        if is_conditional || current.is_none() {
+                            self.written.record(&new);
+                        } else {
+                            warnings.push(
+                                "others keep writing it, so `kontiki undo --apply` will leave it alone".into(),
+                            );
+                        }
                     }
                     return Ok(applied(Ok(outcome), warnings));
                 }
