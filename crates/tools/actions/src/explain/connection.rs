@@ -28,6 +28,8 @@ pub enum Protocol {
 pub enum Attempt {
     Succeeded(String),
     Failed(Cause),
+    /// The port answers, but its answer does not show whether real requests succeed.
+    Inconclusive(String),
     /// The port could not be tried, for this reason.
     NotMade(String),
 }
@@ -65,7 +67,9 @@ pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protoc
         Outcome::Answered { status } => {
             let summary = format!("Pod {name} answers HEAD / on port {port} with {status}.");
             if matches!(status, 500 | 502..=504) {
-                failed(summary, "")
+                Attempt::Inconclusive(format!(
+                    "{summary} The check names the host localhost, and other hosts and paths may work. {see_log}"
+                ))
             } else {
                 Attempt::Succeeded(summary)
             }

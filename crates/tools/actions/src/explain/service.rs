@@ -142,7 +142,9 @@ impl Inspected {
                     trace.stop("Pod", cause.summary);
                 }
                 Attempt::Failed(cause) => trace.fail("Pod", cause),
-                Attempt::NotMade(message) => trace.unknown("Pod", message),
+                Attempt::Inconclusive(message) | Attempt::NotMade(message) => {
+                    trace.unknown("Pod", message);
+                }
             }
         }
         if !is_tried {

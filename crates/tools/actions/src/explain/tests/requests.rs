@@ -79,6 +79,18 @@ async fn tls_port_behind_a_plain_rule_is_found() {
 }
 
 #[tokio::test]
+async fn server_error_for_the_root_path_gives_no_verdict() {
+    for (status, expected) in
+        [(404, StepOutcome::Passed), (500, StepOutcome::Unknown), (503, StepOutcome::Unknown)]
+    {
+        let check = json!({"outcome": "answered", "status": status});
+        let explanation = explain_url(&[(":8080/proxy", check)]).await;
+        assert_eq!(outcomes(&explanation).last(), Some(&("Pod", expected)), "{status}");
+        assert!(explanation.causes.iter().all(|it| !it.summary.contains("HEAD")));
+    }
+}
+
+#[tokio::test]
 async fn url_leads_to_the_route_of_its_listener() {
     let route = |listener: &str| {
         let parent = json!({"parentRef": {"name": "public", "sectionName": listener},
