@@ -77,7 +77,7 @@ pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protoc
         Outcome::Refused => Attempt::Failed(refusal(name, port, check.listeners.as_deref())),
         Outcome::TimedOut => failed(
             format!("Pod {name} does not answer on port {port} within {} s.", TIMEOUT.as_secs()),
-            "Its program may be stuck or overloaded, or its node may be unreachable.",
+            "Its program may be stuck or overloaded.",
         ),
         Outcome::ProtocolError { message } if protocol == Protocol::Tls => {
             // The check names no server and has no client certificate, and a pod may require both.

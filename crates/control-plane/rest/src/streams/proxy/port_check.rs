@@ -8,6 +8,7 @@ use axum::body::Body;
 use http::header::{HOST, HeaderValue, USER_AGENT};
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
 use kontiki_apimachinery::port_check::{
     CONNECT, HEAD, LISTENERS_PATH, Outcome, PARAMETER, PortCheck, TIMEOUT,
 };
@@ -23,6 +24,8 @@ use crate::state::AppState;
 
 /// How long the agent has to list a pod's listening sockets.
 const LISTENERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the agent has to show that it responds, after a check has timed out.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_LISTENERS_BYTES: usize = 64 * 1024;
 
 /// The caller must have authorized the request.
@@ -41,7 +44,11 @@ pub(super) async fn serve(
     if ![CONNECT, HEAD].contains(&mode) {
         return Err(Status::bad_request(format!("{PARAMETER}: expected {CONNECT} or {HEAD}")));
     }
-    let outcome = check(state, context, backend, node, mode == HEAD).await;
+    let mut outcome = check(state, context, backend, node, mode == HEAD).await;
+    // The server's own connection to the pod of a stock kubelet does not pass through an agent.
+    if outcome == Outcome::TimedOut && !state.api.runs_stock_kubelet(node) {
+        outcome = attribute_timeout(get_from_agent(state, context, node, "/healthz")).await;
+    }
     // The right to the proxy may cover a single port, and never those on the loopback interface.
     let listeners = if outcome == Outcome::Refused && state.api.may_forward_ports(context, target) {
         let listing = listeners(state, context, node, &pod.pod_uid);
@@ -90,6 +97,17 @@ fn dial_timeout(is_stock_kubelet: bool) -> Outcome {
     Outcome::Unreachable { message: message.to_owned() }
 }
 
+/// A frozen agent keeps its session for a while, so a time-out is only the pod's if the agent
+/// answers another request.
+async fn attribute_timeout<T>(agent_response: impl Future<Output = Option<T>>) -> Outcome {
+    match timeout(HEALTH_TIMEOUT, agent_response).await {
+        Ok(Some(_)) => Outcome::TimedOut,
+        Ok(None) | Err(_) => {
+            Outcome::Unreachable { message: "the agent of its node does not respond".to_owned() }
+        }
+    }
+}
+
 /// Agents report the error of a connection only as text.
 fn dial_failure(message: String) -> Outcome {
     if message.contains("dial tcp ") && message.contains("Connection refused") {
@@ -108,16 +126,26 @@ async fn listeners(
     node: &str,
     pod_uid: &str,
 ) -> Option<Vec<SocketAddr>> {
-    let to_agent = NodeStreamRequest { node: node.to_owned(), request: NodeRequest::Http };
-    let agent = ProxyTarget { route: ProxyRoute::Node(to_agent), is_tls: false };
-    let mut request = new_request(Method::GET);
-    *request.uri_mut() = format!("{LISTENERS_PATH}{pod_uid}").parse().ok()?;
-    let response = super::send(state, context, &agent, request).await.ok()?;
+    let path = format!("{LISTENERS_PATH}{pod_uid}");
+    let response = get_from_agent(state, context, node, &path).await?;
     if response.status() != StatusCode::OK {
         return None;
     }
     let body = Limited::new(response.into_body(), MAX_LISTENERS_BYTES).collect().await.ok()?;
     serde_json::from_slice(&body.to_bytes()).ok()
+}
+
+async fn get_from_agent(
+    state: &AppState,
+    context: &Context,
+    node: &str,
+    path: &str,
+) -> Option<http::Response<Incoming>> {
+    let to_agent = NodeStreamRequest { node: node.to_owned(), request: NodeRequest::Http };
+    let agent = ProxyTarget { route: ProxyRoute::Node(to_agent), is_tls: false };
+    let mut request = new_request(Method::GET);
+    *request.uri_mut() = path.parse().ok()?;
+    super::send(state, context, &agent, request).await.ok()
 }
 
 /// A request for `/`. It has none of the client's headers.
@@ -131,7 +159,16 @@ fn new_request(method: Method) -> http::Request<Body> {
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, ready};
+
     use super::*;
+
+    #[tokio::test]
+    async fn timeout_is_blamed_on_the_pod_only_if_its_agent_responds() {
+        assert_eq!(attribute_timeout(ready(Some(()))).await, Outcome::TimedOut);
+        let frozen = attribute_timeout(pending::<Option<()>>()).await;
+        assert!(matches!(frozen, Outcome::Unreachable { .. }));
+    }
 
     #[test]
     fn failure_on_the_way_to_the_pod_is_not_blamed_on_it() {
