@@ -18,7 +18,9 @@ const TOLERANCE_MS: u64 = 30_000;
 pub async fn explain(reader: &Reader<'_>, cron_job: &CronJob) -> Result<Explanation> {
     let (namespace, name, spec) = (namespace_of(cron_job), name_of(cron_job), &cron_job.spec);
     let path = format!("/apis/batch/v1/namespaces/{namespace}/jobs");
-    let mut jobs = reader.list::<Job>(&path, "").await.unwrap_or_default();
+    let listed = reader.list::<Job>(&path, "").await;
+    let is_listed = listed.is_some();
+    let mut jobs = listed.unwrap_or_default();
     let uid = cron_job.metadata.uid.or_empty();
     jobs.retain(|job| job.metadata.owner_references.or_empty().iter().any(|it| it.uid == uid));
     jobs.sort_by_key(|job| unix_ms(job.metadata.creation_timestamp.as_ref()));
@@ -49,7 +51,8 @@ pub async fn explain(reader: &Reader<'_>, cron_job: &CronJob) -> Result<Explanat
                 let wait = human_duration_ms(wait_ms.unwrap_or(i64::MAX));
                 let zone = spec.time_zone.as_deref().unwrap_or("UTC, as it has no `timeZone`");
                 explanation.workload.push(format!("  next run in {wait}, at {time} ({zone})"));
-                explanation.causes.extend(missed_run(reader, cron_job, &schedule, &jobs).await);
+                let jobs = is_listed.then_some(jobs.as_slice());
+                explanation.causes.extend(missed_run(reader, cron_job, &schedule, jobs).await);
             }
         },
     }
@@ -94,18 +97,18 @@ async fn add_job(reader: &Reader<'_>, job: &Job, explanation: &mut Explanation) 
     Ok(())
 }
 
-/// Why a run that was due has not been started.
+/// Why a run that was due has not been started. `jobs` is `None` if they cannot be listed.
 async fn missed_run(
     reader: &Reader<'_>,
     cron_job: &CronJob,
     schedule: &Schedule,
-    jobs: &[Job],
+    jobs: Option<&[Job]>,
 ) -> Option<Cause> {
     let (namespace, spec) = (namespace_of(cron_job), &cron_job.spec);
     let due_ms = first_due_ms(cron_job, schedule).filter(|it| *it < reader.now_ms)?;
     let due = schedule.format_rfc3339(due_ms)?;
-    if spec.concurrency_policy.or_empty() == "Forbid"
-        && let Some(job) = jobs.iter().find(|job| !is_finished(job))
+    let is_exclusive = spec.concurrency_policy.or_empty() == "Forbid";
+    if is_exclusive && let Some(job) = jobs.unwrap_or_default().iter().find(|job| !is_finished(job))
     {
         let (name, age) =
             (name_of(job), age(job.metadata.creation_timestamp.as_ref(), reader.now_ms));
@@ -121,6 +124,13 @@ async fn missed_run(
     let warning = newest(&events, |it| is_warning(it) && last_seen_ms(it) >= Some(due_ms));
     let cause = Cause::new(format!("The run of {due} was not started."))
         .detail(warning.map_or("", |it| it.message.or_empty()));
+    if is_exclusive && jobs.is_none() {
+        let detail = "Its `concurrencyPolicy` is Forbid, so a running Job may block it, but its Jobs cannot be listed.";
+        let remedy = format!(
+            "Ask for the right to list Jobs in namespace {namespace}, or see `status.active`."
+        );
+        return Some(cause.detail(detail).remedy(remedy));
+    }
     Some(match spec.starting_deadline_seconds {
         Some(seconds) => cause
             .detail(format!("A run that cannot start within {seconds} s is skipped."))

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{ago, named, summaries};
+use super::{FORBIDDEN, ago, explain, named, summaries};
 
 #[tokio::test]
 async fn cron_job_says_why_it_does_not_run() {
@@ -37,6 +37,11 @@ async fn cron_job_says_why_it_does_not_run() {
         assert!(found.len() == 1 && found[0].contains(expected), "{expected}: {found:?}");
     }
     assert!(summaries(&[cron_job(json!({"schedule": "@yearly"}))]).await.is_empty());
+
+    let exclusive = cron_job(json!({"schedule": "* * * * *", "concurrencyPolicy": "Forbid"}));
+    let explanation = explain(&[exclusive, ("/jobs", FORBIDDEN)]).await;
+    let remedy = explanation.causes[0].remedy.as_deref().unwrap();
+    assert!(remedy.contains("the right to list Jobs"), "{remedy}");
 }
 
 #[tokio::test]
