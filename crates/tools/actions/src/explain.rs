@@ -211,7 +211,8 @@ impl Explanation {
 
     pub fn to_json(&self, report: Option<&Report>) -> Value {
         let Some(pod) = &self.pod else {
-            return json!({"causes": self.causes, "traces": self.traces, "troubles": [], "nodes": []});
+            return json!({"causes": self.causes, "traces": self.traces, "troubles": [],
+                "nodes": [], "notes": self.notes});
         };
         let everywhere = report.and_then(|report| report.pre_filter_failure.as_ref());
         let node = |node: &NodeReport| {
@@ -236,6 +237,7 @@ impl Explanation {
             "causes": self.causes,
             "traces": self.traces,
             "troubles": self.problems,
+            "notes": self.notes,
             "everywhere": everywhere.map(|(plugin, reason)| json!({"plugin": plugin, "reason": reason})),
             "nodes": nodes.map(node).collect::<Vec<_>>(),
         })

@@ -35,7 +35,7 @@ pub struct Args {
 
 pub async fn run(args: Args) -> Result<()> {
     let objects = ObjectClient::connect(&args.target.kubeconfig).await?;
-    let explanation = Box::pin(explain(&objects, &args)).await?;
+    let mut explanation = Box::pin(explain(&objects, &args)).await?;
     let is_document = args.format.is_document();
     if !is_document {
         print_explanation(&explanation);
@@ -57,6 +57,7 @@ pub async fn run(args: Args) -> Result<()> {
     notes.iter().for_each(|note| eprintln!("note: {note}"));
     let report = report?;
     if is_document {
+        explanation.notes = notes;
         return args.format.print(&explanation.to_json(report.as_ref()));
     }
     match (&explanation.pod, report) {

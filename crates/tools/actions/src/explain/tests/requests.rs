@@ -188,3 +188,12 @@ async fn grpc_route_is_judged_by_each_backend_and_says_what_is_not_tried() {
         [("GRPCRoute", StepOutcome::Unknown), ("Service", StepOutcome::Unknown)]
     );
 }
+
+#[test]
+fn document_has_the_notes_with_or_without_a_pod() {
+    let mut explanation =
+        Explanation { notes: vec!["a note".to_owned()], ..Explanation::default() };
+    assert_eq!(explanation.to_json(None)["notes"], json!(["a note"]));
+    explanation.pod = Some(k8s_openapi::api::core::v1::Pod::default());
+    assert_eq!(explanation.to_json(None)["notes"], json!(["a note"]));
+}
