@@ -10,12 +10,13 @@ pub(crate) mod last_applied;
 pub(crate) mod messages;
 pub(crate) mod request;
 pub(crate) mod target;
+#[cfg(test)]
+mod tests;
 mod three_way;
 
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::manifests::{Index, planned};
@@ -24,7 +25,7 @@ use serde_json::Value;
 
 use self::request::{Answer, Request};
 use self::target::Target;
-use crate::undo::Revisions;
+use crate::undo::ApplyId;
 
 /// Attempts per object, where concurrent writes cause conflicts.
 const MAX_ATTEMPTS: usize = 20;
@@ -53,7 +54,7 @@ pub async fn apply(
     plan_index: Option<&str>,
     report: impl FnMut(Applied),
 ) -> Result<()> {
-    let mut written = Revisions::default();
+    let mut written = ApplyId::default();
     apply_recording(objects, manifests, namespace, plan_index, &mut written, report).await
 }
 
@@ -64,7 +65,7 @@ pub async fn apply_recording(
     manifests: &[Value],
     namespace: &str,
     plan_index: Option<&str>,
-    written: &mut Revisions,
+    written: &mut ApplyId,
     mut report: impl FnMut(Applied),
 ) -> Result<()> {
     let targets = target::resolve(objects, manifests, namespace);
@@ -92,7 +93,7 @@ pub async fn apply_recording(
 
 struct Applier<'a> {
     objects: &'a ObjectClient,
-    written: &'a mut Revisions,
+    written: &'a mut ApplyId,
     n_polls: usize,
 }
 
@@ -130,14 +131,26 @@ impl Applier<'_> {
                         "the object has changed since the plan; run `kontiki plan` again"
                     ));
                 }
+            }
+            // Without a precondition, a patch that changes nothing may return the revision of
+            // somebody else's write. The last attempt has none, so that a busy object is applied.
+            let is_conditional = planned_state.is_some() || n_attempts + 1 < MAX_ATTEMPTS;
+            if is_conditional {
                 request.require_current_version();
             }
-            let Answer { result, warnings } = request.send(self.objects, endpoint, false).await?;
+            let Answer { result, mut warnings } =
+                request.send(self.objects, endpoint, false).await?;
             match result {
                 Ok(new) => {
                     let outcome = outcome(current.as_ref(), &new);
                     if outcome != UNCHANGED {
-                        self.written.0.extend(Meta::new(&new).resource_version().parse::<u64>());
+                        if is_conditional || current.is_none() {
+                            self.written.record(&new);
+                        } else {
+                            warnings.push(
+                                "others keep writing it, so `kontiki undo --apply` will leave it alone".into(),
+                            );
+                        }
                     }
                     return Ok(applied(Ok(outcome), warnings));
                 }

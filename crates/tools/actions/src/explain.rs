@@ -49,6 +49,7 @@ use self::network_policy::Client;
 use self::reader::Reader;
 use self::service::Inspected;
 pub use self::trace::{Step, StepOutcome, Trace};
+use crate::apply::target::group_of;
 use crate::placement;
 
 /// The findings that need no list of the cluster's nodes and pods.
@@ -118,7 +119,7 @@ impl Explanation {
             None => None,
         };
         let client = client_pod.as_ref().map_or(Client::Unknown, Client::Pod);
-        let group = resource.api_version.split_once('/').map_or("", |(group, _)| group);
+        let group = group_of(&resource.api_version);
         // The futures are boxed, because together they would be large.
         let mut explanation = match (group, resource.kind.as_str()) {
             ("", "Pod") => {
@@ -135,10 +136,10 @@ impl Explanation {
             ("", "Node") => node::explain(&Node::decode(object)?, now_ms),
             ("networking.k8s.io", "Ingress") => {
                 let ingress = Ingress::decode(object)?;
-                Box::pin(ingress::explain(&reader, &ingress, url, &client)).await?
+                Box::pin(ingress::explain(&reader, &ingress, url, &client)).await
             }
             (route::GROUP, "HTTPRoute" | "GRPCRoute") => {
-                Box::pin(route::explain(&reader, resource, object, url, &client)).await?
+                Box::pin(route::explain(&reader, resource, object, url, &client)).await
             }
             ("batch", "CronJob") => {
                 let cron_job = CronJob::decode(object)?;
@@ -210,7 +211,8 @@ impl Explanation {
 
     pub fn to_json(&self, report: Option<&Report>) -> Value {
         let Some(pod) = &self.pod else {
-            return json!({"causes": self.causes, "traces": self.traces, "troubles": [], "nodes": []});
+            return json!({"causes": self.causes, "traces": self.traces, "troubles": [],
+                "nodes": [], "notes": self.notes});
         };
         let everywhere = report.and_then(|report| report.pre_filter_failure.as_ref());
         let node = |node: &NodeReport| {
@@ -235,6 +237,7 @@ impl Explanation {
             "causes": self.causes,
             "traces": self.traces,
             "troubles": self.problems,
+            "notes": self.notes,
             "everywhere": everywhere.map(|(plugin, reason)| json!({"plugin": plugin, "reason": reason})),
             "nodes": nodes.map(node).collect::<Vec<_>>(),
         })

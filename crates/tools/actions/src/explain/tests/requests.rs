@@ -79,6 +79,18 @@ async fn tls_port_behind_a_plain_rule_is_found() {
 }
 
 #[tokio::test]
+async fn server_error_for_the_root_path_gives_no_verdict() {
+    for (status, expected) in
+        [(404, StepOutcome::Passed), (500, StepOutcome::Unknown), (503, StepOutcome::Unknown)]
+    {
+        let check = json!({"outcome": "answered", "status": status});
+        let explanation = explain_url(&[(":8080/proxy", check)]).await;
+        assert_eq!(outcomes(&explanation).last(), Some(&("Pod", expected)), "{status}");
+        assert!(explanation.causes.iter().all(|it| !it.summary.contains("HEAD")));
+    }
+}
+
+#[tokio::test]
 async fn url_leads_to_the_route_of_its_listener() {
     let route = |listener: &str| {
         let parent = json!({"parentRef": {"name": "public", "sectionName": listener},
@@ -128,4 +140,60 @@ async fn policies_are_evaluated_for_the_proxies_of_other_nodes() {
         .await;
         assert_eq!(outcomes(&explanation)[3], ("NetworkPolicy", expected), "{rule}");
     }
+}
+
+#[tokio::test]
+async fn stock_kubelet_has_no_proxy_and_may_not_enforce_policies() {
+    let kubelet =
+        |name: &str| named(name, json!({"status": {"nodeInfo": {"kubeletVersion": "v1.34.0"}}}));
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
+    let policies = ("/networkpolicies", json!([named("closed", json!({"spec": spec}))]));
+    for (nodes, expected) in [
+        (("/nodes", json!([named("one", json!({})), kubelet("two")])), StepOutcome::Passed),
+        (("nodes/one", kubelet("one")), StepOutcome::Unknown),
+    ] {
+        let explanation = explain_url(&[policies.clone(), nodes]).await;
+        assert_eq!(outcomes(&explanation)[3], ("NetworkPolicy", expected));
+    }
+}
+
+#[tokio::test]
+async fn grpc_route_is_judged_by_each_backend_and_says_what_is_not_tried() {
+    let backend = |name: &str| json!({"name": name, "namespace": "other", "port": 80});
+    let parent = json!({"parentRef": {"name": "public"}, "conditions": [
+        {"type": "Accepted", "status": "True"},
+        {"type": "ResolvedRefs", "status": "False", "reason": "RefNotPermitted"},
+    ]});
+    let rule = json!({"backendRefs": [backend("web"), backend("private")]});
+    let route = json!({"spec": {"rules": [rule]}, "status": {"parents": [parent]}});
+    let from =
+        json!({"group": "gateway.networking.k8s.io", "kind": "GRPCRoute", "namespace": "shop"});
+    let to = json!({"group": "", "kind": "Service", "name": "web"});
+    let mut responses = vec![
+        ("grpcroutes/orders", named("orders", route)),
+        ("other/referencegrants", json!([{"spec": {"from": [from], "to": [to]}}])),
+        service("web", &json!(8080)),
+        ("/pods", json!([ready_pod()])),
+        (":8080/proxy", json!({"outcome": "connected"})),
+    ];
+    let explanation = explain(&responses).await;
+    let steps = outcomes(&explanation);
+    assert_eq!(steps[0], ("GRPCRoute", StepOutcome::Passed));
+    assert_eq!(steps[4..], [("Pod", StepOutcome::Passed), ("Pod", StepOutcome::Unknown)]);
+    assert_eq!(explanation.traces[1].steps[0].outcome, StepOutcome::Failed);
+
+    responses.extend([("other/referencegrants", FORBIDDEN), ("/pods", FORBIDDEN)]);
+    assert_eq!(
+        outcomes(&explain(&responses).await),
+        [("GRPCRoute", StepOutcome::Unknown), ("Service", StepOutcome::Unknown)]
+    );
+}
+
+#[test]
+fn document_has_the_notes_with_or_without_a_pod() {
+    let mut explanation =
+        Explanation { notes: vec!["a note".to_owned()], ..Explanation::default() };
+    assert_eq!(explanation.to_json(None)["notes"], json!(["a note"]));
+    explanation.pod = Some(k8s_openapi::api::core::v1::Pod::default());
+    assert_eq!(explanation.to_json(None)["notes"], json!(["a note"]));
 }
