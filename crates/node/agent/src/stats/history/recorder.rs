@@ -1,7 +1,8 @@
 //! Takes the samples of the usage history.
 //!
 //! This runs on idle nodes too, so a sample costs little: one list of containers, their cgroups'
-//! files, and the traffic process's metrics. A container is inspected only once.
+//! files, and the traffic process's metrics. A container is only inspected again if its cgroup
+//! cannot be found.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,10 +120,13 @@ async fn read(
     id: String,
     known: Option<Arc<Container>>,
 ) -> Option<(Arc<Container>, Stats)> {
-    let container = match known {
-        Some(container) => container,
-        None => Arc::new(runtime.inspect(&id).await.ok()?),
-    };
+    if let Some(container) = known
+        && let Some(stats) = cgroups::usage::of_container(&container)
+    {
+        return Some((container, stats));
+    }
+    // A known container has another pid after Compose has restarted it.
+    let container = Arc::new(runtime.inspect(&id).await.ok()?);
     let stats = match cgroups::usage::of_container(&container) {
         Some(stats) => stats,
         None => runtime.stats(&id).await.ok()?,
