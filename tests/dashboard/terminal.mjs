@@ -66,6 +66,10 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
       .count(),
     0,
   );
+  await enter(page, 'yes');
+  await see(lines(page), /^y$/);
+  await page.keyboard.press('Control+c');
+  await see(lines(page).last(), '#');
   await enter(page, 'for i in 1 2 3; do sleep 0.2; echo line$i; done');
   await see(lines(page), /^line3$/);
   await eventually(() =>

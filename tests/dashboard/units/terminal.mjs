@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
+import { Backlog, MAX_BACKLOG_BYTES, SLICE_BYTES } from '../../../crates/tools/dashboard/assets/lib/terminal/backlog.js';
 import { Emulator } from '../../../crates/tools/dashboard/assets/lib/terminal/emulator.js';
 import { encodeKey, encodePaste } from '../../../crates/tools/dashboard/assets/lib/terminal/keys.js';
 import { MAX_SCROLLBACK } from '../../../crates/tools/dashboard/assets/lib/terminal/screen.js';
@@ -107,6 +108,34 @@ test('no output breaks the screen', () => {
     assert.ok(x >= 0 && x < columns && y >= 0 && y < rows && lines.length === rows, `round ${round}`);
     for (const { characters, styles } of lines) assert.ok(characters.length === styles.length && styles.length <= 10);
   }
+});
+
+/** The text that a backlog writes for these messages and a prompt. */
+function throughBacklog(messages) {
+  return new Promise((resolve) => {
+    let written = '';
+    const backlog = new Backlog((bytes) => {
+      assert.ok(bytes.length <= SLICE_BYTES);
+      written += Buffer.from(bytes);
+      if (bytes.at(-1) === '$'.charCodeAt(0)) resolve(written);
+    });
+    for (const message of [...messages, '$']) backlog.push(Buffer.from(message));
+  });
+}
+
+test('output that fits into the backlog is written whole and in order', async () => {
+  const messages = Array.from({ length: 50_000 }, (_, number) => `${number}\r\n`);
+  assert.equal(await throughBacklog(messages), `${messages.join('')}$`);
+});
+
+test('a flood is skipped up to its newest output', async () => {
+  const flood = ['y\r\n'.repeat(MAX_BACKLOG_BYTES), ...Array(10_000).fill('y\r\n'.repeat(1000))];
+  const written = await throughBacklog(['\x1b]0;', ...flood, 'end\r\n']);
+  assert.ok(written.length < MAX_BACKLOG_BYTES + 2 * SLICE_BYTES);
+  // The control string's terminator may be among the skipped bytes, so the string has to end there.
+  const terminal = after('');
+  terminal.write(Buffer.from(written.slice(0, 2 * SLICE_BYTES) + written.slice(-20)));
+  assert.equal(text(terminal.screen.lines), 'y|y|end|$');
 });
 
 test('keys are sent as xterm sends them', () => {

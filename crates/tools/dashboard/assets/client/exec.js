@@ -1,6 +1,7 @@
 // A command that runs in a container with a terminal, over the WebSocket of `pods/exec`.
 
 import { redraw } from '../lib/redraw.js';
+import { Backlog } from '../lib/terminal/backlog.js';
 import { Emulator } from '../lib/terminal/emulator.js';
 import { ApiError, openSocket, request } from './http.js';
 
@@ -22,6 +23,10 @@ export class ExecSession {
   /** Why the last input was not sent. */
   warning = '';
   terminal = new Emulator(80, 24, (text) => this.#send(STDIN, text));
+  #output = new Backlog((bytes) => {
+    this.terminal.write(bytes);
+    redraw();
+  });
   /** @type {WebSocket | undefined} */
   #socket;
   #url;
@@ -90,9 +95,8 @@ export class ExecSession {
   /** @param {Uint8Array} message */
   #receive(message) {
     const payload = message.subarray(1);
-    if (message[0] === STDOUT) this.terminal.write(payload);
+    if (message[0] === STDOUT) this.#output.push(payload);
     if (message[0] === STATUS && payload.length > 0) this.#end(endingOf(JSON.parse(new TextDecoder().decode(payload))));
-    redraw();
   }
 
   /** @param {Ending} ending */
