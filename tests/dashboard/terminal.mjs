@@ -83,11 +83,10 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
   await enter(page, 'exit 3');
   await see(page.getByRole('status'), 'exit code 3');
 
-  const [field, command] = [page.getByLabel('Command'), `echo "two  words"`];
-  await eventually(async () => {
-    await field.fill(command);
-    return (await field.inputValue()) === command;
-  });
+  // The field keeps the focus while the page is drawn.
+  await page.getByLabel('Command').fill('echo ');
+  await page.evaluate(() => new Promise(requestAnimationFrame));
+  await page.keyboard.type('"two  words"');
   await button(page, 'New session').click();
   await see(page.getByRole('status'), 'The command has ended.');
   assert.equal(await lines(page).first().textContent(), 'two  words');

@@ -55,10 +55,14 @@ export function h(selector, first, ...children) {
  */
 export function render(parent, children) {
   const existing = new Map([...parent.childNodes].map((node) => [mounted.get(node)?.key, node]));
-  const wanted = flatten(children, '', []).map(([key, source]) => {
-    const node = existing.get(key);
-    existing.delete(key);
-    return update(node, key, source);
+  /** @type {Map<string, number>} */
+  const repeats = new Map();
+  const wanted = flatten(children, '', []).map(([name, source]) => {
+    // Siblings with the same key would otherwise take each other's elements at every update.
+    const repeat = repeats.get(name) ?? 0;
+    repeats.set(name, repeat + 1);
+    const key = `${repeat} ${name}`;
+    return update(existing.get(key), key, source);
   });
   const kept = new Set(wanted);
   for (const node of [...parent.childNodes]) if (!kept.has(node)) node.remove();
@@ -73,6 +77,7 @@ export function render(parent, children) {
 
 /**
  * A child without a key is identified by its position. Omitted siblings count towards the position.
+ * Keys are marked, so that the key 1 is not taken for the position 1.
  * @param {Children} children
  * @param {string} prefix
  * @param {[string, VNode | string][]} flat
@@ -80,8 +85,10 @@ export function render(parent, children) {
 function flatten(children, prefix, flat) {
   children.forEach((child, index) => {
     if (Array.isArray(child)) flatten(child, `${prefix}${index}.`, flat);
-    else if (child instanceof VNode) flat.push([`${prefix}${child.tag}:${child.props.key ?? index}`, child]);
-    else if (typeof child === 'number' || (typeof child === 'string' && child))
+    else if (child instanceof VNode) {
+      const { key } = child.props;
+      flat.push([`${prefix}${child.tag}${key === undefined ? `@${index}` : `:${key}`}`, child]);
+    } else if (typeof child === 'number' || (typeof child === 'string' && child))
       flat.push([`${prefix}${index}`, String(child)]);
   });
   return flat;
