@@ -71,7 +71,11 @@ export function terminalPage(namespace, name) {
   const key = keyOf(container.name);
   const { command, number } = started.get(key) ?? { command: '', number: 0 };
   started.set(key, { command, number });
-  const open = () => new ExecSession(objectPath(PODS, pod), container.name, command ? splitWords(command) : SHELL);
+  const open = () => {
+    // A command runs once. A visit after its session has expired gets a shell.
+    started.set(key, { command: '', number });
+    return new ExecSession(objectPath(PODS, pod), container.name, command ? splitWords(command) : SHELL);
+  };
   const session = use(`exec ${key} ${number}`, open, LINGER_MS);
   const restart = (/** @type {FormData} */ data) => {
     session.close();
