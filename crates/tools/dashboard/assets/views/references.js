@@ -27,12 +27,17 @@ function allReferences(user) {
   return new Set([user, ...('pods' in user ? user.pods : [])].flatMap(({ references }) => references));
 }
 
-/** @param {import('../lib/dom.js').Child[]} links */
-function abridged(links) {
+/**
+ * Links to the first few items, and the number of the others.
+ * @template T
+ * @param {T[]} items
+ * @param {(item: T) => import('../lib/dom.js').Child} link
+ */
+function abridged(items, link) {
   return (
-    links.length > 0 && [
-      links.slice(0, MAX_LINKS),
-      links.length > MAX_LINKS && h('p.sub', `and ${links.length - MAX_LINKS} more`),
+    items.length > 0 && [
+      items.slice(0, MAX_LINKS).map(link),
+      items.length > MAX_LINKS && h('p.sub', `and ${items.length - MAX_LINKS} more`),
     ]
   );
 }
@@ -47,7 +52,7 @@ export function referenceLinks(user) {
       h('span.aside', NOUNS[plural]),
     );
   };
-  return abridged([...allReferences(user)].map(link));
+  return abridged([...allReferences(user)], link);
 }
 
 const usersByObject = memo((/** @type {Application[]} */ apps, /** @type {Pod[]} */ pods) => {
@@ -73,5 +78,5 @@ export function userLinks(plural, scope) {
   const link = (/** @type {Application | Pod} */ user) =>
     h('p', h('a', { href: 'plural' in user ? applicationHref(user) : podHref(user) }, user.name));
   return (/** @type {{namespace: string, name: string}} */ { namespace, name }) =>
-    abridged((users.get(`${namespace}/${plural}/${name}`) ?? []).map(link));
+    abridged(users.get(`${namespace}/${plural}/${name}`) ?? [], link);
 }
