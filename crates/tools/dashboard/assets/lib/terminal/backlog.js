@@ -21,7 +21,7 @@ export class Backlog {
   #budget = SLICE_BYTES;
   #write;
 
-  /** @param {(bytes: Uint8Array) => void} write Must not keep the bytes, because their memory is reused. */
+  /** @param {(bytes: Uint8Array) => void} write Must not keep the bytes, which are overwritten. */
   constructor(write) {
     this.#write = write;
   }
