@@ -7,10 +7,10 @@ export function fakeServer() {
   const calls = on(emitter, 'call');
   globalThis.location = { origin: 'http://localhost' };
   globalThis.requestAnimationFrame = () => {};
-  globalThis.fetch = (url) =>
+  globalThis.fetch = (url, { headers }) =>
     new Promise((resolve) => {
       const answer = (body, status = 200) => resolve(new Response(JSON.stringify(body), { status }));
-      emitter.emit('call', { query: queryOf(url), answer });
+      emitter.emit('call', { url, query: queryOf(url), headers, answer });
     });
   globalThis.WebSocket = class {
     constructor(url) {

@@ -37,6 +37,7 @@ export class ApiError extends Error {
  * @property {unknown} [body] A string is sent as it is, and any other value as JSON.
  * @property {string} [contentType]
  * @property {string} [accept]
+ * @property {string} [token] By default the viewer's.
  * @property {AbortSignal} [signal]
  * @property {number} [timeoutMs]
  * @property {(text: string) => void} [onWarning] Receives each warning of the API server.
@@ -51,7 +52,7 @@ export class ApiError extends Error {
  */
 export async function request(url, options = {}) {
   const { body, method = body ? 'POST' : 'GET', contentType = JSON_TYPE, accept = JSON_TYPE, signal } = options;
-  const { token } = credentials;
+  const { token = credentials.token } = options;
   const timeout = AbortSignal.timeout(options.timeoutMs ?? TIMEOUT_MS);
   try {
     const headers = new Headers({ Accept: accept });

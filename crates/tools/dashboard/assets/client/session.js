@@ -29,6 +29,10 @@ export const session = {
 
 /** Counts the checks of the session, so that only the newest one takes effect. */
 let checks = 0;
+/** The server and name of the first user to log in. The page's drafts and drains belong to that user. */
+let owner = '';
+/** Whether the page is being reloaded, because another user has logged in. */
+let isSwitchingUser = false;
 
 export function clusterName() {
   return session.cluster || location.host;
@@ -50,8 +54,7 @@ export async function startSession() {
     // This token only works at this port and until the command ends, so new tabs may share it.
     if (answer) localStorage.setItem(TOKEN_KEY, answer.token);
   }
-  credentials.token = sessionStorage.getItem(TOKEN_KEY) ?? localStorage.getItem(TOKEN_KEY) ?? '';
-  await check();
+  await check(sessionStorage.getItem(TOKEN_KEY) ?? localStorage.getItem(TOKEN_KEY) ?? '');
 }
 
 /** @param {string} token */
@@ -60,10 +63,8 @@ export async function logIn(token) {
     session.error = 'This is not a token: a token is one word without spaces or accents.';
     return;
   }
-  credentials.token = token;
-  await check();
-  if (session.user) sessionStorage.setItem(TOKEN_KEY, token);
-  else session.error = 'The cluster did not accept this token. It may have expired.';
+  await check(token, () => sessionStorage.setItem(TOKEN_KEY, token));
+  if (!session.user && !isSwitchingUser) session.error = 'The cluster did not accept this token. It may have expired.';
 }
 
 export function logOut() {
@@ -72,16 +73,41 @@ export function logOut() {
   location.reload();
 }
 
-async function check() {
+/**
+ * Makes the browser ask before it leaves unfinished work. It does not ask when another user logs in,
+ * who could otherwise choose to keep that work.
+ * @param {() => boolean} hasUnfinishedWork
+ */
+export function warnBeforeUnload(hasUnfinishedWork) {
+  addEventListener('beforeunload', (event) => {
+    if (!isSwitchingUser && hasUnfinishedWork()) event.preventDefault();
+  });
+}
+
+/**
+ * Finds out whose token this is. No other request carries it until then, so that a running drain
+ * never continues with another user's rights.
+ * @param {string} token
+ * @param {() => void} [onAccepted]
+ */
+async function check(token, onAccepted) {
   const id = ++checks;
   credentials.onRejected = () => {};
   for (let failures = 1; id === checks; failures++) {
     try {
-      const answer = await request('api/session');
+      const answer = await request('api/session', { token });
       if (id !== checks) return;
+      if (answer.user) {
+        onAccepted?.();
+        const identity = JSON.stringify([answer.server, answer.user.name]);
+        owner ||= identity;
+        isSwitchingUser = identity !== owner;
+        if (isSwitchingUser) return reloadForAnotherUser();
+        credentials.token = token;
+      }
       if (answer.user?.name !== session.user?.name) closeAll();
       Object.assign(session, answer, { error: '' });
-      credentials.onRejected = check;
+      credentials.onRejected = () => check(credentials.token);
       redraw();
       return;
     } catch (error) {
@@ -90,4 +116,13 @@ async function check() {
       await sleep(backoff(failures));
     }
   }
+}
+
+/** Drops all state of the views. The page logs out first, because a reload can be interrupted. */
+function reloadForAnotherUser() {
+  credentials.token = '';
+  Object.assign(session, { user: null, error: '' });
+  closeAll();
+  redraw();
+  location.reload();
 }

@@ -114,7 +114,9 @@ export class Drain {
       const remaining = new Set((await tenantsOf(node, signal)).map(({ uid }) => uid));
       for (const pod of this.evictions) if (!remaining.has(pod.uid)) pod.state = 'gone';
     } catch (error) {
-      if (!ApiError.from(error).isTransient) throw error;
+      // If the token has expired, the drain continues once its user has logged in again.
+      const { code, isTransient } = ApiError.from(error);
+      if (!isTransient && code !== 401) throw error;
     }
   }
 }

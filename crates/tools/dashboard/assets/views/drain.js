@@ -2,6 +2,7 @@
 
 import { ApiError } from '../client/http.js';
 import { may } from '../client/rights.js';
+import { warnBeforeUnload } from '../client/session.js';
 import { h } from '../lib/dom.js';
 import { count, number } from '../lib/format.js';
 import { redraw } from '../lib/redraw.js';
@@ -31,9 +32,7 @@ const STATES = {
  */
 const drains = new Map();
 
-addEventListener('beforeunload', (event) => {
-  if ([...drains.values()].some(({ state }) => state === 'running')) event.preventDefault();
-});
+warnBeforeUnload(() => [...drains.values()].some(({ state }) => state === 'running'));
 
 /** @param {import('../model/nodes.js').Node} node */
 export function drainButtons({ name, isCordoned }) {

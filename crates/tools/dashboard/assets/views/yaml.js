@@ -4,6 +4,7 @@ import { YAML_TYPE } from '../client/http.js';
 import { objectPath } from '../client/objects.js';
 import { poll } from '../client/poll.js';
 import { may } from '../client/rights.js';
+import { warnBeforeUnload } from '../client/session.js';
 import { h } from '../lib/dom.js';
 import { memo } from '../lib/lists.js';
 import { Edit } from '../model/edit.js';
@@ -31,9 +32,7 @@ const MAX_COLOURED_LINES = 3000;
  */
 const edits = new Map();
 
-addEventListener('beforeunload', (event) => {
-  if ([...edits.values()].some((edit) => edit.isChanged)) event.preventDefault();
-});
+warnBeforeUnload(() => [...edits.values()].some((edit) => edit.isChanged));
 
 /**
  * @param {Kind} kind
