@@ -19,7 +19,7 @@ const FILLER = ' ';
 const RULER_CHARS = 50;
 /** For this long after a burst of output, the scrollback is not drawn: most of it would be gone by the next frame. */
 const BURST_MS = 300;
-const FLAGS = /** @type {const} */ (['bold', 'dim', 'italic', 'underline', 'hidden', 'struck']);
+const FLAGS = /** @type {const} */ (['bold', 'dim', 'italic', 'underline', 'concealed', 'struck']);
 /** The keys that a phone's keyboard lacks, as label and key. */
 const EXTRA_KEYS = [
   ['Esc', 'Escape'],
