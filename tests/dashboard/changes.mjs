@@ -37,6 +37,8 @@ export async function yamlIsEditedThroughAPlan({ open }) {
     { name: 'DROP', value: 'b' },
   ];
   await apply(deployment('edit', 'mill', 0, { ...podSpec(IDLE, { env }), nodeSelector: { disk: 'none' } }));
+  // The controller's first change to the Deployment would conflict with the edit.
+  await kubectl('-n', 'edit', 'rollout', 'status', 'deployment/mill');
   const page = await open();
   const plan = region(page, 'Plan');
   await visit(page, 'applications/edit/deployments/mill');
@@ -142,8 +144,10 @@ export async function applicationIsScaledRestartedAndDeleted({ open }) {
   await button(page, 'Delete').click();
   await button(page, 'Cancel').click();
   await confirm(page, 'Scale', async (dialog) => {
+    await dialog.getByLabel('Replicas').fill('3');
+    await eventually(() => button(dialog, 'Scale').isEnabled());
     await dialog.getByLabel('Replicas').fill('-1');
-    assert.ok(await button(dialog, 'Scale').isDisabled());
+    await eventually(() => button(dialog, 'Scale').isDisabled());
     await dialog.getByLabel('Replicas').fill('2');
   });
   await see(page.getByRole('main'), '2 of 2 ready');

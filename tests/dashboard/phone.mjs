@@ -67,7 +67,8 @@ export async function everyViewFitsAPhone({ open }) {
     [`objects/services/phone/${NAME}`, 'Selector'],
     [`objects/configmaps/phone/${NAME}`, NAME.repeat(3)],
     [`yaml/configmaps/phone/${NAME}`, 'apiVersion'],
-    [`logs?of=phone/deployments/${NAME}`, /\d\d:\d\d:\d\d/],
+    // The timestamps of the previous page end in Z.
+    [`logs?of=phone/deployments/${NAME}`, /\d\d:\d\d:\d\d(?!Z)/],
     [`history?kind=configmaps&namespace=phone&name=${NAME}`, 'Revision'],
     ['search?q=phone', 'ReplicaSet'],
     [`applications/phone/deployments/${NAME}`, 'NodePort'],

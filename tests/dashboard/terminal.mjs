@@ -89,7 +89,7 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
   await page.keyboard.type('"two  words"');
   await button(page, 'New session').click();
   await see(page.getByRole('status'), 'The command has ended.');
-  assert.equal(await lines(page).first().textContent(), 'two  words');
+  await eventually(async () => assert.equal(await lines(page).first().textContent(), 'two  words'));
 }
 
 export async function terminalFitsAPhoneAndHasItsMissingKeys({ open }) {
@@ -129,6 +129,6 @@ export async function terminalHasTheViewersRightsAtAReplicaAndAGateway({ open })
   await visit(page, 'pods/exec-rights/box/terminal');
   await see(page.getByRole('main'), 'You have no access to terminals');
   await visit(page, 'pods/exec-rights/box');
-  await link(page, 'Logs').last().waitFor();
+  await link(page.getByRole('main'), 'Logs').waitFor();
   assert.equal(await link(page, 'Terminal').count(), 0);
 }
