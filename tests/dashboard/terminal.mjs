@@ -66,6 +66,10 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
       .count(),
     0,
   );
+  await enter(page, 'yes');
+  await see(lines(page), /^y$/);
+  await page.keyboard.press('Control+c');
+  await see(lines(page).last(), '#');
   await enter(page, 'for i in 1 2 3; do sleep 0.2; echo line$i; done');
   await see(lines(page), /^line3$/);
   await eventually(() =>
@@ -79,14 +83,13 @@ export async function terminalRunsAShellAndAnEditor({ open }) {
   await enter(page, 'exit 3');
   await see(page.getByRole('status'), 'exit code 3');
 
-  const [field, command] = [page.getByLabel('Command'), `echo "two  words"`];
-  await eventually(async () => {
-    await field.fill(command);
-    return (await field.inputValue()) === command;
-  });
+  // The field keeps the focus while the page is drawn.
+  await page.getByLabel('Command').fill('echo ');
+  await page.evaluate(() => new Promise(requestAnimationFrame));
+  await page.keyboard.type('"two  words"');
   await button(page, 'New session').click();
   await see(page.getByRole('status'), 'The command has ended.');
-  assert.equal(await lines(page).first().textContent(), 'two  words');
+  await eventually(async () => assert.equal(await lines(page).first().textContent(), 'two  words'));
 }
 
 export async function terminalFitsAPhoneAndHasItsMissingKeys({ open }) {
@@ -126,6 +129,6 @@ export async function terminalHasTheViewersRightsAtAReplicaAndAGateway({ open })
   await visit(page, 'pods/exec-rights/box/terminal');
   await see(page.getByRole('main'), 'You have no access to terminals');
   await visit(page, 'pods/exec-rights/box');
-  await link(page, 'Logs').last().waitFor();
+  await link(page.getByRole('main'), 'Logs').waitFor();
   assert.equal(await link(page, 'Terminal').count(), 0);
 }
