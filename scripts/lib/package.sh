@@ -15,7 +15,7 @@ stage_files() {
     install -D -m 644 -t "$usr/share/doc/kontiki" "$ROOT"/{README.md,CHANGELOG.md,LICENSE}
     install -D -m 644 -t "$usr/share/doc/kontiki/examples" "$ROOT"/cluster-configs/*.toml "$ROOT/crates/bin/kontiki/samples/app.yaml"
     { third_party_licenses; runtime_licenses; } | gzip -n >"$usr/share/doc/kontiki/THIRD-PARTY-LICENSES.gz"
-    [ -z "$RUNTIME" ] || install -m 644 "$RUNTIME/files/manifest.json" "$usr/share/doc/kontiki/runtime-manifest.json"
+    install -m 644 "$RUNTIME/files/manifest.json" "$usr/share/doc/kontiki/runtime-manifest.json"
     chmod -R u=rwX,go=rX "$usr"
 }
 
@@ -39,7 +39,6 @@ third_party_licenses() {
 # The licence files of the built-in runtime.
 runtime_licenses() {
     local name title
-    [ -n "$RUNTIME" ] || return 0
     jq --raw-output '.components[] | "\(.name) \(.name)-\(.version): \(.license), from \(.package)"' "$RUNTIME/files/manifest.json" |
         while read -r name title; do
             printf '\n======== %s\n\n' "$title"

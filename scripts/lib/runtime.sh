@@ -15,9 +15,9 @@ runtime_pins() {
     esac
 }
 
-# Where runc comes from. Debian's runs everything but pods with user namespaces.
+# runc_source ARCH: prints where runc comes from. Debian's runs everything but pods with user namespaces.
 runc_source() {
-    if command -v micromamba >/dev/null; then echo conda_forge; else echo debian; fi
+    if [ -n "$(runtime_pins "$1")" ] && command -v micromamba >/dev/null; then echo conda_forge; else echo debian; fi
 }
 
 # Sets KONTIKI_RUNTIME_BUNDLE to the archive, which a binary without an appended one uses, and KONTIKI_CONTAINERD to a folder with its
@@ -31,7 +31,7 @@ need_runtime_bundle() {
 # runtime_folder ARCH: prints the cached folder of the archive, and builds it first if this file has changed.
 runtime_folder() {
     local folder
-    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/runtime-$1-$(runc_source)-$(sha256sum <"${BASH_SOURCE[0]}" | cut -c 1-8)
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/runtime-$1-$(runc_source "$1")-$(sha256sum <"${BASH_SOURCE[0]}" | cut -c 1-8)
     if [ ! -e "$folder/complete" ]; then
         mkdir -p "${folder%/*}"
         # A shell of its own, because `set -e` has no effect in a command whose status is tested.
@@ -47,14 +47,13 @@ runtime_folder() {
 build_runtime() {
     local arch=$1 folder=$2 work=$2/work files=$2/files program needs library_path
     [ ! -e "$folder/complete" ] || return 0
-    [ -n "$(runtime_pins "$arch")" ] || die "no build of runc is pinned for $arch; add one to scripts/lib/runtime.sh"
     need_packages binutils ca-certificates jq unzip zstd
     say "building the archive of containerd and runc for $arch"
     umask 022
     rm -rf "$folder"
     mkdir -p "$work" "$files"/{bin,lib,licenses}
     add_containerd "$arch" "$work" "$files" >"$work/components"
-    "add_runc_of_$(runc_source)" "$arch" "$work" "$files" >>"$work/components"
+    "add_runc_of_$(runc_source "$arch")" "$arch" "$work" "$files" >>"$work/components"
     for program in $(cd "$files" && find bin lib -type f); do
         needs=$(unportable_needs "$files/$program" | sed -E '/ lib(seccomp|resolv|pthread)\.so\.[0-9]$/d')
         [ -z "$needs" ] || die "${program##*/} needs more than glibc $OLDEST_GLIBC: $needs"
@@ -63,7 +62,7 @@ build_runtime() {
     # runc starts a copy of itself that has no path, so it cannot find libseccomp by $ORIGIN. Whoever unpacks it overwrites this long
     # search path with the real one.
     library_path=$(LC_ALL=C readelf --dynamic "$files/bin/runc" | sed -n 's/.*(RPATH).*\[\(.*\)\]$/\1/p')
-    [ "$(runc_source)" = debian ] || [ ${#library_path} -ge 255 ] || die "runc has no long RPATH that could be overwritten"
+    [ "$(runc_source "$arch")" = debian ] || [ ${#library_path} -ge 255 ] || die "runc has no long RPATH that could be overwritten"
     (cd "$files" && find bin lib -type f -exec sha256sum {} + | sort -k 2) |
         jq --raw-input --null-input --slurpfile components "$work/components" --arg architecture "$arch" --arg path "$library_path" \
             '{$architecture, $components, files: ([inputs | {(.[66:]): .[:64]}] | add), libraryPathPlaceholder: $path}' >"$files/manifest.json"
@@ -105,12 +104,19 @@ add_runc_of_conda_forge() {
     install -m 644 "$2/libseccomp/lib/libseccomp.so.2" "$3/lib/"
 }
 
-# add_runc_of_debian ARCH WORK FILES: the same for the runc of this machine's Debian, which uses a node's own libseccomp.
+# add_runc_of_debian ARCH WORK FILES: the same for Debian 12's runc, which uses a node's own libseccomp.
 add_runc_of_debian() {
     local version
-    echo "warning: without micromamba, the built-in runtime gets Debian's runc, which may refuse pods with user namespaces" >&2
-    [ "$(id -u)" != 0 ] || apt-get update -qq >&2
-    (cd "$2" && apt-get download -qq -o APT::Sandbox::User=root "runc:$1" >&2)
+    [ -z "$(runtime_pins "$1")" ] ||
+        echo "warning: without micromamba, the built-in runtime gets Debian's runc, which may refuse pods with user namespaces" >&2
+    if [ "$1" = "$(dpkg --print-architecture)" ]; then
+        # The machine's sources also have the security updates since Debian's last point release.
+        [ "$(id -u)" != 0 ] || apt-get update -qq >&2
+        (cd "$2" && apt-get download -qq -o APT::Sandbox::User=root "runc:$1" >&2)
+    else
+        download_from_debian bookworm "$1" "$2/bookworm" runc >&2
+        mv "$2"/bookworm/runc_*.deb "$2/"
+    fi
     version=$(dpkg-deb --field "$2"/runc_*.deb Version)
     dpkg-deb -x "$2"/runc_*.deb "$2/runc"
     install -m 755 "$2/runc/usr/sbin/runc" "$3/bin/"
