@@ -36,13 +36,13 @@ third_party_licenses() {
     done
 }
 
-# The licence files of the built-in runtime.
+# The licence files of the built-in runtime, each under its path, which names its Go module.
 runtime_licenses() {
     local name title
     jq --raw-output '.components[] | "\(.name) \(.name)-\(.version): \(.license), from \(.package)"' "$RUNTIME/files/manifest.json" |
         while read -r name title; do
             printf '\n======== %s\n\n' "$title"
-            find "$RUNTIME/files/licenses/$name" -type f -print0 | sort -z | xargs -0 cat
+            (cd "$RUNTIME/files/licenses" && find "$name" -type f -print0 | sort -z | xargs -0 tail --verbose --lines +1)
         done
 }
 

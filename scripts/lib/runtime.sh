@@ -32,15 +32,27 @@ need_runtime_bundle() {
 runtime_folder() {
     local folder
     folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/runtime-$1-$(runc_source "$1")-$(sha256sum <"${BASH_SOURCE[0]}" | cut -c 1-8)
-    if [ ! -e "$folder/complete" ]; then
-        mkdir -p "${folder%/*}"
-        # A shell of its own, because `set -e` has no effect in a command whose status is tested.
-        # shellcheck disable=SC2016 # That shell expands them.
-        flock "${folder%/*}/runtime.lock" bash -euo pipefail -O inherit_errexit -c \
-            '. "$1/env.sh"; . "$1/portable.sh"; . "$1/runtime.sh"; build_runtime "$2" "$3"' runtime-bundle "$ROOT/scripts/lib" "$1" "$folder" >&2 ||
-            return
-    fi
+    [ -e "$folder/complete" ] || with_runtime_lock build_runtime "$1" "$folder" || return
     echo "$folder"
+}
+
+# release_runtime_folder ARCH: the same with the licences of the Go modules added. Tests do without them, because they take more than
+# a hundred downloads.
+release_runtime_folder() {
+    local folder
+    folder=$(runtime_folder "$1") || return
+    [ -e "$folder/release/complete" ] || with_runtime_lock build_release_runtime "$1" "$folder" || return
+    echo "$folder/release"
+}
+
+# with_runtime_lock FUNCTION ARGUMENT...
+with_runtime_lock() {
+    local cache=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki
+    mkdir -p "$cache"
+    # A shell of its own, because `set -e` has no effect in a command whose status is tested.
+    # shellcheck disable=SC2016 # That shell expands them.
+    flock "$cache/runtime.lock" bash -euo pipefail -O inherit_errexit -c \
+        '. "$1/env.sh"; . "$1/portable.sh"; . "$1/runtime.sh"; "${@:2}"' runtime-bundle "$ROOT/scripts/lib" "$@" >&2
 }
 
 # build_runtime ARCH FOLDER
@@ -66,10 +78,7 @@ build_runtime() {
     (cd "$files" && find bin lib -type f -exec sha256sum {} + | sort -k 2) |
         jq --raw-input --null-input --slurpfile components "$work/components" --arg architecture "$arch" --arg path "$library_path" \
             '{$architecture, $components, files: ([inputs | {(.[66:]): .[:64]}] | add), libraryPathPlaceholder: $path}' >"$files/manifest.json"
-    chmod -R u=rwX,go=rX "$files"
-    # The manifest comes first, so that `kontiki version` does not have to decompress the rest.
-    tar -C "$files" --create --sort=name --mtime=@1 --owner=0 --group=0 --numeric-owner manifest.json licenses lib bin |
-        zstd --quiet -15 -T0 >"$folder/runtime.tar.zst"
+    pack_runtime "$folder"
 
     if [ -n "$library_path" ]; then
         [ $((${#files} + 4)) -le ${#library_path} ] || die "the path $files is too long for runc's RPATH"
@@ -77,6 +86,82 @@ build_runtime() {
     fi
     rm -r "$work"
     touch "$folder/complete"
+}
+
+# pack_runtime FOLDER: packs FOLDER/files into FOLDER/runtime.tar.zst.
+pack_runtime() {
+    chmod -R u=rwX,go=rX "$1/files"
+    # The manifest comes first, so that `kontiki version` does not have to decompress the rest.
+    tar -C "$1/files" --create --sort=name --mtime=@1 --owner=0 --group=0 --numeric-owner manifest.json licenses lib bin |
+        zstd --quiet -15 -T0 >"$1/runtime.tar.zst"
+}
+
+# build_release_runtime ARCH FOLDER: starts from the archive in FOLDER, so that a release has the programs that were tested.
+build_release_runtime() {
+    local arch=$1 folder=$2/release work=$2/release/work licenses=$2/release/files/licenses suite=bookworm sources
+    [ ! -e "$folder/complete" ] || return 0
+    say "adding the licences of the Go modules in containerd and runc for $arch"
+    umask 022
+    rm -rf "$folder"
+    mkdir -p "$folder/files"
+    tar -C "$folder/files" --zstd -xf "$2/runtime.tar.zst"
+
+    mapfile -t sources < <(cut -d ' ' -f 1 "$licenses/containerd/linked-debian-packages")
+    [ ${#sources[@]} -gt 0 ] || die "Debian's containerd does not name the packages that it was built with"
+    download_go_packages sid "$arch" "$work/containerd" "${sources[@]}"
+    add_module_licenses "$work/containerd" "$licenses/containerd" "${sources[@]}"
+
+    if [ "$(runc_source "$arch")" = debian ]; then
+        mapfile -t sources < <(cut -d ' ' -f 1 "$licenses/runc/linked-debian-packages")
+        [ ${#sources[@]} -gt 0 ] || die "Debian's runc does not name the packages that it was built with"
+    else
+        # conda-forge's package has the licences of the other modules. Go's own licence comes with containerd's.
+        suite=sid sources=()
+    fi
+    # Both Debian and conda-forge leave out these two. Compare with `go version -m runc` after changing runc.
+    sources+=(golang-github-seccomp-libseccomp-golang golang-golang-x-net)
+    download_go_packages "$suite" "$arch" "$work/runc" "${sources[@]}"
+    add_module_licenses "$work/runc" "$licenses/runc" "${sources[@]}"
+
+    pack_runtime "$folder"
+    rm -r "$work"
+    touch "$folder/complete"
+}
+
+# linked_debian_packages DEB: prints "SOURCE (= VERSION)" of each source package whose code is linked into a package's programs.
+linked_debian_packages() {
+    # shellcheck disable=SC2016 # dpkg-deb expands them.
+    dpkg-deb --show --showformat '${Built-Using}, ${Static-Built-Using}\n' "$1" | sed 's/, /\n/g' | sed '/^$/d'
+}
+
+# download_go_packages SUITE ARCH FOLDER SOURCE...: downloads the library packages of source packages, and for Go itself its small
+# metapackage. They have the suite's current versions, because sid does not keep all that a program was built with.
+download_go_packages() {
+    local names
+    names=$(printf '%s\n' "${@:4}" | sed 's/[.+]/[&]/g' | paste -s -d '|')
+    download_from_debian "$1" "$2" "$3" "?and(?source-package(\"^($names)\$\"),?name(\"-dev\$|^golang-1[.][0-9]+\$\"))"
+}
+
+# add_module_licenses DEBS LICENSES SOURCE...: copies the copyright and NOTICE files of the packages in the folder DEBS into
+# LICENSES/modules/SOURCE_VERSION, and the common licences that they refer to into LICENSES. Fails if a source package has none.
+add_module_licenses() {
+    local deb module source missing=() common
+    for deb in "$1"/*.deb; do
+        # shellcheck disable=SC2016 # dpkg-deb expands them.
+        module=$2/modules/$(dpkg-deb --show --showformat '${source:Package}_${source:Upstream-Version}' "$deb")
+        mkdir -p "$module" "$deb.doc"
+        dpkg-deb --fsys-tarfile "$deb" | tar -x -C "$deb.doc" ./usr/share/doc
+        find "$deb.doc" -type f \( -name copyright -o -iname 'notice*' \) -exec cp -t "$module" {} \;
+        find "$module" -name '*.gz' -exec gunzip --force {} +
+    done
+    for source in "${@:3}"; do
+        compgen -G "$2/modules/${source}_*/copyright" >/dev/null || missing+=("$source")
+    done
+    [ ${#missing[@]} -eq 0 ] ||
+        die "Debian has no copyright file for ${missing[*]}; delete ~/.cache/kontiki/runtime-* to get its latest programs"
+    for common in /usr/share/common-licenses/*; do
+        ! grep -rqE "common-licenses/${common##*/}([^-.0-9]|\.?\$|\.[^0-9])" "$2" || cp "$common" "$2/"
+    done
 }
 
 # add_containerd ARCH WORK FILES: adds Debian sid's programs, and prints their entry of the manifest. No version is pinned, because sid
@@ -90,7 +175,7 @@ add_containerd() {
     dpkg-deb -x "$apt"/containerd_*.deb "$unpacked"
     install -m 755 -t "$3/bin" "$unpacked"/usr/bin/{containerd,containerd-shim-runc-v2,ctr}
     cp "$unpacked"/usr/share/doc/containerd/{copyright,NOTICE} /usr/share/common-licenses/Apache-2.0 "$3/licenses/containerd/"
-    dpkg-deb --field "$apt"/containerd_*.deb Static-Built-Using | sed 's/, /\n/g' >"$3/licenses/containerd/linked-debian-packages"
+    linked_debian_packages "$apt"/containerd_*.deb >"$3/licenses/containerd/linked-debian-packages"
     runtime_component containerd "${version%%[+~-]*}" Apache-2.0 "Debian containerd_${version}_$1.deb" "$apt"/containerd_*.deb
 }
 
@@ -121,6 +206,7 @@ add_runc_of_debian() {
     dpkg-deb -x "$2"/runc_*.deb "$2/runc"
     install -m 755 "$2/runc/usr/sbin/runc" "$3/bin/"
     install -D -m 644 "$2/runc/usr/share/doc/runc/copyright" "$3/licenses/runc/copyright"
+    linked_debian_packages "$2"/runc_*.deb >"$3/licenses/runc/linked-debian-packages"
     runtime_component runc "${version%%[+~-]*}" Apache-2.0 "Debian runc_${version}_$1.deb" "$2"/runc_*.deb
 }
 
