@@ -15,7 +15,7 @@ stage_files() {
     install -D -m 644 -t "$usr/share/doc/kontiki" "$ROOT"/{README.md,CHANGELOG.md,LICENSE}
     install -D -m 644 -t "$usr/share/doc/kontiki/examples" "$ROOT"/cluster-configs/*.toml "$ROOT/crates/bin/kontiki/samples/app.yaml"
     { third_party_licenses; runtime_licenses; } | gzip -n >"$usr/share/doc/kontiki/THIRD-PARTY-LICENSES.gz"
-    [ -z "$RUNTIME" ] || install -m 644 "$RUNTIME/files/manifest.json" "$usr/share/doc/kontiki/runtime-manifest.json"
+    install -m 644 "$RUNTIME/files/manifest.json" "$usr/share/doc/kontiki/runtime-manifest.json"
     chmod -R u=rwX,go=rX "$usr"
 }
 
@@ -36,14 +36,13 @@ third_party_licenses() {
     done
 }
 
-# The licence files of the built-in runtime.
+# The licence files of the built-in runtime, each under its path, which names its Go module.
 runtime_licenses() {
     local name title
-    [ -n "$RUNTIME" ] || return 0
     jq --raw-output '.components[] | "\(.name) \(.name)-\(.version): \(.license), from \(.package)"' "$RUNTIME/files/manifest.json" |
         while read -r name title; do
             printf '\n======== %s\n\n' "$title"
-            find "$RUNTIME/files/licenses/$name" -type f -print0 | sort -z | xargs -0 cat
+            (cd "$RUNTIME/files/licenses" && find "$name" -type f -print0 | sort -z | xargs -0 tail --verbose --lines +1)
         done
 }
 
