@@ -16,13 +16,12 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::json::lenient::fields;
 use kontiki_apimachinery::meta;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::schema::{self, Schema};
+use kontiki_apimachinery::schema;
 use kontiki_apimachinery::size::{Budget, TooLarge};
 use kontiki_base::resources::ResourceId;
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, Subresource};
-use crate::managed_fields::fieldset::FieldSet;
 
 mod columns;
 mod default;
@@ -41,6 +40,7 @@ mod scale;
 pub mod structural;
 pub mod structural_validation;
 mod validate;
+mod version_schema;
 pub mod versions;
 
 use columns::PrinterColumn;
@@ -49,10 +49,10 @@ pub use definition::{CustomKinds, Definition, kinds_from_crd};
 pub use naming::{CrdStatus, compute_status, set_terminating};
 pub use openapi::schema_name;
 pub use prune::prune;
-use rules::Rules;
 use scale::ScalePaths;
 use structural::Structural;
 pub use validate::{MAX_STEPS, validate_value};
+use version_schema::VersionSchema;
 
 pub const CRD_RESOURCE: &ResourceId = kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
 /// The finalizer that keeps a CRD until its custom resources are deleted.
@@ -68,23 +68,18 @@ pub struct CustomKind {
     pub(crate) stored: Option<Kind>,
 }
 
-/// The compiled settings of one version of a CRD.
+/// The settings of one version of a CRD.
 #[derive(Debug)]
 pub struct Version {
     pub(crate) version: Box<str>,
     pub(crate) api_version: String,
     pub(crate) subresources: Vec<Subresource>,
     pub(crate) selectable: Vec<Box<str>>,
-    pub(crate) schema: Schema,
-    pub(crate) status_resets: FieldSet,
+    pub(crate) schema: VersionSchema,
     /// The warning for clients if the version is deprecated.
     pub(crate) deprecation: Option<String>,
-    /// The schema as the definition contains it, for OpenAPI.
-    pub(crate) published: Value,
-    structural: Structural,
     columns: Vec<PrinterColumn>,
     scale: Option<ScalePaths>,
-    rules: Rules,
 }
 
 impl Deref for CustomKind {
@@ -117,8 +112,8 @@ impl CustomKind {
         object: &mut Value,
     ) -> Result<Vec<String>, schema::Error> {
         let mut unknown = embedded::check_metadata(&self.definition.kind, object)?;
-        unknown.extend(embedded::check(&self.structural, object)?);
-        unknown.extend(prune(&self.structural, object));
+        unknown.extend(embedded::check(self.schema.structural(), object)?);
+        unknown.extend(prune(self.schema.structural(), object));
         Ok(unknown)
     }
 
@@ -126,11 +121,11 @@ impl CustomKind {
     /// `check_defaults`. Reads do not, so that an object stays readable when its definition gains a
     /// large default.
     pub(crate) fn default(&self, object: &mut Value) {
-        let _ = apply_defaults(&self.structural, object, &mut Budget::for_defaults());
+        let _ = apply_defaults(self.schema.structural(), object, &mut Budget::for_defaults());
     }
 
     pub(crate) fn check_defaults(&self, object: &Value) -> Result<(), TooLarge> {
-        default::measure(&self.structural, object, &mut Budget::for_defaults())
+        default::measure(self.schema.structural(), object, &mut Budget::for_defaults())
     }
 
     /// Increments the generation if anything has changed except for metadata, and the status if
@@ -158,7 +153,7 @@ impl CustomKind {
         new: &Value,
         old: Option<&Value>,
     ) -> Vec<FieldError> {
-        errors.extend(validate_value(&self.structural, new, old, &mut { MAX_STEPS }));
+        errors.extend(validate_value(self.schema.structural(), new, old, &mut { MAX_STEPS }));
         if let Some(scale) = &self.scale {
             // If the stored object already has the same error, its other fields can still be
             // changed.
@@ -166,23 +161,24 @@ impl CustomKind {
             let found = scale.validate(new).into_iter();
             errors.extend(found.filter(|error| !stored.contains(error)));
         }
-        let mut found = embedded::validate(&self.structural, new);
+        let mut found = embedded::validate(self.schema.structural(), new);
         if let Some(old) = old.filter(|_| !found.is_empty()) {
-            let stored = embedded::validate(&self.structural, old);
+            let stored = embedded::validate(self.schema.structural(), old);
             found.retain(|error| !stored.contains(error));
         }
         errors.extend(found);
-        let had_no_duplicates = |old: &Value| lists::validate(&self.structural, old).is_empty();
+        let had_no_duplicates =
+            |old: &Value| lists::validate(self.schema.structural(), old).is_empty();
         if old.is_none_or(had_no_duplicates) {
-            errors.extend(lists::validate(&self.structural, new));
+            errors.extend(lists::validate(self.schema.structural(), new));
         }
-        if self.rules.is_empty() {
+        if self.schema.rules().is_empty() {
             return errors;
         }
         if errors.iter().any(rules::is_blocking) {
             errors.push(rules::unchecked());
         } else {
-            errors.extend(self.rules.validate(new, old));
+            errors.extend(self.schema.rules().validate(new, old));
         }
         errors
     }
@@ -241,7 +237,7 @@ impl CustomKind {
     /// prunes.
     pub(crate) fn convert_in_place(&self, object: &mut Value) {
         object["apiVersion"] = json!(self.api_version);
-        prune::prune(&self.structural, object);
+        prune::prune(self.schema.structural(), object);
     }
 
     pub(crate) fn scale_of(&self, object: &Value) -> Result<Value, scale::Error> {

@@ -7,13 +7,10 @@ use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::ResourceId;
 use serde_json::Value;
 
-use super::rules::Rules;
 use super::scale::ScalePaths;
-use super::structural::Structural;
 use super::structural_validation::versions_of;
-use super::{CustomKind, Version, columns, merge_schema, versions};
+use super::{CustomKind, Version, VersionSchema, columns, versions};
 use crate::kind::{Kind, Subresource};
-use crate::managed_fields::fieldset::FieldSet;
 
 /// The parts of a CRD that all of its versions share.
 #[derive(Debug)]
@@ -126,7 +123,6 @@ impl CustomKind {
 impl Version {
     fn new(definition: &Value, version: &Value, group: &str, kind: &str) -> Self {
         let published = &version["schema"]["openAPIV3Schema"];
-        let structural = Structural::from_json(published);
         let name = version["name"].as_str().unwrap_or_default();
         let api_version = format!("{group}/{name}");
         let subresources = [("scale", Subresource::Scale), ("status", Subresource::Status)];
@@ -141,31 +137,13 @@ impl Version {
             version: name.into(),
             subresources: subresources.collect(),
             selectable: selectable.filter_map(path).collect(),
-            schema: merge_schema::resource_schema(&structural, kind, &schema_name),
-            status_resets: status_resets(&structural),
+            schema: VersionSchema::new(published, kind, schema_name),
             deprecation: deprecation(definition, version, group, kind),
-            published: published.clone(),
             columns: columns::from_version(version),
             scale: ScalePaths::from_version(version),
-            rules: Rules::compile(&structural),
             api_version,
-            structural,
         }
     }
-}
-
-/// The fields that a status update resets: all top-level fields except for status and the type.
-fn status_resets(schema: &Structural) -> FieldSet {
-    let paths: Vec<[&str; 1]> = schema
-        .properties
-        .keys()
-        .map(|name| &**name)
-        .filter(|name| !matches!(*name, "status" | "metadata" | "apiVersion" | "kind"))
-        .chain(["metadata"])
-        .map(|name| [name])
-        .collect();
-    let paths: Vec<&[&str]> = paths.iter().map(|path| &path[..]).collect();
-    FieldSet::from_paths(&paths)
 }
 
 /// The warning for a deprecated version: either the definition's own, or one that recommends a

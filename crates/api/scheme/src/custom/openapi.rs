@@ -25,7 +25,7 @@ impl CustomKind {
 
     /// The published schema, including `apiVersion`, `kind` and `metadata`.
     pub fn openapi(&self) -> Value {
-        let mut schema = self.published.clone();
+        let mut schema = self.schema.published();
         if !schema.is_object() {
             schema = json!({"type": "object"});
         }

@@ -213,7 +213,7 @@ impl Kind {
             Self::BuiltIn(kind) => {
                 Cache::get(kind).schema.get_or_init(|| schema::compile(kind.definition))
             }
-            Self::Custom(kind) => &kind.schema,
+            Self::Custom(kind) => kind.schema.merge(),
         }
     }
 
@@ -223,7 +223,7 @@ impl Kind {
             Self::BuiltIn(kind) => Cache::get(kind)
                 .status_resets
                 .get_or_init(|| FieldSet::from_paths(kind.status_resets)),
-            Self::Custom(kind) => &kind.status_resets,
+            Self::Custom(kind) => kind.schema.status_resets(),
         }
     }
 
