@@ -5,7 +5,7 @@
 //! controllers and the scheduler share another. Requests and agent sessions use the main runtime.
 
 use anyhow::{Context as _, Result};
-use tikv_jemalloc_ctl::{Access as _, AsName as _};
+use tikv_jemalloc_ctl::{Access as _, AsName as _, background_thread, max_background_threads};
 use tokio::runtime::{Builder, Runtime};
 
 /// The controllers and the scheduler get one thread each.
@@ -30,6 +30,15 @@ fn raft_threads() -> usize {
 fn use_store_arena() {
     if let Err(error) = THREAD_ARENA.name().write(STORE_ARENA) {
         tracing::warn!(%error, "failed to select the allocator's arena; the replica may use more memory");
+    }
+}
+
+/// Without a thread for it, an arena only returns freed memory to the kernel while it is in use, so
+/// a replica would keep what it needed for its last busy moment.
+pub fn purge_memory_in_background() {
+    let started = max_background_threads::write(1).and_then(|()| background_thread::write(true));
+    if let Err(error) = started {
+        tracing::warn!(%error, "failed to start the allocator's thread; the replica may use more memory");
     }
 }
 
@@ -78,6 +87,12 @@ impl Drop for DedicatedRuntime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn allocator_supports_a_background_thread() {
+        purge_memory_in_background();
+        assert!(background_thread::read().unwrap());
+    }
 
     #[tokio::test]
     async fn spare_threads_of_raft_use_the_arena_of_the_store() {
