@@ -1,8 +1,10 @@
 //! PID and IPC namespace sharing, and mount propagation.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kontiki_tests::runtime::is_docker;
 use kontiki_tests::{Kubectl, LocalCluster, run_checked};
 use serde_json::Value;
 
@@ -43,6 +45,22 @@ spec:
   volumes: [{name: shared, hostPath: {path: FOLDER, type: Directory}}]
 "#;
 
+/// Mounts a file system in its volume.
+const PRIVILEGED_POD: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: privileged}
+spec:
+  restartPolicy: Never
+  containers:
+  - name: main
+    image: kontiki-test-busybox:v1
+    command: [/bin/busybox, mount, -t, tmpfs, tmpfs, /shared/inner]
+    securityContext: {privileged: true}
+    volumeMounts: [{name: shared, mountPath: /shared, mountPropagation: Bidirectional}]
+  volumes: [{name: shared, hostPath: {path: FOLDER, type: Directory}}]
+"#;
+
 fn namespace(process: &str, kind: &str) -> PathBuf {
     std::fs::read_link(format!("/proc/{process}/ns/{kind}")).unwrap()
 }
@@ -69,10 +87,23 @@ pub async fn check_sharing(cluster: &LocalCluster, kubectl: &Kubectl, main: &Val
     mounts(&dir.0, &mounting);
     let delete = ["delete", "pod", "mounting"];
     kubectl.run(&delete).await.unwrap();
+    // Docker cannot start privileged containers on test machines that lack a capability.
+    if !is_docker() {
+        check_bidirectional_mount(kubectl, &dir.0).await;
+    }
 }
 
-/// A later mount on the host appears only in the container with `HostToContainer`. `Bidirectional`
-/// is not tested, because it needs a privileged container, which not every test machine allows.
+async fn check_bidirectional_mount(kubectl: &Kubectl, dir: &Path) {
+    let inner = dir.join("inner");
+    std::fs::create_dir(&inner).unwrap();
+    kubectl.apply(&PRIVILEGED_POD.replace("FOLDER", dir.to_str().unwrap())).await.unwrap();
+    wait_for_phase(kubectl, "privileged", "Succeeded").await;
+    let device = |path: &Path| std::fs::metadata(path).unwrap().dev();
+    assert_ne!(device(&inner), device(dir), "the container's mount has not reached the host");
+    kubectl.run(&["delete", "pod", "privileged"]).await.unwrap();
+}
+
+/// A later mount on the host appears only in the container with `HostToContainer`.
 fn mounts(dir: &Path, mounting: &Value) {
     let outer = dir.join("outer");
     std::fs::create_dir(&outer).unwrap();
