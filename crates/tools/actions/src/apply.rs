@@ -125,12 +125,12 @@ impl Applier<'_> {
             let mut request = Request::new(&target.manifest, current.as_ref());
             // If the manifest's API version is new, the plan read the object in another version, so
             // the two cannot be compared.
-            if let Some(planned_state) = planned_state.as_ref().filter(|_| endpoint.is_served) {
-                if current.as_ref().map(planned) != planned_state.as_ref().map(planned) {
-                    return failed(anyhow!(
-                        "the object has changed since the plan; run `kontiki plan` again"
-                    ));
-                }
+            if let Some(planned_state) = planned_state.as_ref().filter(|_| endpoint.is_served)
+                && current.as_ref().map(planned) != planned_state.as_ref().map(planned)
+            {
+                return failed(anyhow!(
+                    "the object has changed since the plan; run `kontiki plan` again"
+                ));
             }
             // Without a precondition, a patch that changes nothing may return the revision of
             // somebody else's write. The last attempt has none, so that a busy object is applied.
