@@ -98,8 +98,7 @@ services:
 
     assert_eq!(project.text("run|--rm|task"), (5, "failing\n".to_owned()));
     assert_eq!(project.text("ps|--services").1, "db\n");
-    assert_eq!(project.text("logs|--index|1|db").0, 0);
-    assert_eq!(project.text("logs|--index|2|db"), (1, String::new()));
+    assert_eq!(project.text("logs|--index|2|db"), (0, String::new()));
     let input: &[u8] = if is_docker() { b"\xff\x00binary" } else { b"text\n" };
     assert_eq!(project.run("run|--rm|--no-deps|task|cat", input), (0, input.to_vec()));
     assert_eq!(project.text("run|--rm|--no-deps|--entrypoint|missing|task").0, 1);

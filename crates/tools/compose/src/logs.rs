@@ -46,8 +46,11 @@ pub async fn run(
     options: &Options,
 ) -> Result<()> {
     let mut follower = Follower::new(api, options)?;
-    if let Some(index) = options.index {
-        check_index(&cluster.replicas(services).await?, services, index)?;
+    // This is no error, because the container may be about to start.
+    if let Some(index) = options.index
+        && let Err(error) = check_index(&cluster.replicas(services).await?, services, index)
+    {
+        output::warn(&error.to_string());
     }
     loop {
         let mut replicas = cluster.replicas(services).await?;
