@@ -11,7 +11,7 @@ use kontiki_tests::{
 };
 use tonic::Code;
 
-use crate::reconfigure::{log, restart_with, user_of, wait_for_log};
+use crate::reconfigure::{restart_with, user_of, wait_for_log};
 
 #[track_caller]
 fn assert_contains(text: &str, part: &str) {
@@ -70,10 +70,10 @@ async fn upgrade_survives_a_killed_command_and_a_reboot() {
 
     // This command stays in the trial until it is killed.
     new.sabotage("");
-    let n_starts = || log(&cluster).matches(" serving").count();
-    let n_before = n_starts();
     let command = start(&["--settle", "600"]);
-    eventually("the new binary serves", || async { (n_starts() > n_before).then_some(()) }).await;
+    let is_in_trial = || async { new.runs_as(&cluster, "server-1").then_some(()) };
+    eventually("the new binary runs", is_in_trial).await;
+    wait_for_readyz(&cluster.client()).await;
     assert_contains(&new.fail_to_upgrade(&cluster, &[]), "another upgrade is running");
     drop(command);
     assert_contains(&new.upgrade(&cluster, &[]), "upgraded, 1 of 1");
