@@ -11,7 +11,7 @@ use kontiki_tests::{
 };
 use tonic::Code;
 
-use crate::reconfigure::{restart_with, user_of, wait_for_log};
+use crate::reconfigure::{log, restart_with, user_of, wait_for_log};
 
 #[track_caller]
 fn assert_contains(text: &str, part: &str) {
@@ -71,9 +71,12 @@ async fn upgrade_survives_a_killed_command_and_a_reboot() {
     // This command stays in the trial until it is killed.
     new.sabotage("");
     let command = start(&["--settle", "600"]);
-    let is_in_trial = || async { new.runs_as(&cluster, "server-1").then_some(()) };
-    eventually("the new binary runs", is_in_trial).await;
-    wait_for_readyz(&cluster.client()).await;
+    eventually("the new binary serves", || async {
+        let log = log(&cluster);
+        let second_trial = log.split("restarting to try another binary").nth(2)?;
+        second_trial.contains("kontiki_server: serving").then_some(())
+    })
+    .await;
     assert_contains(&new.fail_to_upgrade(&cluster, &[]), "another upgrade is running");
     drop(command);
     assert_contains(&new.upgrade(&cluster, &[]), "upgraded, 1 of 1");
