@@ -13,6 +13,7 @@ Summary: @SUMMARY@
 License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= @GLIBC@, nftables
+Recommends: btrfs-progs
 Recommends: ca-certificates
 
 %description

@@ -6,7 +6,7 @@ need_test_tools() {
     need_docker
     need_runtime_bundle
     need_kubectl
-    need_packages age binutils busybox-static containernetworking-plugins crun e2fsprogs jq openssl pebble python3 restic rpm strace
+    need_packages age binutils btrfs-progs busybox-static containernetworking-plugins crun e2fsprogs jq openssl pebble python3 restic rpm strace
     need_registry
     need_postgresql
     need_python_client

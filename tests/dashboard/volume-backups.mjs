@@ -1,4 +1,4 @@
-// The backups on a claim's page.
+// The backups and the standby copy on a claim's page.
 
 import assert from 'node:assert/strict';
 
@@ -79,4 +79,18 @@ export async function backupsAreListedAndTaken({ open }) {
   await button(card, 'Back up now').click();
   await see(card, 'Backed up as bbbbbbbb', 'Up to date');
   await see(rows(card).first(), 'bbbbbbbb');
+}
+
+/** This test answers in place of the volume and its standby's node. `tests/node` has real ones. */
+export async function standbyCopyShowsItsAgeAndItsProblem({ open }) {
+  const address = await createClaim('standby');
+  await kubectl('patch', 'pvc', 'db', '-n', 'standby', '-p', '{"spec":{"volumeName":"copied"}}');
+  const record = { standby: { node: 'm2', name: 'pvc-1.btrfs' }, fencing: 'Off', copyProblem: 'the disk is full' };
+  const metadata = { annotations: { 'storage.kontiki.io/standby': JSON.stringify(record) } };
+  const directories = [{ name: 'pvc-1.btrfs', ageSeconds: 7200 }];
+  const page = await open();
+  await page.route(/\/api\/v1\/persistentvolumes\/copied/, (route) => route.fulfill({ json: { metadata } }));
+  await page.route(/\/nodes\/m2\/proxy\/volumes/, (route) => route.fulfill({ json: { directories } }));
+  await visit(page, address);
+  await see(region(page, 'Standby copy'), 'm2', '2 h', 'kontiki retire', 'the disk is full');
 }

@@ -48,6 +48,7 @@ mod rolling_update;
 mod run_once;
 mod sandboxes;
 mod sharing;
+mod standby_volumes;
 mod stored_images;
 mod streams;
 mod upgrade;

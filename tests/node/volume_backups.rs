@@ -33,7 +33,7 @@ pub async fn deploy(kubectl: &Kubectl, annotations: Value) {
     let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "v1", "kind": "PersistentVolumeClaim",
             "metadata": {"name": "db", "labels": {"app": "db"}, "annotations": {"backup.kontiki.io/skip": "true"}},
-            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "3Gi"}}}},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "300Mi"}}}},
         {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "db"},
             "spec": {"selector": {"matchLabels": {"app": "db"}}, "template": {
                 "metadata": {"labels": {"app": "db"}, "annotations": annotations},
@@ -55,7 +55,7 @@ pub async fn in_pod(kubectl: &Kubectl, script: &str) -> (String, String) {
     .await
 }
 
-fn volume(cluster: &LocalCluster, line: &str) -> String {
+pub fn volume(cluster: &LocalCluster, line: &str) -> String {
     cluster.run_ok(&line_of(line))
 }
 
@@ -123,7 +123,7 @@ async fn restores_and_moves_keep_every_directory() {
     assert_eq!(files(&cluster, "Present", "default/db", "file"), ["two\n"]);
     let claim = kubectl.json(&["get", "pvc", "db"]).await.unwrap();
     assert_eq!(claim["metadata"]["labels"]["app"], "db");
-    assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "3Gi");
+    assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "300Mi");
 
     // restic needs only the destination and the private key.
     let script = r#"cd backups; repository=$(echo volumes/*/default/db)

@@ -13,6 +13,8 @@ use kontiki_base::resources::ResourceId;
 /// The id under which a node receives its own labels and taints, as a Node object without other
 /// fields.
 pub const OWN_NODE_RESOURCE: &ResourceId = kontiki_base::resources::OWN_NODE;
+/// The taint of a cordoned node.
+pub const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
 
 /// The taints that every DaemonSet pod tolerates.
 const DAEMON_SET_TAINTS: &[(&str, &str)] = &[
@@ -21,7 +23,7 @@ const DAEMON_SET_TAINTS: &[(&str, &str)] = &[
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
     ("node.kubernetes.io/memory-pressure", "NoSchedule"),
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
-    ("node.kubernetes.io/unschedulable", "NoSchedule"),
+    (UNSCHEDULABLE_TAINT, "NoSchedule"),
 ];
 /// The additional taint that pods with `hostNetwork` tolerate.
 const HOST_NETWORK_TAINT: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");

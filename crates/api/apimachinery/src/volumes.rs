@@ -4,6 +4,7 @@
 //! Not here: binding decisions, and the validation of volumes and claims.
 
 mod local_path;
+mod standby;
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,10 @@ use sha2::{Digest as _, Sha256};
 
 pub use self::local_path::{
     DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, LocalVolumeError, MACHINE_LABEL,
-    PROVISIONED_BY, claim_reference, is_shared_on_machine, local_source, local_volume,
+    PROVISIONED_BY, claim_reference, is_shared_on_machine, local_source, local_volume, relocate,
+};
+pub use self::standby::{
+    BTRFS_SUFFIX, LEASE_PORT, STANDBY_CLASS, STANDBY_PROVISIONER, is_btrfs_handle, is_btrfs_volume,
 };
 use crate::meta::annotation;
 use crate::pod::resources;

@@ -5,6 +5,7 @@ use kontiki_apimachinery::accessors::{
     age, is_cordoned, name_of, node_condition, true_node_condition,
 };
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::scheduling::UNSCHEDULABLE_TAINT;
 use kontiki_apimachinery::version::runs_stock_kubelet;
 use kontiki_routes::reachability::broken_pod_network;
 
@@ -25,7 +26,6 @@ const BAD_CONDITIONS: [(&str, Reason, &str); 5] = [
     ("MemoryPressure", Reason::MemoryPressure, "is short of memory, and evicts pods"),
     ("PIDPressure", Reason::PIDPressure, "is short of process IDs, and evicts pods"),
 ];
-const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 
 /// The worst cause comes first. Empty if the node is ready and takes pods.
 pub fn causes(node: &Node, now_ms: u64) -> Vec<Cause> {
@@ -52,7 +52,7 @@ pub fn causes(node: &Node, now_ms: u64) -> Vec<Cause> {
     }
     if is_cordoned(node) {
         let mut taints = node.spec.iter().flat_map(|it| it.taints.or_empty());
-        let taint = taints.find(|it| it.key == CORDON_TAINT);
+        let taint = taints.find(|it| it.key == UNSCHEDULABLE_TAINT);
         causes.push(
             Cause::of(Reason::Cordoned, format!("Node {name} is cordoned, and takes no new pods."))
                 .since(taint.and_then(|it| it.time_added.as_ref()))

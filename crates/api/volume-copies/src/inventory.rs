@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::{DirectoryState, capacity};
 use serde::{Deserialize, Serialize};
 
+use crate::standby::Record;
 use crate::{Choice, Location, claim_of};
 
 /// The query of a periodic `GET /volumes`, for which an agent measures large directories less
@@ -31,6 +32,8 @@ pub struct Entry {
     last_claim: Option<String>,
     used_bytes: Option<u64>,
     modified_unix_seconds: Option<i64>,
+    size_bytes: Option<u64>,
+    age_seconds: Option<u64>,
 }
 
 /// The file system that holds one of a node's directories. Pods are evicted below a threshold.
@@ -52,6 +55,8 @@ pub struct LocalVolume {
     /// As `namespace/name`.
     pub claim: Option<String>,
     pub is_bound: bool,
+    /// `None` unless the volume is of the class `standby`.
+    pub record: Option<Record>,
     state: DirectoryState,
     size_bytes: Option<u64>,
     choice: Option<Choice>,
@@ -65,6 +70,7 @@ impl LocalVolume {
             name: volume.metadata.name.clone()?,
             claim: claim_of(volume),
             is_bound: volume.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Bound"),
+            record: Record::of(volume),
             state: DirectoryState::of(volume),
             size_bytes: u64::try_from(capacity(volume).value()).ok(),
             // An invalid annotation is left out, so that the next choice can replace it.
@@ -85,6 +91,8 @@ pub enum Status {
     Orphaned,
     /// A volume refers to the directory, but a move or a restore has given its claim another one.
     Superseded,
+    /// The standby copy of a volume.
+    Standby,
     /// The node could not be asked.
     Unknown,
 }
@@ -100,8 +108,11 @@ pub struct Directory {
     pub claim: Option<String>,
     /// `None` unless the node has measured the directory.
     pub used_bytes: Option<u64>,
-    /// The capacity of the volume.
+    /// The size of the file system, or else the capacity of the volume.
     pub size_bytes: Option<u64>,
+    /// The age of the files of a standby copy, or of a former one. `None` until it is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub age_seconds: Option<u64>,
     /// The latest modification of a file; 0 without files.
     pub modified_unix_seconds: Option<i64>,
     /// The claim's current copy, if this directory is an outdated one.
@@ -122,6 +133,7 @@ impl Directory {
             claim: None,
             used_bytes: None,
             size_bytes: None,
+            age_seconds: None,
             modified_unix_seconds: None,
             superseded_by: None,
             exists: false,
@@ -151,6 +163,8 @@ pub fn compare<'a>(
                 claim: entry.last_claim.clone(),
                 used_bytes: entry.used_bytes,
                 modified_unix_seconds: entry.modified_unix_seconds,
+                size_bytes: entry.size_bytes,
+                age_seconds: entry.age_seconds,
                 exists: true,
                 ..Directory::new(node, &entry.name, Status::Orphaned)
             };
@@ -170,7 +184,17 @@ pub fn compare<'a>(
         directory.status = status;
         directory.volume = Some(volume.name.clone());
         directory.claim.clone_from(&volume.claim);
-        directory.size_bytes = volume.size_bytes;
+        directory.size_bytes = directory.size_bytes.or(volume.size_bytes);
+        if let Some(Location { node, name }) =
+            volume.record.as_ref().and_then(|it| it.standby.as_ref())
+        {
+            let standby = all
+                .entry((node, name))
+                .or_insert_with(|| Directory::new(node, name, Status::Standby));
+            standby.status = Status::Standby;
+            standby.volume = Some(volume.name.clone());
+            standby.claim.clone_from(&volume.claim);
+        }
     }
     let mut choices = BTreeMap::new();
     for choice in reported.into_iter().cloned() {
@@ -185,7 +209,7 @@ pub fn compare<'a>(
 fn apply_choices(directories: &mut [Directory], choices: &BTreeMap<String, Choice>) {
     let by_copy: BTreeMap<&Location, &Choice> =
         choices.values().rev().flat_map(|it| it.copies().map(move |copy| (copy, it))).collect();
-    for directory in directories {
+    for directory in directories.iter_mut().filter(|it| it.status != Status::Standby) {
         let location = directory.location();
         // A node only knows the claim of a directory that a pod has used.
         let choice = match &directory.claim {

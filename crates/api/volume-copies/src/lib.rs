@@ -8,6 +8,7 @@
 //! Not here: files and requests.
 
 pub mod inventory;
+pub mod standby;
 
 use std::fmt;
 
@@ -25,6 +26,8 @@ pub const CHECKED_EPOCH: &str = "storage.kontiki.io/checked-epoch";
 /// The annotation by which a replica tells an agent that a volume [`awaits_check`]. It is not
 /// stored.
 pub const UNCHECKED: &str = "storage.kontiki.io/unchecked";
+/// The annotation of a PersistentVolume that is being moved. No pod starts with such a volume.
+pub const MOVING_TO: &str = "storage.kontiki.io/moving-to";
 /// The call of the built-in driver that stores a [`Choice`] on a node.
 pub const RECORD_CHOICE: &str = "RecordChoice";
 /// The call of the built-in driver that returns a node's choices as `choices`.
@@ -81,6 +84,20 @@ impl Choice {
         let choice: Option<Self> =
             annotation(&volume.metadata, CHOICE).map(serde_json::from_str).transpose()?;
         Ok(choice.filter(|choice| Some(&choice.claim) == claim_of(volume).as_ref()))
+    }
+
+    /// The choice of `current`, which supersedes `used` and all copies of an earlier choice.
+    pub fn after(
+        earlier: Option<&Self>,
+        claim: String,
+        current: Location,
+        used: &[Location],
+        now_ms: u64,
+    ) -> Self {
+        let generation = earlier.map_or(0, |it| it.generation.saturating_add(1)).max(now_ms);
+        let mut choice = Self { claim, generation, current, superseded: Vec::new() };
+        choice.supersede(used.iter().chain(earlier.into_iter().flat_map(Self::copies)));
+        choice
     }
 
     pub fn to_json(&self) -> String {

@@ -92,6 +92,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("volume backups shop/db", "the backups of a claim"),
     ("volume restore shop/db --to shop/copy", "restore beside the original"),
     ("volume move shop/db --node n2", "move it to another node"),
+    ("volume convert shop/db", "give it a standby copy"),
     ("backup verify", "read all snapshots and volume backups back"),
     ("backup reset", "start anew at a destination that has lost its backups"),
     ("explain deployment/web", "why its pods do not run"),

@@ -6,13 +6,12 @@ mod endpoint;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use async_trait::async_trait;
 use axum::body::Body;
 use http::{Request, Response};
-use kontiki_apiserver::{ApiServer, NodeRequest, TunnelIo};
+use kontiki_apiserver::ApiServer;
 use kontiki_base::clock::SystemClock;
-use kontiki_base::task::TaskKind;
 use kontiki_consensus::Consensus;
 use kontiki_health::facts::{Images, UnavailableImage};
 use kontiki_image_store::{Backups, Cluster, ImageStore, Summary, Unavailable};
@@ -22,6 +21,7 @@ use serde_json::Value;
 
 pub(crate) use self::endpoint::handler;
 use crate::cluster_settings::LiveSettings;
+use crate::local_requests::request_node;
 use crate::{setting, ticks};
 
 const PERIOD: Duration = Duration::from_secs(5);
@@ -100,9 +100,7 @@ impl Cluster for Replica {
     }
 
     async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>> {
-        let opening = self.api.options().node_tunnel.open(node, None, NodeRequest::Http);
-        let tunnel = TunnelIo::from(opening.await.map_err(|status| anyhow!(status.message))?);
-        Ok(kontiki_rest::send_http1(tunnel, request, TaskKind::Connection).await?.map(Body::new))
+        request_node(&self.api, node, request).await
     }
 
     async fn tick(&self) {

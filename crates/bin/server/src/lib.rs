@@ -26,6 +26,7 @@ mod renew;
 mod runtime;
 mod scheduling;
 mod setting;
+mod standby_volumes;
 mod successor;
 mod ticks;
 mod upgrades;
@@ -174,6 +175,7 @@ impl Replica {
         authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
         let volumes = backup::VolumeBackups::new(&settings, &api, &consensus);
         let images = images::new_store(&settings, &api, &consensus, volumes.clone());
+        let standbys = standby_volumes::run(api.clone(), consensus.clone());
         let health = health::Health::new(&consensus, &api, &settings, &volumes, &images);
         let findings = health.findings_source();
         let rest = rest(
@@ -241,6 +243,7 @@ impl Replica {
             spawn(TaskKind::Housekeeping, images::run_backups(images, settings.clone())),
             spawn(TaskKind::Housekeeping, settings.follow()),
             spawn(TaskKind::Housekeeping, volumes.run()),
+            spawn(TaskKind::Housekeeping, standbys),
             checks.run(|| spawn(TaskKind::Housekeeping, health.clone().run_checks())),
             spawn(TaskKind::Housekeeping, health.run_notifications()),
             spawn(TaskKind::Housekeeping, trimming),

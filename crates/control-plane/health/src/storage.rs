@@ -3,6 +3,7 @@
 mod backups;
 mod disks;
 mod images;
+mod standbys;
 #[cfg(test)]
 mod tests;
 mod volume_backups;

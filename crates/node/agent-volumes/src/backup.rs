@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::cache::ObjectCache;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
+use kontiki_apimachinery::volumes::is_btrfs_handle;
 use kontiki_runtime::{Runtime, labels};
 use kontiki_volume_backup::api::Restored;
 use kontiki_volume_backup::protocol::{Action, Connection, Job, Outcome, RemoteFiles};
@@ -24,7 +25,8 @@ use rustix::fs::{CWD, RenameFlags};
 use tokio::runtime::Handle;
 
 use self::hooks::Hooks;
-use super::{claims, dirs, local_path};
+use super::standby::StandbyVolumes;
+use super::{VolumeManager, claims, dirs, local_path};
 
 /// The folder of unfinished restores. It is beside the volumes, on their file system.
 const STAGING: &str = ".restoring";
@@ -33,6 +35,7 @@ pub struct BackupJobs {
     pub node: Arc<NodeInfo>,
     pub runtime: Arc<dyn Runtime>,
     pub cache: Arc<ObjectCache>,
+    standby: Arc<StandbyVolumes>,
     /// The handles of the directories that have a running job.
     busy: Mutex<BTreeSet<String>>,
 }
@@ -63,8 +66,10 @@ pub async fn refuse(connection: impl Connection, reason: &'static str) -> Result
 }
 
 impl BackupJobs {
-    pub fn new(node: Arc<NodeInfo>, runtime: Arc<dyn Runtime>, cache: Arc<ObjectCache>) -> Self {
-        Self { node, runtime, cache, busy: Default::default() }
+    pub fn new(volumes: &VolumeManager, runtime: Arc<dyn Runtime>) -> Self {
+        let (node, cache, standby) =
+            (volumes.node.clone(), volumes.cache.clone(), volumes.standby.clone());
+        Self { node, runtime, cache, standby, busy: Default::default() }
     }
 
     /// Receives one job, runs it, and reports its outcome.
@@ -107,7 +112,18 @@ impl BackupJobs {
                 };
                 self.back_up(handle, options, keep, checks_all, repository).await
             }
-            Action::Restore { id, partial_handle } => {
+            Action::Restore { id, partial_handle, size_bytes } if is_btrfs_handle(handle) => {
+                let size_bytes =
+                    size_bytes.context("the replica is too old for this StorageClass")?;
+                let restoring = self.standby.create_with(size_bytes, true, |files| async move {
+                    let restored =
+                        run_blocking(move || repository.restore(&id, &files.data())).await?;
+                    Ok((destination(&restored, handle.clone(), partial_handle)?, restored))
+                });
+                let Restored { backup, damaged_files } = restoring.await?;
+                Ok(Outcome { backup: Some(backup), damaged_files, ..Outcome::default() })
+            }
+            Action::Restore { id, partial_handle, .. } => {
                 let staging = local_path::path(node, STAGING).join(handle);
                 let partial = partial_handle.map(|it| self.directory(&it)).transpose()?;
                 let Restored { backup, damaged_files } = run_blocking(move || {
@@ -180,9 +196,14 @@ impl BackupJobs {
                 }
             }
         }
+        let copy = is_btrfs_handle(handle).then(|| self.standby.open(handle)).transpose()?;
         let saving = async {
             if let Some(hooks) = &hooks {
                 hooks.run_before(&*self.runtime).await?;
+            }
+            if let Some(copy) = &copy {
+                let _writable = copy.lock_writable().await?;
+                options.volume = copy.files.begin_backup(handle).await?;
             }
             run_blocking(move || Ok((repository.back_up(options)?, repository))).await
         };
@@ -194,6 +215,11 @@ impl BackupJobs {
         };
         if let Some(hooks) = &hooks
             && let Err(error) = hooks.run_after(&*self.runtime).await
+        {
+            outcome.add_error(&error);
+        }
+        if let Some(copy) = &copy
+            && let Err(error) = copy.files.end_backup().await
         {
             outcome.add_error(&error);
         }
@@ -246,6 +272,16 @@ impl BackupJobs {
     }
 }
 
+/// Damaged files only go where the request has allowed them.
+fn destination<T>(restored: &Restored, whole: T, partial: Option<T>) -> Result<T> {
+    let damaged = &restored.damaged_files;
+    if damaged.is_empty() {
+        return Ok(whole);
+    }
+    partial
+        .with_context(|| format!("the backup lacks data of {damaged}; run `kontiki backup verify`"))
+}
+
 /// Creates the directory `volume`, or `partial` if files are damaged.
 fn restore(
     repository: &Repository,
@@ -258,12 +294,7 @@ fn restore(
     let (hidden, volumes) = (staging.parent().zip(volume.parent())).context("invalid path")?;
     dirs::make_dir(hidden, 0o700).with_context(|| format!("cannot create {}", hidden.display()))?;
     let restored = repository.restore(id, staging).and_then(|restored| {
-        let damaged = &restored.damaged_files;
-        let volume = match partial {
-            _ if damaged.is_empty() => volume,
-            Some(partial) => partial,
-            None => bail!("the backup lacks data of {damaged}; run `kontiki backup verify`"),
-        };
+        let volume = destination(&restored, volume, partial)?;
         rustix::fs::renameat_with(CWD, staging, CWD, volume, RenameFlags::NOREPLACE)
             .map_err(io::Error::from)
             .and_then(|()| fs::File::open(volumes)?.sync_all())

@@ -75,12 +75,12 @@ pub(crate) fn host_path_of(
     }
 }
 
-pub(crate) fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> Result<(), Error> {
+pub(crate) async fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> Result<(), Error> {
     let volume = volume(&volumes.cache, pod, claim)?;
     copies::check_current(&volumes.node, &volume)?;
     local_path::check_not_moving(&volume)?;
     if let Some(handle) = local_path::handle(&volumes.node, &volume) {
-        return local_path::ensure(volumes, pod, claim, &volume, handle);
+        return local_path::ensure(volumes, pod, claim, &volume, handle).await;
     }
     let path = host_path_of(&volumes.node, &volumes.cache, pod, claim)?;
     let spec = volume.spec.unwrap_or_default();

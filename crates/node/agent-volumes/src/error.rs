@@ -8,8 +8,7 @@ use kontiki_agent_core::files::PathError;
 use kontiki_agent_core::pod::downward_api;
 use kontiki_apimachinery::quantity;
 use kontiki_apimachinery::volumes::DIRECTORY_STATE;
-use kontiki_volume_backup::api::MOVING_TO;
-use kontiki_volume_copies::{CHOICE, Location};
+use kontiki_volume_copies::{CHOICE, Location, MOVING_TO};
 
 use super::tree::TreeUsage;
 use crate::csi;
@@ -113,6 +112,8 @@ pub enum Error {
         "a clusterTrustBundle without a labelSelector matches nothing; `labelSelector: {{}}` selects all bundles of the signer"
     )]
     NoLabelSelector,
+    #[error("{0:#}")]
+    FileSystem(anyhow::Error),
     #[error(transparent)]
     PodCertificate(#[from] super::pod_certificates::Error),
     #[error(transparent)]

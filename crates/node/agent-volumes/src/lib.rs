@@ -25,6 +25,7 @@ pub mod ownership;
 mod pod_certificates;
 mod projected;
 pub mod size_limit;
+pub mod standby;
 pub mod sub_path;
 #[cfg(test)]
 mod testing;
@@ -45,6 +46,7 @@ use kontiki_agent_core::events::EventRecorder;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_agent_core::pod::downward_api::PodAddresses;
+use kontiki_runtime::Runtime;
 
 pub use self::error::{Error, VolumeError};
 use crate::csi::CsiDrivers;
@@ -52,6 +54,7 @@ use crate::dirs::volume_dir;
 use crate::local_path::LocalPathDriver;
 use crate::pod_certificates::PodCertificates;
 use crate::projected::Projection;
+use crate::standby::StandbyVolumes;
 use crate::tokens::TokenManager;
 use crate::trust_bundles::TrustBundles;
 
@@ -67,6 +70,7 @@ pub struct VolumeManager {
     pub api_client: Arc<ApiClient>,
     pub events: Arc<EventRecorder>,
     pub local_path: LocalPathDriver,
+    pub standby: Arc<StandbyVolumes>,
     trust_bundles: TrustBundles,
     certificates: PodCertificates,
 }
@@ -79,9 +83,11 @@ impl VolumeManager {
         tokens: Arc<TokenManager>,
         api_client: Arc<ApiClient>,
         events: Arc<EventRecorder>,
+        runtime: Arc<dyn Runtime>,
     ) -> Self {
         let (local_path, trust_bundles, certificates) = Default::default();
         Self {
+            standby: Arc::new(StandbyVolumes::new(Arc::clone(&node), Arc::clone(&cache), runtime)),
             node,
             cache,
             csi,
@@ -149,7 +155,7 @@ impl VolumeManager {
             return Ok(());
         }
         if let Some(claim) = claims::name(pod, volume) {
-            claims::ensure(self, pod, &claim)?;
+            claims::ensure(self, pod, &claim).await?;
             return size_limit::check(self, pod, volume).await;
         }
         let files = projection.files(volume)?;

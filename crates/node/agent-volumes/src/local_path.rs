@@ -16,17 +16,19 @@ use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::node_pressure::disk_levels;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::meta::annotation;
-use kontiki_apimachinery::volumes::{DirectoryState, is_shared_on_machine, local_source};
+use kontiki_apimachinery::volumes::{
+    DirectoryState, capacity, is_btrfs_handle, is_shared_on_machine, local_source,
+};
 use kontiki_base::resources::PERSISTENT_VOLUMES;
-use kontiki_volume_backup::api::MOVING_TO;
+use kontiki_base::task::{TaskKind, spawn};
 use kontiki_volume_copies::inventory::{DiskSpace, PERIODIC_QUERY};
-use kontiki_volume_copies::{LIST_CHOICES, RECORD_CHOICE};
+use kontiki_volume_copies::{LIST_CHOICES, MOVING_TO, RECORD_CHOICE};
 use serde_json::{Value, json};
 use tonic::Status;
 
 use super::threads::NamespaceThreads;
 use super::usage::{Reuse, UsageMeter};
-use super::{Error, VolumeManager, copies, dirs};
+use super::{Error, VolumeManager, copies, dirs, standby};
 
 /// The folder of the volumes, in the data directory.
 const VOLUMES: &str = "local-volumes";
@@ -65,7 +67,11 @@ pub(super) fn assigned_volumes(cache: &ObjectCache) -> impl Iterator<Item = Pers
 }
 
 pub(crate) fn path(node: &NodeInfo, handle: &str) -> PathBuf {
-    folder(node).join(handle)
+    if is_btrfs_handle(handle) {
+        standby::data_path(node, handle)
+    } else {
+        folder(node).join(handle)
+    }
 }
 
 fn last_claim_path(node: &NodeInfo, handle: &str) -> PathBuf {
@@ -92,7 +98,7 @@ pub(super) fn check_not_moving(volume: &PersistentVolume) -> Result<(), Error> {
 
 /// Prepares a volume's directory for a pod. A directory that is known to have existed is not
 /// created again, because a database would take the empty one for a new installation.
-pub(super) fn ensure(
+pub(super) async fn ensure(
     volumes: &VolumeManager,
     pod: &Pod,
     claim: &str,
@@ -101,17 +107,31 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let (node, path) = (&volumes.node, path(&volumes.node, handle));
     let name = volume.metadata.name.clone().unwrap_or_default();
-    if !path.try_exists().map_err(with_path(&path))? {
+    let standby = Some(&volumes.standby).filter(|_| is_btrfs_handle(handle));
+    let exists = match standby {
+        Some(standby) => standby.exists(handle).map_err(Error::FileSystem)?,
+        None => path.try_exists().map_err(with_path(&path))?,
+    };
+    if !exists {
         let state = DirectoryState::of(volume);
         if state == DirectoryState::Created {
             return Err(Error::LostDirectory { volume: name, path });
         }
-        create(node, handle).map_err(with_path(&path))?;
+        let size_bytes = u64::try_from(capacity(volume).value()).unwrap_or(u64::MAX);
+        match standby {
+            Some(standby) => Box::pin(standby.create(handle, size_bytes, true))
+                .await
+                .map_err(Error::FileSystem)?,
+            None => create(node, handle).map_err(with_path(&path))?,
+        }
         if state == DirectoryState::Unknown {
             let path = path.display();
             let message = format!("volume {name} starts empty, because {path} did not exist");
             volumes.events.warning(pod, None, "EmptyVolume", &message);
         }
+    }
+    if let Some(standby) = standby {
+        return Box::pin(standby.acquire(pod, handle)).await.map_err(Error::FileSystem);
     }
     if let Err(error) = record_claim(node, handle, &format!("{}/{claim}", pod.namespace())) {
         tracing::debug!(%error, handle, "failed to record a volume's claim");
@@ -161,6 +181,7 @@ pub async fn list(volumes: &VolumeManager, engine_dir: PathBuf, query: &str) -> 
         .filter_map(|entry| entry.file_name().into_string().ok())
         // `lost+found` belongs to a file system that is mounted for the volumes.
         .filter(|name| is_plain(name) && name != "lost+found")
+        .chain(volumes.standby.handles())
         .map(|name| describe(volumes, name, reuse))
         .collect();
     let directories = join_all(directories).await;
@@ -182,15 +203,22 @@ fn disk_space(node: &NodeInfo, dir: &Path) -> DiskSpace {
 }
 
 async fn describe(volumes: &VolumeManager, handle: String, reuse: Reuse) -> Value {
-    let (claim, path) = (last_claim(&volumes.node, &handle), path(&volumes.node, &handle));
+    let copy = is_btrfs_handle(&handle).then(|| volumes.standby.open(&handle).ok()).flatten();
+    let claim =
+        copy.as_ref().map_or_else(|| last_claim(&volumes.node, &handle), |it| it.state().claim);
+    let path = path(&volumes.node, &handle);
     let namespace = namespace_of(claim.as_deref());
     let usage = volumes.local_path.meter.measure(namespace, &path, reuse).await;
-    json!({
+    let mut entry = json!({
         "name": handle,
         "lastClaim": claim,
         "usedBytes": usage.map(|it| it.bytes),
         "modifiedUnixSeconds": usage.filter(|it| !it.is_truncated).map(|it| it.modified_s),
-    })
+    });
+    if let Some(copy) = copy {
+        volumes.standby.describe(&copy, &mut entry);
+    }
+    entry
 }
 
 fn requested_handle(request: &Value) -> Result<String, Status> {
@@ -202,7 +230,7 @@ fn requested_handle(request: &Value) -> Result<String, Status> {
     Ok(handle)
 }
 
-/// Checks a call like [`LocalPathDriver::call`], and reports success without doing anything.
+/// Checks a call like [`VolumeManager::call_local_path`], and reports success without doing anything.
 pub fn simulate_call(method: &str, request: &Value) -> Result<Value, Status> {
     if !matches!(method, LIST_CHOICES | RECORD_CHOICE) {
         requested_handle(request)?;
@@ -218,13 +246,9 @@ pub struct LocalPathDriver {
     pub(super) meter: UsageMeter,
 }
 
-impl LocalPathDriver {
-    pub async fn call(
-        &self,
-        node: &Arc<NodeInfo>,
-        method: &str,
-        request: &Value,
-    ) -> Result<Value, Status> {
+impl VolumeManager {
+    pub async fn call_local_path(&self, method: &str, request: &Value) -> Result<Value, Status> {
+        let node = &self.node;
         match method {
             LIST_CHOICES => Ok(json!({"choices": copies::list(node)})),
             RECORD_CHOICE => {
@@ -233,17 +257,28 @@ impl LocalPathDriver {
                 copies::record(node, choice).map_err(|it| Status::internal(it.to_string()))?;
                 Ok(json!({}))
             }
-            _ => self.call_on_directory(node, method, request).await,
+            _ => {
+                let handle = requested_handle(request)?;
+                if !is_btrfs_handle(&handle) {
+                    return self.local_path.call(node, method, handle).await;
+                }
+                // A task of its own, so that the call is completed even if its request times out.
+                let call =
+                    Arc::clone(&self.standby).call(method.to_owned(), handle, request.clone());
+                let outcome = spawn(TaskKind::Request, call).await.map_err(anyhow::Error::from);
+                outcome.flatten().map_err(|error| Status::internal(format!("{error:#}")))
+            }
         }
     }
+}
 
-    async fn call_on_directory(
+impl LocalPathDriver {
+    async fn call(
         &self,
         node: &Arc<NodeInfo>,
         method: &str,
-        request: &Value,
+        handle: String,
     ) -> Result<Value, Status> {
-        let handle = requested_handle(request)?;
         let (node, path) = (Arc::clone(node), path(node, &handle));
         let result = match method {
             "CreateVolume" => tokio::task::spawn_blocking(move || create(&node, &handle))
@@ -276,14 +311,14 @@ mod tests {
     use super::*;
     use crate::testing::{TempDir, agent_in};
 
-    fn mount(volumes: &VolumeManager, annotations: Value) -> Result<(), Error> {
+    async fn mount(volumes: &VolumeManager, annotations: Value) -> Result<(), Error> {
         let source = json!({"driver": LOCAL_PATH, "volumeHandle": "data"});
         let volume = json!({"metadata": {"name": "pv", "annotations": annotations},
             "spec": {"csi": source}});
         let pod = json!({"metadata": {"name": "db", "namespace": "shop", "uid": "u"}});
         let pod = serde_json::from_value(pod).unwrap();
         let volume = serde_json::from_value(volume).unwrap();
-        ensure(volumes, &pod, "db-data", &volume, "data")
+        ensure(volumes, &pod, "db-data", &volume, "data").await
     }
 
     #[tokio::test]
@@ -322,13 +357,13 @@ mod tests {
         let dir = TempDir::new();
         let agent = agent_in(Some(dir.clone()));
         let (volumes, path) = (&agent.volumes, path(&agent.node, "data"));
-        let error = mount(volumes, json!({DIRECTORY_STATE: "Created"})).unwrap_err();
+        let error = mount(volumes, json!({DIRECTORY_STATE: "Created"})).await.unwrap_err();
         assert!(matches!(error, Error::LostDirectory { .. }), "{error}");
         assert!(!path.exists());
 
         for annotations in [json!({DIRECTORY_STATE: "Pending"}), json!({})] {
-            mount(volumes, annotations).unwrap();
-            mount(volumes, json!({DIRECTORY_STATE: "Created"})).unwrap();
+            mount(volumes, annotations).await.unwrap();
+            mount(volumes, json!({DIRECTORY_STATE: "Created"})).await.unwrap();
             fs::remove_dir(&path).unwrap();
         }
     }
@@ -340,14 +375,14 @@ mod tests {
         let (node, volumes) = (&agent.node, &agent.volumes);
         let call = async |method: &str, handle: &str| {
             let request = json!({"volume_id": handle});
-            let response = volumes.local_path.call(node, method, &request).await;
+            let response = volumes.call_local_path(method, &request).await;
             response.err().map(|status| status.code())
         };
         let found = call("ControllerGetVolume", "data").await;
         assert_eq!(found, Some(Code::NotFound));
         assert_eq!(call("CreateVolume", "data").await, None);
         assert_eq!(call("ControllerGetVolume", "data").await, None);
-        mount(volumes, json!({})).unwrap();
+        mount(volumes, json!({})).await.unwrap();
         for handle in ["", ".", "..", "data/..", "/"] {
             let refused = call("DeleteVolume", handle).await;
             assert_eq!(refused, Some(Code::InvalidArgument), "{handle:?}");

@@ -89,7 +89,7 @@ async fn superseded_directory_is_neither_mounted_nor_backed_up_until_it_is_chose
     assign(&first, "red", "db", "1Gi", json!({UNCHECKED: "true"}));
     assert!(mount(&first, "red", db()).await.contains("the cluster was restored"));
     let moved = json!(choice(2, &new, &old));
-    first.volumes.local_path.call(&first.node, RECORD_CHOICE, &moved).await.unwrap();
+    first.volumes.call_local_path(RECORD_CHOICE, &moved).await.unwrap();
 
     let agent = agent(&dir, false);
     let may_back_up = || copies::check_directory(&agent.node, &agent.cache, "red-db").is_ok();
@@ -102,6 +102,6 @@ async fn superseded_directory_is_neither_mounted_nor_backed_up_until_it_is_chose
     assign(&agent, "red", "db", "1Gi", json!({CHOICE: choice(3, &old, &new).to_json()}));
     assert_eq!(mount(&agent, "red", db()).await, "");
     assert!(may_back_up());
-    let listed = agent.volumes.local_path.call(&agent.node, LIST_CHOICES, &json!({})).await;
+    let listed = agent.volumes.call_local_path(LIST_CHOICES, &json!({})).await;
     assert_eq!(listed.unwrap()["choices"], json!([choice(3, &old, &new)]));
 }

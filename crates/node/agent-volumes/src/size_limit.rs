@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::node_pressure::{ResourceLevel, disk_levels};
 use kontiki_agent_core::pod::{PodExt as _, is_critical, is_read_only_volume};
-use kontiki_apimachinery::volumes::capacity;
+use kontiki_apimachinery::volumes::{capacity, is_btrfs_handle};
+use kontiki_io::output::size;
 
 use super::tree::TreeUsage;
 use super::usage::Reuse;
@@ -34,7 +35,10 @@ pub struct LocalVolume {
 
 impl LocalVolume {
     fn new(node: &NodeInfo, volume: &PersistentVolume) -> Option<Self> {
-        let own = local_path::handle(node, volume).map(|handle| local_path::path(node, handle));
+        // A file system enforces its size by itself.
+        let own = local_path::handle(node, volume)
+            .filter(|handle| !is_btrfs_handle(handle))
+            .map(|handle| local_path::path(node, handle));
         let claim = volume.spec.as_ref()?.claim_ref.clone()?;
         Some(Self {
             path: own.or_else(|| local_path::path_on_sibling(node, volume))?,
@@ -69,11 +73,27 @@ fn levels(node: &NodeInfo) -> [ResourceLevel; 2] {
 
 /// Whether space and inodes are low enough for sizes to apply. A threshold of zero turns that off.
 fn shortages([space, inodes]: [ResourceLevel; 2]) -> [bool; 2] {
-    let headroom = space.threshold.clamp(MIN_HEADROOM_BYTES, MAX_HEADROOM_BYTES);
     [
-        space.threshold > 0 && space.free < space.threshold.saturating_add(headroom),
+        space.threshold > 0 && space.free < space.threshold.saturating_add(headroom(&space)),
         inodes.free < inodes.threshold.saturating_mul(2),
     ]
+}
+
+/// Fails if allocating this many bytes would leave the disk low.
+pub(crate) fn check_room(node: &NodeInfo, bytes: u64) -> anyhow::Result<()> {
+    let [space, _] = levels(node);
+    let spare = space.free.saturating_sub(space.threshold).saturating_sub(headroom(&space));
+    anyhow::ensure!(
+        bytes <= spare,
+        "it needs {} of the disk, which can spare {}",
+        size(bytes),
+        size(spare)
+    );
+    Ok(())
+}
+
+fn headroom(space: &ResourceLevel) -> u64 {
+    space.threshold.clamp(MIN_HEADROOM_BYTES, MAX_HEADROOM_BYTES)
 }
 
 /// Whether sizes apply at present.

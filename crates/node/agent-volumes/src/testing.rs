@@ -25,8 +25,15 @@ pub fn agent(node: NodeInfo) -> TestAgent {
         kontiki_agent_core::testing::agent(node, &runtime);
     let csi = Arc::new(CsiDrivers::below(node.data_dir.join("kubelet")));
     let (tokens, api_client) = Default::default();
-    let volumes =
-        VolumeManager::new(node.clone(), cache.clone(), csi.clone(), tokens, api_client, events);
+    let volumes = VolumeManager::new(
+        node.clone(),
+        cache.clone(),
+        csi.clone(),
+        tokens,
+        api_client,
+        events,
+        Arc::new(runtime),
+    );
     TestAgent { node, cache, csi, volumes: Arc::new(volumes) }
 }
 

@@ -24,6 +24,7 @@ use kontiki_agent_stats::{StatsSampler, history};
 use kontiki_agent_volumes::VolumeManager;
 use kontiki_agent_volumes::backup::BackupJobs;
 use kontiki_agent_volumes::csi::{self, CsiDrivers};
+use kontiki_agent_volumes::standby::StandbyVolumes;
 use kontiki_agent_volumes::tokens::TokenManager;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
@@ -89,6 +90,7 @@ struct Implementations {
     prober: Arc<dyn Prober>,
     device_plugins: Arc<DevicePlugins>,
     backups: Option<Arc<BackupJobs>>,
+    standby: Option<Arc<StandbyVolumes>>,
     log_links: LogLinks,
     cgroup_host: Option<cgroups::Host>,
 }
@@ -129,6 +131,7 @@ impl Implementations {
             prober: simulated,
             device_plugins: Arc::new(DevicePlugins::empty(node, csi.root())),
             backups: None,
+            standby: None,
             log_links: LogLinks::below(None),
             cgroup_host: None,
         }
@@ -219,6 +222,7 @@ impl Components {
             Arc::clone(&tokens),
             Arc::clone(&api_client),
             Arc::clone(&events),
+            Arc::clone(&runtime),
         ));
         let chosen = match kind {
             NodeKind::Real { log_dir, cgroups } => {
@@ -231,11 +235,8 @@ impl Components {
                     container_files: volumes.clone(),
                     prober: Arc::new(NetworkProber),
                     device_plugins,
-                    backups: Some(Arc::new(BackupJobs::new(
-                        node.clone(),
-                        runtime.clone(),
-                        cache.clone(),
-                    ))),
+                    backups: Some(Arc::new(BackupJobs::new(&volumes, runtime.clone()))),
+                    standby: Some(volumes.standby.clone()),
                     log_links: LogLinks::below(Some(log_dir)),
                     cgroup_host: Some(cgroups),
                 }
@@ -251,7 +252,7 @@ impl Components {
         let kubelet_port = watch::Sender::new(0);
         let http_api = Arc::new(wire! {
             HttpApi: node, runtime, images, cache, pressure, sampler, machine, csi, data_dir, kept_logs, traffic, network, kubelet_port;
-            backups: chosen.backups, config: Default::default()
+            backups: chosen.backups, standby: chosen.standby, config: Default::default()
         });
         let streams = Arc::new(
             wire! { StreamServer: node, runtime, cache, pod_network, http_api, start_gates },
@@ -328,12 +329,13 @@ impl Components {
         tasks
     }
 
-    /// Starts the tasks for eviction, kubelet plugins, static pods, image archives and cgroups.
+    /// Starts the tasks for eviction, kubelet plugins, static pods, image archives, standby volumes
+    /// and cgroups.
     fn manage_machine(
         &self,
         config: &AgentConfig,
         pods: &Arc<PodManager>,
-    ) -> [AbortOnDropHandle<()>; 6] {
+    ) -> [AbortOnDropHandle<()>; 7] {
         let static_pods = static_pods::watch(
             Arc::clone(&self.node),
             Arc::clone(&self.cache),
@@ -355,6 +357,7 @@ impl Components {
             AbortOnDropHandle::new(spawn(TaskKind::Agent, pod_resources)),
             AbortOnDropHandle::new(spawn(TaskKind::Agent, static_pods)),
             AbortOnDropHandle::new(spawn(TaskKind::Agent, archives)),
+            AbortOnDropHandle::new(spawn(TaskKind::Agent, Arc::clone(&self.volumes.standby).run())),
             AbortOnDropHandle::new(spawn(TaskKind::Agent, Arc::clone(&self.workers.cgroups).run())),
         ]
     }

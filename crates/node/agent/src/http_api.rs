@@ -1,6 +1,7 @@
 //! Serves the HTTP paths of a kubelet that clients reach through the node proxy, and in part at
 //! the kubelet port. Exec and attach go through the API instead.
 
+mod bodies;
 mod cluster_images;
 mod container_logs;
 mod drivers;
@@ -9,6 +10,7 @@ mod kept_logs;
 mod listeners;
 mod logs;
 mod monitoring;
+mod standby_volumes;
 mod volume_backups;
 
 use std::path::PathBuf;
@@ -29,6 +31,7 @@ use kontiki_agent_stats::history::Subject;
 use kontiki_agent_stats::{StatsSampler, agent};
 use kontiki_agent_volumes::backup::BackupJobs;
 use kontiki_agent_volumes::csi::CsiDrivers;
+use kontiki_agent_volumes::standby::StandbyVolumes;
 use kontiki_apimachinery::port_check::LISTENERS_PATH;
 use kontiki_base::metrics::PROBES;
 use kontiki_runtime::Runtime;
@@ -55,6 +58,8 @@ pub struct HttpApi {
     pub csi: Arc<CsiDrivers>,
     /// `None` if the node has no files to back up.
     pub backups: Option<Arc<BackupJobs>>,
+    /// `None` on a hollow node.
+    pub standby: Option<Arc<StandbyVolumes>>,
     /// The directory that contains the access log. Without one, `/logs` is not served.
     pub data_dir: Option<PathBuf>,
     /// `None` on a hollow node.
@@ -82,6 +87,11 @@ impl HttpApi {
         }
         if *request.method() == Method::POST && path == kontiki_volume_backup::protocol::PATH {
             return volume_backups::upgrade(self.backups.clone(), request);
+        }
+        if *request.method() == Method::POST
+            && is_below(&path, kontiki_volume_copies::standby::protocol::PATH)
+        {
+            return standby_volumes::serve(self.standby.clone(), request).await;
         }
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");

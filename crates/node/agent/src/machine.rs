@@ -74,7 +74,6 @@ impl Machine for LocalMachine {
         method: &'a str,
         request: Value,
     ) -> BoxFuture<'a, Result<Value, Status>> {
-        let volumes = &self.volumes;
-        Box::pin(async move { volumes.local_path.call(&volumes.node, method, &request).await })
+        Box::pin(async move { self.volumes.call_local_path(method, &request).await })
     }
 }

@@ -16,7 +16,7 @@ use kontiki_agent_images::ImageError;
 use kontiki_agent_probes::prober::{Outcome, Prober};
 use kontiki_agent_probes::{ProbeKind, ProbeTarget};
 use kontiki_agent_stats::disks::VolumeUsage;
-use kontiki_agent_volumes::{VolumeError, csi, local_path};
+use kontiki_agent_volumes::{VolumeError, local_path};
 use kontiki_runtime::{ContainerSpec, Error as RuntimeError, Fill, Image, Mount};
 use serde_json::{Value, json};
 use tonic::Status;
@@ -186,7 +186,10 @@ impl PodEnvironment for Simulated {
         done(Ok(()))
     }
 
-    fn unpublish_volumes<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), csi::Error>> {
+    fn unpublish_volumes<'a>(
+        &'a self,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<(), kontiki_agent_volumes::Error>> {
         done(Ok(()))
     }
 

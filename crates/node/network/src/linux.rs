@@ -8,6 +8,7 @@ mod bridge_filter;
 pub mod cni;
 mod conntrack;
 mod conntrack_limits;
+pub mod fence;
 mod firewall;
 mod firewalld;
 mod forwarding;

@@ -26,8 +26,6 @@ use crate::Backup;
 pub const PATH: &str = "/volumebackups";
 /// The prefix of the annotations with which pods and claims configure their backups.
 pub const ANNOTATION_PREFIX: &str = "backup.kontiki.io/";
-/// The annotation of a PersistentVolume that is being moved. No pod starts with such a volume.
-pub const MOVING_TO: &str = "storage.kontiki.io/moving-to";
 /// A restore appends this to the name of a file or directory that lacks some of its content.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// The size limit of an [`Excerpt`]. Several of them fit into one message from an agent.
@@ -88,6 +86,9 @@ pub struct RestoreRequest {
     /// The directory to create instead if files are damaged. Without it, damage fails the restore.
     #[serde(default)]
     pub partial_handle: Option<String>,
+    /// The size of the file system, if the handle names one.
+    #[serde(default)]
+    pub size_bytes: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -66,6 +66,8 @@ pub enum Action {
         /// As in [`RestoreRequest`](crate::api::RestoreRequest).
         #[serde(default)]
         partial_handle: Option<String>,
+        #[serde(default)]
+        size_bytes: Option<u64>,
     },
     /// An agent that does not know this action closes the connection.
     Verify,

@@ -57,8 +57,8 @@ struct Chunk {
     file_offset: u64,
 }
 
-/// Creates `target`, durably, and returns the incomplete entries. Nobody else may write to its
-/// parent meanwhile.
+/// Fills `target`, which is missing or empty, durably. Returns the incomplete entries. Nobody else
+/// may write to it or to its parent meanwhile.
 pub(crate) fn restore(mut index: Index, tree: Id, target: &Path) -> Result<Excerpt> {
     let unlisted = "the destination has lost the backup's list of files; `kontiki backup verify` \
                     shows which backups are intact";
@@ -101,6 +101,8 @@ impl Restorer<'_> {
         );
         let failed = || format!("cannot create {path:?}");
         match &node.node_type {
+            NodeType::Dir
+                if depth == 0 && fs::read_dir(&path).is_ok_and(|mut it| it.next().is_none()) => {}
             NodeType::Dir => fs::create_dir(&path).with_context(failed)?,
             NodeType::File => {
                 if node.meta.links > 1 {

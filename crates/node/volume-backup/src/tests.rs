@@ -332,7 +332,7 @@ fn node_may_only_change_what_its_job_needs() {
         is_final: false,
         checks_all: false,
     };
-    let restore = Action::Restore { id: String::new(), partial_handle: None };
+    let restore = Action::Restore { id: String::new(), partial_handle: None, size_bytes: None };
     for (action, expected) in [
         (back_up(0), (true, false)),
         (restore, (false, false)),

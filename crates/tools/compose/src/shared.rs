@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{
     ConfigMap, HostPathVolumeSource, NFSVolumeSource, PersistentVolumeClaim,
@@ -14,11 +14,13 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_apimachinery::volumes::clean_path;
+use kontiki_apimachinery::volumes::{claim_class_name, clean_path};
+use kontiki_client::typed::Decode as _;
+use kontiki_volume_copies::standby::PROMOTION;
 use serde_json::{Value, json};
 
 use crate::mapping::Mapping;
-use crate::names::{Names, distinct, is_same, name, unique_name};
+use crate::names::{Names, distinct, is_same, kind_of, name, name_of, unique_name};
 use crate::storage::site::Site;
 
 /// The size of a volume without `x-size`.
@@ -71,6 +73,40 @@ pub fn claim(metadata: ObjectMeta, size: Option<i64>) -> PersistentVolumeClaim {
         ..Default::default()
     };
     PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
+}
+
+/// The claim of a volume of the file, with the settings of its `x-` keys.
+fn named_claim(
+    entry: &mut Mapping<'_>,
+    names: &Names<'_>,
+    name: &str,
+) -> Result<PersistentVolumeClaim> {
+    let mut claim = claim(names.metadata(name), entry.size("x-size")?);
+    if let Some(promotion) = entry.text("x-promotion")? {
+        let is_valid = matches!(promotion.as_str(), "automatic" | "manual");
+        ensure!(is_valid, "{}: expected automatic or manual", entry.path("x-promotion"));
+        claim.metadata.annotations.get_or_insert_default().insert(PROMOTION.into(), promotion);
+    }
+    let mut class = entry.text("x-storage-class")?;
+    let mut stored = names.existing.own.iter().filter(|it| kind_of(it) == "PersistentVolumeClaim");
+    if let Some(stored) = stored.find(|it| name_of(it) == name) {
+        let stored = PersistentVolumeClaim::decode(stored)?;
+        let present = claim_class_name(&stored);
+        ensure!(
+            class.as_ref().is_none_or(|class| class == present),
+            "{}: the claim {name} has the class {present:?}, which cannot change; remove this key. \
+             `kontiki volume convert NAMESPACE/{name}` gives it a standby copy",
+            entry.path("x-storage-class")
+        );
+        // Leaving the class out would remove it from a claim that an earlier `up` has given it to.
+        let mut owned =
+            stored.metadata.managed_fields.iter().flatten().filter_map(|it| it.fields_v1.as_ref());
+        if owned.any(|it| it.0.pointer("/f:spec/f:storageClassName").is_some()) {
+            class = Some(present.to_owned());
+        }
+    }
+    claim.spec.get_or_insert_default().storage_class_name = class;
+    Ok(claim)
 }
 
 pub fn claim_source(name: &str) -> Volume {
@@ -164,7 +200,7 @@ impl Shared {
             );
         }
         if is_own {
-            self.add(json!(claim(names.metadata(name), entry.size("x-size")?)));
+            self.add(json!(named_claim(entry, names, name)?));
         }
         Ok(claim_source(name))
     }

@@ -8,6 +8,7 @@ use kontiki_volume_backup::Claim as Description;
 
 use super::Orphan;
 use super::claim::{Claim, get};
+use super::inventory::Status;
 use super::pods::Consumers;
 
 const GIB: u64 = 1 << 30;
@@ -39,6 +40,12 @@ pub async fn run(args: Args) -> Result<()> {
         super::inventory::check_orphaned(&directory)?;
     }
     ensure!(directory.exists, "the directory {handle} is missing on node {node}");
+    ensure!(
+        directory.status != Status::Standby
+            || directory.age_seconds.is_some()
+            || directory.modified_unix_seconds > Some(0),
+        "the standby copy {handle} is not complete yet"
+    );
     let owner: Option<Node> = get(&client, &format!("/api/v1/nodes/{node}")).await?;
     let owner = owner.with_context(|| format!("the cluster has no node {node}"))?;
     if claim.volume.is_some() {
@@ -58,7 +65,10 @@ pub async fn run(args: Args) -> Result<()> {
         return Ok(());
     }
     // A new claim must not exceed its size from the start.
-    let storage = format!("{}Gi", directory.used_bytes.unwrap_or(0) / GIB + 1);
+    let storage = match directory.size_bytes {
+        Some(bytes) => format!("{}Mi", bytes >> 20),
+        None => format!("{}Gi", directory.used_bytes.unwrap_or(0) / GIB + 1),
+    };
     claim
         .attach(&client, &Description { storage, ..Description::default() }, &owner, handle)
         .await?;

@@ -8,15 +8,17 @@ use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kontiki_apimachinery::names::{dns1123_label, dns1123_subdomain};
 use kontiki_apimachinery::volumes::{
-    DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, claim_volume_name, is_reserved_for,
-    local_source, local_volume,
+    BTRFS_SUFFIX, DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, STANDBY_CLASS,
+    claim_class_name, claim_volume_name, is_btrfs_handle, is_reserved_for, local_source,
+    local_volume, requested_storage,
 };
 use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
 use kontiki_client::typed::{Decode, is_node_ready, name_of};
+use kontiki_pki::random_hex;
 use kontiki_volume_backup::Claim as Description;
-use kontiki_volume_backup::api::MOVING_TO;
-use kontiki_volume_copies::{CHOICE, Choice, Location};
+use kontiki_volume_copies::standby::{RECORD, protocol};
+use kontiki_volume_copies::{CHOICE, Choice, Location, MOVING_TO};
 use serde_json::{Value, json};
 
 use super::inventory::{Directory, Inventory};
@@ -101,6 +103,25 @@ impl Claim {
         source.with_context(not_local).map(Some)
     }
 
+    /// A name for the claim's next directory. It names a file system if the claim has or wants one.
+    pub fn new_handle(&self, description: &Description) -> String {
+        let class = self.object.as_ref().map_or(&*description.storage_class, claim_class_name);
+        let present = self.volume.as_ref().and_then(local_source);
+        new_handle(
+            class == STANDBY_CLASS || present.is_some_and(|(_, handle)| is_btrfs_handle(handle)),
+        )
+    }
+
+    /// The size of the claim, or of the one that would be created.
+    pub fn size_bytes(&self, description: &Description) -> Result<u64> {
+        let size = match &self.object {
+            Some(claim) => requested_storage(claim),
+            None if description.storage.is_empty() => NOMINAL_SIZE.parse()?,
+            None => description.storage.parse()?,
+        };
+        Ok(size.value().try_into()?)
+    }
+
     /// Fails if [`attach`](Self::attach) would, as far as that can be known in advance.
     pub async fn check_attach(
         &self,
@@ -111,6 +132,14 @@ impl Claim {
     ) -> Result<()> {
         let claim = self.get_or_create(client, description, handle, "?dryRun=All");
         local_volume(&claim.await?, node, handle)?;
+        if is_btrfs_handle(handle) {
+            let (node, size) = (name_of(node), self.size_bytes(description)?.to_string());
+            let path = format!("/api/v1/nodes/{node}/proxy{}", protocol::PATH);
+            let response = client.send_with("POST", &path, &[], size.into()).await?;
+            ensure!(response.code != 405, "the agent of {node} is too old; run `kontiki upgrade`");
+            let reason = String::from_utf8_lossy(&response.body);
+            ensure!(response.code == 200, "node {node} cannot hold the volume: {}", reason.trim());
+        }
         Ok(())
     }
 
@@ -145,15 +174,9 @@ impl Claim {
         let known = inventory.choices.get(&claim);
         let used = inventory.directories.iter().filter(|it| it.claim.as_ref() == Some(&claim));
         let used: Vec<Location> = used.map(Directory::location).collect();
-        let next = known.map_or(0, |known| known.generation.saturating_add(1));
-        let mut choice = Choice {
-            claim,
-            generation: next.max(SystemClock::shared().unix_ms()),
-            current: Location::new(name_of(node), handle),
-            superseded: Vec::new(),
-        };
-        choice.supersede(used.iter().chain(known.into_iter().flat_map(Choice::copies)));
-        Ok(choice)
+        let (current, now_ms) =
+            (Location::new(name_of(node), handle), SystemClock::shared().unix_ms());
+        Ok(Choice::after(known, claim, current, &used, now_ms))
     }
 
     async fn get_or_create(
@@ -169,13 +192,14 @@ impl Claim {
         let or =
             |text: &str, default: &str| if text.is_empty() { default } else { text }.to_owned();
         let mode = description.access_modes.first().map_or("ReadWriteOnce", String::as_str);
+        let class = if is_btrfs_handle(volume) { STANDBY_CLASS } else { LOCAL_PATH_CLASS };
         let claim = json!({
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",
             "metadata": {"name": self.name.name, "labels": description.labels},
             "spec": {
                 "accessModes": [mode],
-                "storageClassName": or(&description.storage_class, LOCAL_PATH_CLASS),
+                "storageClassName": or(&description.storage_class, class),
                 "resources": {"requests": {"storage": or(&description.storage, NOMINAL_SIZE)}},
                 "volumeName": volume,
             },
@@ -236,6 +260,7 @@ impl Claim {
         new.metadata.finalizers.clone_from(&old.metadata.finalizers);
         let mut annotations = old.metadata.annotations.clone().unwrap_or_default();
         annotations.remove(MOVING_TO);
+        annotations.remove(RECORD);
         annotations.insert(DIRECTORY_STATE.into(), DirectoryState::CREATED.into());
         annotations.insert(CHOICE.into(), self.choose(client, node, handle).await?.to_json());
         new.metadata.annotations = Some(annotations);
@@ -250,13 +275,15 @@ impl Claim {
         Ok(())
     }
 
-    /// Fails if the volume has changed since it was read as `old`. A change of its status does not
-    /// count, because the controllers write that shortly after each replacement.
+    /// Fails if the volume has changed since it was read as `old`. Changes of its status and of its
+    /// standby do not count, because the leader writes those shortly after each replacement.
     async fn delete_unchanged(&self, client: &ApiClient, old: &PersistentVolume) -> Result<()> {
         let path = self.volume_path();
         let essence = |it: &PersistentVolume| {
             let metadata = &it.metadata;
-            json!([metadata.uid, metadata.labels, metadata.annotations, it.spec])
+            let annotations =
+                metadata.annotations.iter().flatten().filter(|(key, _)| *key != RECORD);
+            json!([metadata.uid, metadata.labels, Vec::from_iter(annotations), it.spec])
         };
         let mut version = old.metadata.resource_version.clone();
         loop {
@@ -273,6 +300,10 @@ impl Claim {
             }
         }
     }
+}
+
+pub fn new_handle(is_btrfs: bool) -> String {
+    format!("pvc-{}{}", random_hex(8), if is_btrfs { BTRFS_SUFFIX } else { "" })
 }
 
 /// A node that can receive a volume.

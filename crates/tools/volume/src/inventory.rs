@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
-use kontiki_apimachinery::time::rfc3339;
+use kontiki_apimachinery::time::{human_since, rfc3339};
 use kontiki_client::api::ApiClient;
 use kontiki_client::typed::{name_of, node_condition};
 use kontiki_io::output;
@@ -41,8 +41,15 @@ pub(crate) fn row(directory: &Directory) -> Vec<String> {
         modified_s.map(|seconds| rfc3339(seconds.unsigned_abs().saturating_mul(1000))),
         directory.superseded_by.as_ref().map(Location::to_string),
     ];
-    let mut row =
-        vec![directory.node.clone(), directory.name.clone(), format!("{:?}", directory.status)];
+    let status = match (directory.status, directory.age_seconds) {
+        (Status::Standby, Some(age_s)) => {
+            format!("Standby({})", human_since(0, age_s.saturating_mul(1000)))
+        }
+        (Status::Standby, None) if directory.exists => "Standby(incomplete)".to_owned(),
+        (Status::Standby, None) => "Standby(unknown)".to_owned(),
+        (status, _) => format!("{status:?}"),
+    };
+    let mut row = vec![directory.node.clone(), directory.name.clone(), status];
     row.extend(optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
     row
 }

@@ -7,6 +7,7 @@ extern crate kontiki_io;
 mod adopt;
 pub mod backups;
 mod claim;
+mod convert;
 pub mod inventory;
 pub mod maintenance;
 mod pods;
@@ -24,6 +25,7 @@ use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 pub use kontiki_volume_backup::Backup;
+pub use kontiki_volume_copies::Location;
 use serde_json::{Value, json};
 
 pub use self::claim::ClaimName;
@@ -51,6 +53,9 @@ enum Action {
     Restore(restore::Args),
     /// Move a claim's volume to another node, and restart its pods there
     Move(relocate::Args),
+    /// Give a claim of the class local-path a fixed size, snapshots and a standby copy, and restart
+    /// its pods
+    Convert(backups::ClaimArgs),
     /// Print the password with which restic opens a claim's backups
     Password(backups::ClaimArgs),
 }
@@ -104,6 +109,7 @@ async fn run_action(args: Args) -> Result<()> {
         Action::Backups(args) => backups::list(args).await,
         Action::Restore(args) => restore::run(args).await,
         Action::Move(args) => relocate::run(args).await,
+        Action::Convert(args) => convert::run(args).await,
         Action::Password(args) => backups::password(args).await,
     }
 }
@@ -134,19 +140,24 @@ async fn delete(args: Orphan) -> Result<()> {
         );
     }
     let Directory { node, name, .. } = directory;
-    let deleting = call_driver(&client, &node, "DeleteVolume", &name);
+    let deleting = call_driver(&client, &node, "DeleteVolume", json!({"volume_id": name}));
     deleting.await.with_context(|| format!("node {node} failed to delete {name}"))?;
     println!("Deleted {name} on node {node}.");
     Ok(())
 }
 
 /// Calls a method of the built-in driver on a node's directory.
-async fn call_driver(client: &ApiClient, node: &str, method: &str, handle: &str) -> Result<()> {
+async fn call_driver(
+    client: &ApiClient,
+    node: &str,
+    method: &str,
+    request: Value,
+) -> Result<Value> {
     let path = format!("/api/v1/nodes/{node}/proxy/csi/{LOCAL_PATH}/{method}");
-    let response = post(client, &path, &json!({"volume_id": handle})).await?;
+    let response = post(client, &path, &request).await?;
     match response["error"]["message"].as_str() {
         Some(message) => bail!("{message}"),
-        None => Ok(()),
+        None => Ok(response),
     }
 }
 

@@ -9,17 +9,18 @@
 use anyhow::{Context as _, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_client::api::ApiClient;
-use kontiki_client::typed::is_cordoned;
+use kontiki_client::typed::{is_cordoned, name_of};
 use kontiki_io::output;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_volume_backup::Backup;
-use kontiki_volume_backup::api::{BackupRequest, MOVING_TO};
+use kontiki_volume_backup::api::BackupRequest;
+use kontiki_volume_copies::MOVING_TO;
 
 use super::backups::{self, ClaimArgs};
-use super::claim::{Claim, ClaimName, ready_node};
+use super::claim::{Claim, ready_node};
 use super::inventory::Status;
 use super::pods::Consumers;
-use super::restore::{new_handle, not_switched, print_old_directory, status_of, write_directory};
+use super::restore::{not_switched, print_old_directory, status_of, write_directory};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -51,24 +52,52 @@ pub async fn run(args: Args) -> Result<()> {
         status == Status::Present,
         "node {old_node} is down or lacks the directory of {name}; `kontiki volume restore` uses the last backup instead"
     );
-    let handle = new_handle();
+    let handle = claim.new_handle(&Default::default());
     claim.check_attach(&client, &Default::default(), &node, &handle).await?;
     // No pod is stopped unless the destination of backups works.
     backups::listing(&client, name).await?;
-    Consumers::of(&client, name).await?.check_replaceable()?;
+    let copy = async {
+        println!("Backing up {name}.");
+        let request = BackupRequest { is_final: true };
+        let backup: Backup = backups::order(&client, name, "backup", &request).await?;
+        println!("Restoring {} on node {target}.", output::size(backup.size_bytes));
+        write_directory(&client, &claim, &backup, target, &handle).await
+    };
+    replace_while_stopped(&client, &claim, &node, &handle, copy).await?;
+    println!("The volume of {name} is on node {target}.");
+    print_old_directory(old_node, old_handle);
+    Ok(())
+}
 
+/// Stops the claim's pods, has `copy` create the directory `handle`, and restarts them with that.
+pub async fn replace_while_stopped(
+    client: &ApiClient,
+    claim: &Claim,
+    node: &Node,
+    handle: &str,
+    copy: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let (name, target) = (&claim.name, name_of(node));
+    let (old_node, _) = claim.directory()?.context("the claim has no volume")?;
+    Consumers::of(client, name).await?.check_replaceable()?;
+    let copy = async {
+        let pods = Consumers::of(client, name).await?;
+        pods.delete(client).await?;
+        pods.wait_until_stopped(client).await?;
+        copy.await
+    };
     let interrupted = shutdown_signal()?;
-    claim.set_moving_to(&client, Some(target)).await?;
+    claim.set_moving_to(client, Some(target)).await?;
     let moving = async {
         tokio::select! {
-            copied = copy(&client, name, target, &handle) => copied?,
+            copied = copy => copied?,
             () = interrupted => return Err(anyhow!("the move was interrupted")),
         }
-        let switched = switch(&client, &claim, &node, &handle).await;
-        switched.with_context(|| not_switched(name, target, &handle))
+        let switched = switch(client, claim, node, handle).await;
+        switched.with_context(|| not_switched(name, target, handle))
     };
     if let Err(error) = moving.await {
-        match claim.set_moving_to(&client, None).await {
+        match claim.set_moving_to(client, None).await {
             Ok(()) => println!("The volume stays on node {old_node}."),
             Err(error) => {
                 output::warn(&format!("cannot remove the annotation {MOVING_TO}: {error:#}"))
@@ -76,21 +105,7 @@ pub async fn run(args: Args) -> Result<()> {
         }
         return Err(error);
     }
-    Consumers::of(&client, name).await?.delete(&client).await?;
-    println!("The volume of {name} is on node {target}.");
-    print_old_directory(old_node, old_handle);
-    Ok(())
-}
-
-async fn copy(client: &ApiClient, name: &ClaimName, node: &str, handle: &str) -> Result<()> {
-    let pods = Consumers::of(client, name).await?;
-    pods.delete(client).await?;
-    pods.wait_until_stopped(client).await?;
-    println!("Backing up {name}.");
-    let request = BackupRequest { is_final: true };
-    let backup: Backup = backups::order(client, name, "backup", &request).await?;
-    println!("Restoring {} on node {node}.", output::size(backup.size_bytes));
-    write_directory(client, name, &backup, node, handle).await
+    Consumers::of(client, name).await?.delete(client).await
 }
 
 async fn switch(client: &ApiClient, before: &Claim, node: &Node, handle: &str) -> Result<()> {

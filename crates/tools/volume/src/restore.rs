@@ -3,16 +3,17 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
+use kontiki_apimachinery::volumes::is_btrfs_handle;
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output;
 use kontiki_io::signal::shutdown_signal;
-use kontiki_pki::random_hex;
 use kontiki_volume_backup::Backup;
 use kontiki_volume_backup::api::{DAMAGED_SUFFIX, Excerpt, Listing, RestoreRequest, Restored};
+use kontiki_volume_copies::standby::Record;
 
 use super::backups::{self, short_id, taken_at};
-use super::claim::{Claim, ClaimName, get, ready_node};
+use super::claim::{Claim, ClaimName, get, new_handle, ready_node};
 use super::inventory::{Inventory, Status};
 use super::pods::Consumers;
 
@@ -105,11 +106,24 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
              --replace, which keeps the old directory"
         );
     }
+    let record = claim.volume.as_ref().and_then(Record::of);
+    if let Some(copy) = record.and_then(|it| it.standby).filter(|_| !args.replace)
+        && Inventory::read(client, None)
+            .await?
+            .find(&copy)
+            .is_some_and(|it| it.age_seconds.is_some())
+    {
+        bail!(
+            "the claim {name} has a standby copy, which may be newer than the backup; promote it with `{}`, or pass --replace",
+            copy.adopt_command(&name.to_string())
+        );
+    }
     let node_name = args.node.as_deref().or(old.map(|(node, _)| node)).unwrap_or(&backup.node);
     let node = ready_node(client, node_name).await?;
     // Pods that wait for a missing directory start as soon as it is back.
     let in_place = old.filter(|(node, _)| is_missing && *node == node_name);
-    let handle = in_place.map_or_else(new_handle, |(_, handle)| handle.to_owned());
+    let handle =
+        in_place.map_or_else(|| claim.new_handle(&backup.claim), |(_, handle)| handle.to_owned());
     if in_place.is_none() {
         claim.check_attach(client, &backup.claim, &node, &handle).await?;
         Consumers::of(client, name).await?.check_replaceable()?;
@@ -120,12 +134,14 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     backups::warn_if_inconsistent(backup);
     // No application starts on incomplete files unless the user has asked for that.
     let accepts_damage = args.partial || (args.to.is_some() && claim.object.is_none());
-    let partial_handle = if accepts_damage { handle.clone() } else { new_handle() };
+    let partial_handle =
+        if accepts_damage { handle.clone() } else { new_handle(is_btrfs_handle(&handle)) };
     let request = RestoreRequest {
         id: backup.id.clone(),
         node: node_name.to_owned(),
         handle: handle.clone(),
         partial_handle: Some(partial_handle.clone()),
+        size_bytes: Some(claim.size_bytes(&backup.claim)?),
     };
     let Restored { damaged_files, .. } =
         backups::order(client, source, "restore", &request).await?;
@@ -211,14 +227,10 @@ pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Status {
     found.map_or(Status::Unknown, |it| it.status)
 }
 
-pub fn new_handle() -> String {
-    format!("pvc-{}", random_hex(8))
-}
-
 /// Restores a backup into a new directory, completely or not at all.
 pub async fn write_directory(
     client: &ApiClient,
-    claim: &ClaimName,
+    claim: &Claim,
     backup: &Backup,
     node: &str,
     handle: &str,
@@ -228,8 +240,9 @@ pub async fn write_directory(
         node: node.to_owned(),
         handle: handle.to_owned(),
         partial_handle: None,
+        size_bytes: Some(claim.size_bytes(&backup.claim)?),
     };
-    backups::order::<Backup>(client, claim, "restore", &request).await?;
+    backups::order::<Backup>(client, &claim.name, "restore", &request).await?;
     Ok(())
 }
 

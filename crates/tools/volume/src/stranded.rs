@@ -8,14 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kontiki_apimachinery::meta::annotation;
-use kontiki_apimachinery::volumes::{claim_volume_name, is_reserved_for, local_source};
+use kontiki_apimachinery::volumes::{
+    claim_volume_name, is_btrfs_handle, is_reserved_for, local_source,
+};
 use kontiki_client::api::ApiClient;
 use kontiki_client::typed::{name_of, namespace_of};
 use kontiki_volume_backup::Backup;
+use kontiki_volume_copies::Location;
+use kontiki_volume_copies::standby::Record;
+use kontiki_volume_copies::standby::protocol::{CREATE_FILE_SYSTEM, FileSystemRequest};
+use serde_json::json;
 
 use self::placement::Placement;
 use super::claim::{Claim, ClaimName, ready_node};
-use super::restore::{new_handle, newest, not_switched, write_directory};
+use super::inventory::Inventory;
+use super::restore::{newest, not_switched, write_directory};
 use super::{backups, call_driver};
 
 /// The annotation of a claim with the node that it is leaving. The claim has no volume for a
@@ -31,6 +38,32 @@ pub struct StrandedClaim {
     pub n_unreadable: usize,
     /// The node that gets the volume; `None` if none suits the claim's pods.
     pub target: Option<String>,
+    /// The newest standby copy, and the time of its files in Unix milliseconds. `None` if the
+    /// backup is newer.
+    pub standby: Option<(Location, u64)>,
+    /// The node of the claim's standby copy, if it cannot be asked.
+    pub unreachable_standby: Option<String>,
+}
+
+/// The record is gone if an earlier run was interrupted while it replaced the volume.
+fn newest_standby(
+    inventory: &Inventory,
+    name: &ClaimName,
+    volume: Option<&PersistentVolume>,
+) -> Option<(Location, u64)> {
+    let record = match volume {
+        Some(volume) => Some(Record::of(volume)?),
+        None => None,
+    };
+    (inventory.directories.iter())
+        .filter(|it| it.claim == Some(name.to_string()) && it.age_seconds.is_some())
+        .filter_map(|it| {
+            Some((it.location(), it.modified_unix_seconds?.unsigned_abs().saturating_mul(1000)))
+        })
+        .filter(|(copy, _)| {
+            record.as_ref().is_none_or(|record| record.other_copies().any(|it| it == copy))
+        })
+        .max_by_key(|(_, unix_ms)| *unix_ms)
 }
 
 /// The claims of the node `dead`. With `target`, all go to that node.
@@ -62,7 +95,7 @@ pub async fn find(
         match node {
             Some(node) if node != dead => placement.place(&name, node),
             Some(_) if !is_ephemeral && claim.metadata.deletion_timestamp.is_none() => {
-                leaving.push((name, claim.metadata.uid.clone()));
+                leaving.push((name, claim));
             }
             _ => {}
         }
@@ -73,15 +106,35 @@ pub async fn find(
         client.list_as(&path, |pod: Pod| placement.pods.push(pod)).await?;
     }
     let mut stranded = Vec::new();
-    for (name, uid) in leaving {
+    let inventory = Inventory::read(client, None).await?;
+    for (name, claim) in leaving {
         let listing = backups::listing(client, &name).await;
+        let n_unreadable = listing.as_ref().map_or(0, |it| it.unreadable.len());
+        let (backup, volume) =
+            (listing.and_then(|it| newest(&it).cloned()), volumes.get(claim_volume_name(claim)));
+        let standby = newest_standby(&inventory, &name, volume)
+            .filter(|(_, unix_ms)| !backup.as_ref().is_ok_and(|it| it.unix_ms > *unix_ms));
+        if let Some((copy, _)) = &standby {
+            placement.place(&name, &copy.node);
+        }
+        let unreachable_standby =
+            (volume.and_then(Record::of).and_then(|it| Some(it.standby?.node)))
+                .filter(|node| inventory.unreachable.iter().any(|(it, _)| it == node));
+        let uid = claim.metadata.uid.clone();
         stranded.push(StrandedClaim {
-            n_unreadable: listing.as_ref().map_or(0, |it| it.unreadable.len()),
-            backup: listing.and_then(|it| newest(&it).cloned()),
-            target: target.map(str::to_owned).or_else(|| placement.choose(&name)),
             name,
             uid,
+            backup,
+            n_unreadable,
+            target: None,
+            standby,
+            unreachable_standby,
         });
+    }
+    // The standbys are placed first, because the other claims of their pods have to follow them.
+    for claim in &mut stranded {
+        let fixed = claim.standby.as_ref().map(|(copy, _)| &*copy.node).or(target);
+        claim.target = fixed.map(str::to_owned).or_else(|| placement.choose(&claim.name));
     }
     Ok(stranded)
 }
@@ -100,22 +153,51 @@ impl StrandedClaim {
         target: &str,
         backup: Option<&Backup>,
     ) -> Result<()> {
-        let (node, handle) = (ready_node(client, target).await?, new_handle());
-        let claim = self.read_unchanged(client, dead).await?;
+        let (node, claim) =
+            (ready_node(client, target).await?, self.read_unchanged(client, dead).await?);
+        let handle = claim.new_handle(&Default::default());
         claim.check_attach(client, &Default::default(), &node, &handle).await?;
         claim.annotate(client, LEAVING_NODE, Some(dead)).await?;
-        match backup {
-            Some(backup) => write_directory(client, &self.name, backup, target, &handle).await?,
-            None => call_driver(client, target, "CreateVolume", &handle).await?,
+        if let Some(backup) = backup {
+            write_directory(client, &claim, backup, target, &handle).await?;
+        } else {
+            let method = if is_btrfs_handle(&handle) { CREATE_FILE_SYSTEM } else { "CreateVolume" };
+            let size_bytes = claim.size_bytes(&Default::default())?;
+            let request = FileSystemRequest { volume_id: handle.clone(), size_bytes, source: None };
+            call_driver(client, target, method, json!(request)).await?;
         }
+        self.switch(client, dead, &node, &handle).await
+    }
+
+    /// Makes a standby copy the claim's volume.
+    pub async fn promote(&self, client: &ApiClient, dead: &str, copy: &Location) -> Result<()> {
+        // An automatic promotion may have been faster.
+        if Claim::read(client, &self.name).await?.directory()? == Some((&copy.node, &copy.name)) {
+            return Ok(());
+        }
+        let (node, claim) =
+            (ready_node(client, &copy.node).await?, self.read_unchanged(client, dead).await?);
+        claim.annotate(client, LEAVING_NODE, Some(dead)).await?;
+        self.switch(client, dead, &node, &copy.name).await
+    }
+
+    async fn switch(
+        &self,
+        client: &ApiClient,
+        dead: &str,
+        node: &Node,
+        handle: &str,
+    ) -> Result<()> {
         let switching = async {
             let claim = self.read_unchanged(client, dead).await?;
             match claim.volume {
-                Some(_) => claim.replace_volume(client, &node, &handle).await,
-                None => claim.attach(client, &Default::default(), &node, &handle).await,
+                Some(_) => claim.replace_volume(client, node, handle).await?,
+                None => claim.attach(client, &Default::default(), node, handle).await?,
             }
+            anyhow::Ok(claim)
         };
-        switching.await.with_context(|| not_switched(&self.name, target, &handle))?;
+        let claim =
+            switching.await.with_context(|| not_switched(&self.name, name_of(node), handle))?;
         claim.annotate(client, LEAVING_NODE, None).await
     }
 

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::{LOCAL_PATH, NODE_ATTRIBUTE, claim_class_name};
+use super::{LOCAL_PATH, NODE_ATTRIBUTE, claim_class_name, is_btrfs_handle};
 
 /// The name of the built-in StorageClass.
 pub const LOCAL_PATH_CLASS: &str = "local-path";
@@ -76,25 +76,11 @@ pub fn local_volume(
     handle: &str,
 ) -> Result<PersistentVolume, LocalVolumeError> {
     let spec = claim.spec.clone().unwrap_or_default();
-    let host = node
-        .metadata
-        .labels
-        .as_ref()
-        .and_then(|it| it.get(HOSTNAME))
-        .ok_or(LocalVolumeError::NoHostname)?;
     if spec.volume_mode.as_deref() == Some("Block") {
         return Err(LocalVolumeError::Block);
     }
-    let shared = |mode: &&String| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod");
-    let machine = node.metadata.labels.as_ref().and_then(|it| it.get(MACHINE_LABEL));
-    let affinity = match (spec.access_modes.iter().flatten().find(shared), machine) {
-        (None, _) => node_affinity(HOSTNAME, host),
-        (Some(_), Some(machine)) => node_affinity(MACHINE_LABEL, machine),
-        (Some(mode), None) => return Err(LocalVolumeError::AccessMode(mode.clone())),
-    };
     let storage = spec.resources.and_then(|it| it.requests?.remove("storage"));
-    let node = node.metadata.name.clone().unwrap_or_default();
-    Ok(PersistentVolume {
+    let mut volume = PersistentVolume {
         metadata: ObjectMeta {
             name: Some(handle.into()),
             annotations: Some(BTreeMap::from([
@@ -109,17 +95,38 @@ pub fn local_volume(
             volume_mode: Some("Filesystem".into()),
             storage_class_name: Some(claim_class_name(claim).to_owned()),
             claim_ref: Some(claim_reference(claim)),
-            csi: Some(CSIPersistentVolumeSource {
-                driver: LOCAL_PATH.into(),
-                volume_handle: handle.into(),
-                volume_attributes: Some(BTreeMap::from([(NODE_ATTRIBUTE.into(), node)])),
-                ..CSIPersistentVolumeSource::default()
-            }),
-            node_affinity: Some(affinity),
             ..PersistentVolumeSpec::default()
         }),
         status: None,
-    })
+    };
+    relocate(&mut volume, node, handle)?;
+    Ok(volume)
+}
+
+/// Points a volume at a directory of a node.
+pub fn relocate(
+    volume: &mut PersistentVolume,
+    node: &Node,
+    handle: &str,
+) -> Result<(), LocalVolumeError> {
+    let spec = volume.spec.get_or_insert_default();
+    let label = |key: &str| node.metadata.labels.as_ref()?.get(key);
+    let host = label(HOSTNAME).ok_or(LocalVolumeError::NoHostname)?;
+    let shared = |mode: &&String| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod");
+    let machine = label(MACHINE_LABEL).filter(|_| !is_btrfs_handle(handle));
+    spec.node_affinity = Some(match (spec.access_modes.iter().flatten().find(shared), machine) {
+        (None, _) => node_affinity(HOSTNAME, host),
+        (Some(_), Some(machine)) => node_affinity(MACHINE_LABEL, machine),
+        (Some(mode), None) => return Err(LocalVolumeError::AccessMode(mode.clone())),
+    });
+    let node = node.metadata.name.clone().unwrap_or_default();
+    spec.csi = Some(CSIPersistentVolumeSource {
+        driver: LOCAL_PATH.into(),
+        volume_handle: handle.into(),
+        volume_attributes: Some(BTreeMap::from([(NODE_ATTRIBUTE.into(), node)])),
+        ..CSIPersistentVolumeSource::default()
+    });
+    Ok(())
 }
 
 /// A volume's reference to its claim.

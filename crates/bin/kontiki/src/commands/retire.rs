@@ -1,7 +1,7 @@
 //! `kontiki retire`: takes a dead machine out of the cluster, and restores its claims elsewhere.
 //!
 //! ```text
-//! revoke ─▶ remove the replica ─▶ delete the Node ─▶ delete its pods ─▶ restore each claim
+//! revoke ─▶ remove the replica ─▶ delete the Node ─▶ delete its pods ─▶ promote or restore each claim
 //! ```
 //!
 //! The revocation comes first, so that the machine cannot return halfway. The replica goes before
@@ -36,7 +36,7 @@ use super::certificates::revoke::{node_revoked_ms, revoke_node};
 pub struct Args {
     /// The machine's node, or its replica if it has no node
     name: String,
-    /// The node that gets the volumes [default: for each claim, one that suits its pods]
+    /// The node that gets the restored volumes [default: for each claim, one that suits its pods]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Give this claim an empty volume, and so give up its files; repeatable
@@ -109,6 +109,10 @@ pub async fn run(args: Args) -> Result<()> {
     let (mut document, mut left) = (plan.to_json(), Vec::new());
     for (idx, claim) in plan.claims.iter().enumerate() {
         let outcome = match plan.action(claim) {
+            Action::Promote(copy, _) => {
+                say(format!("Promoting the standby of {} on {}.", claim.name, copy.node));
+                claim.promote(&client, name, copy).await
+            }
             Action::Restore(target, backup) => {
                 say(format!("Restoring {} on {target}.", claim.name));
                 claim.resettle(&client, name, target, Some(backup)).await

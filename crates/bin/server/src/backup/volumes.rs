@@ -18,24 +18,20 @@ mod key;
 mod maintenance;
 mod schedule;
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, anyhow};
-use kontiki_apimachinery::time;
+use anyhow::{Context as _, Result};
 use kontiki_apimachinery::volumes::claim_reference;
-use kontiki_apiserver::{ApiServer, Target, WriteOptions};
+use kontiki_apiserver::ApiServer;
 use kontiki_base::clock::{SharedClock, SystemClock};
-use kontiki_base::resources::{EVENTS, ResourceId};
-use kontiki_base::status::Reason;
 use kontiki_consensus::Consensus;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::claims::LocalClaim;
 use super::catalog::Checker;
 use super::policy::{Policy, VolumePolicy};
 use crate::cluster_settings::LiveSettings;
-use crate::local_requests::server_context;
+use crate::local_requests::record_event;
 
 pub(crate) struct VolumeBackups {
     settings: Arc<LiveSettings>,
@@ -86,33 +82,9 @@ impl VolumeBackups {
         policy.checker(&self.consensus, &self.replica)
     }
 
-    /// Creates an object, unless it exists.
-    async fn create(&self, resource: &ResourceId, namespace: &str, object: Value) -> Result<()> {
-        let kind = kontiki_kinds::by_resource(resource).context("unknown resource")?;
-        let target = Target::collection(kind, namespace);
-        let (context, options) = (server_context(), WriteOptions::default());
-        match self.api.create(&context, &target, object.into(), &options).await {
-            Err(status) if status.reason != Reason::AlreadyExists => Err(anyhow!(status.message)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Records a warning about a claim. An identical warning is not repeated until its Event has
-    /// expired.
     async fn warn(&self, local: &LocalClaim, reason: &str, message: &str) {
-        let mut hasher = DefaultHasher::new();
-        message.hash(&mut hasher);
-        let now = time::rfc3339(self.clock.unix_ms() / 1000 * 1000);
-        let event = json!({
-            "apiVersion": "v1", "kind": "Event", "type": "Warning",
-            "metadata": {"name": format!("{}.{:x}", local.uid(), hasher.finish())},
-            "involvedObject": claim_reference(&local.claim),
-            "source": {"component": "volume-backup", "host": self.replica},
-            "reason": reason, "message": message,
-            "firstTimestamp": now, "lastTimestamp": now, "count": 1,
-        });
-        if let Err(error) = self.create(EVENTS, local.namespace(), event).await {
-            tracing::warn!(reason, "failed to record an event: {error:#}");
-        }
+        let source = json!({"component": "volume-backup", "host": self.replica});
+        record_event(&self.api, &claim_reference(&local.claim), source, true, reason, message)
+            .await;
     }
 }

@@ -1,6 +1,6 @@
-//! Creates the built-in classes: the IngressClass of the nodes' proxies, the `local-path`
-//! StorageClass, and the system PriorityClasses. A missing class is recreated, but users' changes
-//! to an existing one are kept.
+//! Creates the built-in classes: the IngressClass of the nodes' proxies, the StorageClasses
+//! `local-path` and `standby`, and the system PriorityClasses. A missing class is recreated, but
+//! users' changes to an existing one are kept.
 
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::{Metadata, Resource};
@@ -45,6 +45,7 @@ impl Controller for BuiltInClasses {
         }
         ensure(&mut plan, view, &ingress::class());
         ensure(&mut plan, view, &persistent_volumes::local_path_class());
+        ensure(&mut plan, view, &persistent_volumes::standby_class());
         Ok(plan)
     }
 }

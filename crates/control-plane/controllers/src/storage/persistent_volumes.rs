@@ -14,6 +14,7 @@ mod csi;
 mod directories;
 mod local_path;
 mod refusals;
+mod standby;
 mod volumes;
 
 pub use claims::ClaimBinder;
@@ -21,6 +22,7 @@ pub use copies::{VolumeCopies, VolumeCopyReports};
 use kontiki_apimachinery::volumes::PROVISIONED_BY;
 pub use local_path::class as local_path_class;
 use serde_json::{Value, json};
+pub use standby::class as standby_class;
 pub use volumes::{VolumePhases, is_left_to_driver};
 
 /// The annotation of bindings that the controller has created itself, and may therefore undo.

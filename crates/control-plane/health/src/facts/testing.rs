@@ -66,8 +66,9 @@ impl Cluster {
     }
 
     pub(crate) fn put(&self, resource: &ResourceId, name: &str, mut value: Value) {
+        let (namespace, name) = name.split_once('/').unwrap_or(("", name));
         value["metadata"]["name"] = name.into();
-        let (key, bytes) = (Key::new(resource, "", name), value.to_string().into());
+        let (key, bytes) = (Key::new(resource, namespace, name), value.to_string().into());
         let header = Header { uid: name.into(), ..Header::default() };
         let snapshot = self.store.snapshot();
         let op = match snapshot.get(&key) {

@@ -1,9 +1,10 @@
 //! Tests of the checks of disks, volumes and backups.
 
 use kontiki_apimachinery::volumes::{DIRECTORY_STATE, LOCAL_PATH};
-use kontiki_base::resources::PERSISTENT_VOLUMES;
+use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES};
 use kontiki_findings::{ObjectRef, Severity};
-use kontiki_volume_copies::CHOICE;
+use kontiki_volume_copies::standby::{MAX_AGE, PROMOTION, RECORD, Record, Switch, SwitchCause};
+use kontiki_volume_copies::{CHOICE, Location};
 use serde_json::{Value, json};
 
 use crate::facts::testing::{Cluster, GIB, NOW_MS};
@@ -181,4 +182,42 @@ fn paused_backups_are_one_finding_with_the_command_that_resumes_them() {
     cluster.facts.backups.problem = Some("paused".into());
     cluster.facts.backups.resume_command = Some("resume".into());
     assert_eq!(cluster.only_cause().remedy.command.as_deref(), Some("resume"));
+}
+
+#[test]
+fn standby_is_reported_unless_it_is_recent_and_does_what_its_claim_asks() {
+    let mut cluster = Cluster::new();
+    cluster.facts.is_local = true;
+    cluster.set_storage(1, 50 * GIB, json!([{"name": "pvc-a.btrfs"}]));
+    let mut causes = |record: &Record, age_s: Option<u64>, annotations: Value| {
+        let mut volume = volume("m1");
+        volume["spec"]["csi"]["volumeHandle"] = json!("pvc-a.btrfs");
+        volume["metadata"]["annotations"][RECORD] = json!(json!(record).to_string());
+        cluster.put(PERSISTENT_VOLUMES, "pv", volume);
+        cluster.put(
+            PERSISTENT_VOLUME_CLAIMS,
+            "shop/db",
+            json!({"metadata": {"annotations": annotations}}),
+        );
+        let copies = record.standby.iter().map(|it| json!({"name": it.name, "ageSeconds": age_s}));
+        cluster.set_storage(2, 50 * GIB, copies.collect());
+        cluster.reasons()
+    };
+    let mut record = Record::new(Location::new("m1", "pvc-a.btrfs"));
+    assert_eq!(causes(&record, None, json!({})), ["StandbyBehind"]);
+    record.standby = Some(Location::new("m2", "pvc-b.btrfs"));
+    assert_eq!(causes(&record, None, json!({})), ["StandbyBehind"]);
+    assert_eq!(causes(&record, Some(60), json!({})), NONE);
+    assert_eq!(causes(&record, Some(61), json!({})), ["StandbyBehind"]);
+    assert_eq!(causes(&record, Some(61), json!({MAX_AGE: "300"})), NONE);
+    for invalid in [json!({MAX_AGE: "5m"}), json!({MAX_AGE: "0"}), json!({PROMOTION: "true"})] {
+        assert_eq!(causes(&record, Some(1), invalid), ["StandbyMisconfigured"]);
+    }
+    for (unix_ms, expected) in [(NOW_MS, &["StandbyPromoted"][..]), (0, &[])] {
+        record.last_switch =
+            Some(Switch { from_node: "m3".into(), unix_ms, cause: SwitchCause::Failure });
+        assert_eq!(causes(&record, Some(1), json!({})), expected);
+    }
+    record.promotion_problem = Some("no lease".into());
+    assert_eq!(causes(&record, Some(1), json!({PROMOTION: "automatic"})), ["PromotionUnavailable"]);
 }

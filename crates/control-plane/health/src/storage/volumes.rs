@@ -16,7 +16,7 @@ use kontiki_state::Object;
 use kontiki_volume_copies::Location;
 use kontiki_volume_copies::inventory::{Directory, LocalVolume, Status, compare};
 
-use super::{claim_ref, quote};
+use super::{claim_ref, quote, standbys};
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, Machines, Storage, counted, summarize_unchecked};
 
@@ -51,17 +51,24 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
         .filter_map(|(view, revision)| view.0.as_ref().map(|it| (&*it.name, (it, *revision))))
         .collect();
     let (directories, _) = compare(listings, volumes.values().map(|(volume, _)| *volume));
-    let summary = format!("{}, no orphaned directory", counted(directories.len(), "local volume"));
+    let n_volumes = directories.iter().filter(|it| it.status != Status::Standby).count();
+    let summary = format!("{}, no orphaned directory", counted(n_volumes, "local volume"));
     report.add_check(Check::VOLUMES, summary).extend(summarize_unchecked(&unchecked));
 
     let superseded = directories.iter().filter(|it| it.status == Status::Superseded);
     let awaited: BTreeSet<&Location> = superseded.flat_map(|it| &it.superseded_by).collect();
     let mut objects = BTreeSet::new();
-    for directory in &directories {
+    for directory in directories.iter().filter(|it| it.status != Status::Standby) {
         let finding = match directory.volume.as_deref().and_then(|name| volumes.get(name)) {
             Some((volume, revision)) => {
                 let finding = check_volume(directory, volume, *revision, machines);
-                finding.or_else(|| check_size(directory, volume))
+                finding.or_else(|| check_size(directory, volume)).or_else(|| {
+                    let standby = volume
+                        .record
+                        .as_ref()
+                        .and_then(|it| find(&directories, it.standby.as_ref()?));
+                    standbys::check(input, machines, volume, standby)
+                })
             }
             // The finding about the waiting claim names this directory.
             None if awaited.contains(&directory.location()) => None,
@@ -103,7 +110,7 @@ fn check_volume(
     let unavailable = |state: &str| {
         let cause = format!("The volume of {claim} is on the node {node}, which {state}.");
         let remedy = format!(
-            "Bring the node back. If it is lost for good, `kontiki retire {}` restores its claims from their backups.",
+            "Bring the node back. If it is lost for good, `kontiki retire {}` restores its claims from their standby copies or backups.",
             quote(node)
         );
         error("VolumeUnavailable", cause, remedy)
@@ -130,6 +137,14 @@ fn check_volume(
                 "Mount its disk, or run `kontiki volume restore {}`. To start empty, run `kubectl annotate pv {name} {DIRECTORY_STATE}-`.",
                 quote(claim)
             );
+            let remedy = match volume.record.as_ref().and_then(|it| it.standby.as_ref()) {
+                Some(copy) => {
+                    let command = Location::new(&quote(&copy.node), &quote(&copy.name))
+                        .adopt_command(&quote(claim));
+                    format!("Mount its disk, or promote its standby copy with `{command}`.")
+                }
+                None => remedy,
+            };
             Some(error("VolumeMissing", cause, remedy))
         }
         (Status::Unknown, _, Storage::Down) if volume.is_bound => {
@@ -149,8 +164,14 @@ fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
         return None;
     }
     let node = &directory.node;
+    let consequence = match volume.record {
+        Some(_) => "That includes its snapshots. Writes fail when it is full.",
+        None => {
+            "The pods of a claim that exceeds its size are stopped when the node's disk is low."
+        }
+    };
     let cause = format!(
-        "The claim {claim} of {} holds {} on {node}. The pods of a claim that exceeds its size are stopped when the node's disk is low.",
+        "The claim {claim} of {} holds {} on {node}. {consequence}",
         size(limit),
         size(used)
     );
@@ -169,12 +190,14 @@ fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
 }
 
 /// `all` is sorted by node and name.
+fn find<'a>(all: &'a [Directory], wanted: &Location) -> Option<&'a Directory> {
+    all.get(
+        all.binary_search_by(|it| (&it.node, &it.name).cmp(&(&wanted.node, &wanted.name))).ok()?,
+    )
+}
+
 fn orphan(orphan: &Directory, all: &[Directory]) -> Finding {
-    let successor = orphan.superseded_by.as_ref().and_then(|wanted| {
-        let found =
-            all.binary_search_by(|it| (&it.node, &it.name).cmp(&(&wanted.node, &wanted.name)));
-        all.get(found.ok()?)
-    });
+    let successor = orphan.superseded_by.as_ref().and_then(|wanted| find(all, wanted));
     let is_newer = |successor: &&Directory| {
         let times = orphan.modified_unix_seconds.zip(successor.modified_unix_seconds);
         successor.status == Status::Present && times.is_some_and(|(old, new)| old <= new)

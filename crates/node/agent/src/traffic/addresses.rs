@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kontiki_agent_core::cache::{ObjectCache, parse};
 use kontiki_apimachinery::cluster_settings::NAME;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
+use kontiki_apimachinery::scheduling::UNSCHEDULABLE_TAINT;
 use kontiki_base::resources::NODE_SETTINGS;
 use kontiki_network::linux::virtual_ip::{Interfaces, Unusable};
 use kontiki_network::{NodeNetwork, ServiceName, Warning};
@@ -20,8 +21,6 @@ use crate::reachability::neighbours::Silence;
 
 /// The label that excludes a node from load balancing.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// The taint of a cordoned node.
-const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const NOT_HELD: &str = "AddressNotHeld";
 
 /// The field `pool` of the node's settings, which the control plane's allocator writes.
@@ -106,7 +105,7 @@ impl Addresses {
         let takes_traffic = self.node.has_rules && labels.get(EXCLUDED).is_none();
         let is_proxy_excluded = labels[NODE_LABEL] == "false";
         let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
-        let is_cordoned = taints.any(|it| it["key"] == UNSCHEDULABLE);
+        let is_cordoned = taints.any(|it| it["key"] == UNSCHEDULABLE_TAINT);
         let silence = &self.node.silence;
         let Placement { served_here, unreachable } =
             placement(cache, self.services_to_inspect(), node_name, &silence.nodes);
@@ -318,7 +317,7 @@ mod tests {
         addresses.node.is_shutting_down = true;
         assert!(update(&mut addresses).is_draining);
         addresses.node.is_shutting_down = false;
-        cache.apply(false, vec![node(UNSCHEDULABLE)]);
+        cache.apply(false, vec![node(UNSCHEDULABLE_TAINT)]);
         assert!(update(&mut addresses).is_draining);
     }
 }

@@ -4,6 +4,8 @@
 //!
 //! Each rule contains the name of the node's bridge, by which it is found again.
 
+use kontiki_apimachinery::volumes::LEASE_PORT;
+
 use super::firewall::{NftTables, Openings, legacy_tables};
 use super::programs::{require, run};
 use crate::{Address, Cidr, Result};
@@ -108,6 +110,11 @@ fn rules<A: Address>(
             // Other nodes probe the bridge's address.
             format!("INPUT -s {cluster_cidr} -d {gateway} {ping} {tag} -j ACCEPT"),
         ]);
+        if A::BITS == 32 {
+            rules.others.push(format!(
+                "INPUT -d {gateway} -p udp -m udp --dport {LEASE_PORT} {tag} -j ACCEPT"
+            ));
+        }
         // Docker 28, which introduced the chain DOCKER-FORWARD, drops packets to its containers'
         // addresses in the raw table unless the machine itself sends them. Pods can reach those
         // addresses under earlier versions, and this rule keeps it so.

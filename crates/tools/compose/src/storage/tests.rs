@@ -308,3 +308,19 @@ volumes: {one: {}, two: {}, new: {}}",
     let anonymous = claim(&project, 0, "/data");
     assert_eq!(pairs, [("shop_one", "shop-one"), ("renamed", "shop-two"), ("of-shop", &anonymous)]);
 }
+
+#[test]
+fn volume_asks_for_a_class_and_keeps_the_one_that_it_has() {
+    let claim = |settings: &str, stored: Vec<Value>| {
+        let file = format!("{}\nvolumes: {{db: {{{settings}}}}}", with_volumes("db:/data"));
+        let project = Checkout::new(&file, &[]).convert(Site::default(), stored);
+        objects(&project).into_iter().find(|it| kind_of(it) == CLAIM).unwrap()
+    };
+    assert_eq!(claim("", vec![])["spec"]["storageClassName"], Value::Null);
+    let mut stored = claim("x-storage-class: standby, x-promotion: automatic", vec![]);
+    assert_eq!(stored["spec"]["storageClassName"], "standby");
+    assert_eq!(stored["metadata"]["annotations"]["storage.kontiki.io/promotion"], "automatic");
+    stored["metadata"]["managedFields"] =
+        json!([{"fieldsV1": {"f:spec": {"f:storageClassName": {}}}}]);
+    assert_eq!(claim("", vec![stored])["spec"]["storageClassName"], "standby");
+}

@@ -22,6 +22,7 @@ import { cellContent, columnTitle, isCommon, rowAge } from './objects.js';
 import { isUsedByPods, userLinks } from './references.js';
 import { routeDetails } from './routes.js';
 import { serviceDetails } from './services.js';
+import { standbyCopy } from './standby-copy.js';
 import { volumeBackups } from './volume-backups.js';
 import { yamlCard } from './yaml.js';
 
@@ -126,7 +127,7 @@ function claimDetails({ metadata, spec, status = {} }) {
       ['Storage class', link('storage.k8s.io', 'storageclasses', spec.storageClassName)],
       ['Volume', link('', 'persistentvolumes', spec.volumeName)],
     ],
-    cards: volumeBackups(metadata.namespace, metadata.name),
+    cards: [standbyCopy(spec.volumeName), volumeBackups(metadata.namespace, metadata.name)],
   };
 }
 

@@ -8,6 +8,7 @@ use kontiki_apimachinery::json::{diff, object_mut, semantic_eq};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources::parse;
+use kontiki_apimachinery::volumes::is_btrfs_volume;
 use serde_json::Value;
 
 use super::sources;
@@ -128,15 +129,17 @@ fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     }
 }
 
-/// The source, volume mode and node affinity are immutable.
+/// The source, volume mode and node affinity are immutable, except that a volume of the class
+/// `standby` can change to another of its copies.
 fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
+    let may_move = is_btrfs_volume(old) && is_btrfs_volume(new);
     let mut source = sources::source_of(&new["spec"]);
     let old_source = sources::source_of(&old["spec"]);
     // `controllerExpandSecretRef` may be set once.
     if source["csi"].is_object() && old_source["csi"]["controllerExpandSecretRef"].is_null() {
         object_mut(&mut source["csi"]).remove("controllerExpandSecretRef");
     }
-    if !deep_equal(&source, &old_source) {
+    if !may_move && !deep_equal(&source, &old_source) {
         let detail = format!(
             "spec.persistentvolumesource is immutable after creation\n{}",
             diff(&old_source, &source)
@@ -151,7 +154,10 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         errors.forbidden(SPEC.child("volumeAttributesClassName"), detail);
     }
     let (new, old) = (&new["nodeAffinity"], &old["nodeAffinity"]);
-    if !old.is_null() && !semantic_eq(&with_current_labels(old), &with_current_labels(new)) {
+    if !may_move
+        && !old.is_null()
+        && !semantic_eq(&with_current_labels(old), &with_current_labels(new))
+    {
         validate_immutable(errors, Path::root("nodeAffinity"), new, old);
     }
 }

@@ -8,7 +8,7 @@ use kontiki_io::output::single_line;
 use kontiki_local::words::counted;
 use kontiki_volume::backups::{short_id, taken_at};
 use kontiki_volume::stranded::StrandedClaim;
-use kontiki_volume::{Backup, ClaimName};
+use kontiki_volume::{Backup, ClaimName, Location};
 use serde_json::{Value, json};
 
 use super::machine::Machine;
@@ -26,6 +26,8 @@ pub(super) struct Plan<'a> {
 
 /// What happens to a claim. The first field of a change is the new node.
 pub(super) enum Action<'a> {
+    /// The standby copy, and the time of its files.
+    Promote(&'a Location, u64),
     Restore(&'a str, &'a Backup),
     Empty(&'a str),
     /// The claim stays as it is, for this reason.
@@ -41,6 +43,16 @@ impl Plan<'_> {
     }
 
     pub(super) fn action<'c>(&self, claim: &'c StrandedClaim) -> Action<'c> {
+        if !self.empty.contains(&claim.name) {
+            if let Some(node) = &claim.unreachable_standby {
+                return Action::Keep(format!(
+                    "its standby copy is on {node}, which does not answer; bring that node back, or retire it too"
+                ));
+            }
+            if let Some((copy, unix_ms)) = &claim.standby {
+                return Action::Promote(copy, *unix_ms);
+            }
+        }
         match (&claim.target, &claim.backup) {
             (Some(target), _) if self.empty.contains(&claim.name) => Action::Empty(target),
             (Some(target), Ok(backup)) => Action::Restore(target, backup),
@@ -57,8 +69,8 @@ impl Plan<'_> {
         self.machine.down_since_ms().unwrap_or_else(|| SystemClock::shared().unix_ms())
     }
 
-    fn lost_ms(&self, backup: &Backup) -> u64 {
-        self.down_since_ms().saturating_sub(backup.unix_ms)
+    fn lost_ms(&self, copied_unix_ms: u64) -> u64 {
+        self.down_since_ms().saturating_sub(copied_unix_ms)
     }
 
     /// The pods that no controller replaces, as `namespace/name`.
@@ -98,12 +110,23 @@ impl Plan<'_> {
     fn print_claim(&self, claim: &StrandedClaim) {
         let name = &claim.name;
         match self.action(claim) {
+            Action::Promote(copy, unix_ms) => {
+                println!(
+                    "  promote the standby of {name} on {}, a copy of {}",
+                    copy.node,
+                    rfc3339(unix_ms)
+                );
+                println!(
+                    "    this loses up to {} s of changes",
+                    self.lost_ms(unix_ms).div_ceil(1000)
+                );
+            }
             Action::Restore(target, backup) => {
                 let (id, time) = (short_id(backup), taken_at(backup));
                 println!("  restore {name} on {target} from the backup {id} of {time}");
                 println!(
                     "    this loses up to {} of changes",
-                    human_since(0, self.lost_ms(backup))
+                    human_since(0, self.lost_ms(backup.unix_ms))
                 );
                 if !backup.is_consistent {
                     println!(
@@ -132,9 +155,13 @@ impl Plan<'_> {
     pub(super) fn to_json(&self) -> Value {
         let claim = |claim: &StrandedClaim| {
             let mut json = match self.action(claim) {
+                Action::Promote(copy, unix_ms) => json!({
+                    "action": "promote", "node": copy.node, "directory": copy.name,
+                    "lostSeconds": self.lost_ms(unix_ms).div_ceil(1000),
+                }),
                 Action::Restore(target, backup) => json!({
                     "action": "restore", "node": target, "backup": backup,
-                    "lostSeconds": self.lost_ms(backup).div_ceil(1000),
+                    "lostSeconds": self.lost_ms(backup.unix_ms).div_ceil(1000),
                     "unreadableBackups": claim.n_unreadable,
                 }),
                 Action::Empty(target) => json!({"action": "empty", "node": target}),

@@ -13,7 +13,8 @@ use kontiki_apimachinery::volumes::{
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES};
 use kontiki_state::{Object, Snapshot};
 use kontiki_volume_backup::Claim;
-use kontiki_volume_backup::api::{ANNOTATION_PREFIX, ClaimStatus, MOVING_TO};
+use kontiki_volume_backup::api::{ANNOTATION_PREFIX, ClaimStatus};
+use kontiki_volume_copies::MOVING_TO;
 
 use crate::backup::record::Record;
 

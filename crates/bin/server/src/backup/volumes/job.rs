@@ -7,8 +7,6 @@ use axum::body::Body;
 use http::StatusCode;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use hyper_util::rt::TokioIo;
-use kontiki_apiserver::{NodeRequest, TunnelIo};
-use kontiki_base::task::TaskKind;
 use kontiki_pki::random_hex;
 use kontiki_volume_backup::api::{RestoreRequest, Restored};
 use kontiki_volume_backup::protocol::{self, Action, Connection, Job, Outcome};
@@ -20,6 +18,7 @@ use super::{LocalClaim, VolumeBackups};
 use crate::backup::catalog::emptied;
 use crate::backup::holder::{Holder, count_failure};
 use crate::backup::record::{Completed, Record};
+use crate::local_requests::request_node;
 
 /// The recorded message of a failure begins with this if the connection to the agent has failed.
 pub(super) const NODE_FAILURE: &str = "cannot use node";
@@ -123,8 +122,9 @@ impl VolumeBackups {
     ) -> Result<Restored> {
         let policy = self.policy()?;
         let (files, password) = self.key().await?.repository(&policy, namespace, name);
-        let RestoreRequest { id, node, handle, partial_handle } = request;
-        let job = Job { password, handle, action: Action::Restore { id, partial_handle } };
+        let RestoreRequest { id, node, handle, partial_handle, size_bytes } = request;
+        let job =
+            Job { password, handle, action: Action::Restore { id, partial_handle, size_bytes } };
         let mut outcome = self.run_on(&node, &job, &files).await?;
         let damaged_files = std::mem::take(&mut outcome.damaged_files);
         Ok(Restored { backup: into_result(outcome)?, damaged_files })
@@ -149,14 +149,12 @@ impl VolumeBackups {
     }
 
     async fn connect(&self, node: &str) -> Result<impl Connection + use<>> {
-        let opening = (self.api.options().node_tunnel).open(node, None, NodeRequest::Http);
-        let tunnel = TunnelIo::from(opening.await.map_err(|status| anyhow!(status.message))?);
         let request = http::Request::post(protocol::PATH)
             .header(HOST, "localhost")
             .header(CONNECTION, "Upgrade")
             .header(UPGRADE, protocol::UPGRADE)
             .body(Body::empty())?;
-        let response = kontiki_rest::send_http1(tunnel, request, TaskKind::Connection).await?;
+        let response = request_node(&self.api, node, request).await?;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 Ok(TokioIo::new(hyper::upgrade::on(response).await?))

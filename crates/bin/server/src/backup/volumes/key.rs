@@ -90,7 +90,12 @@ impl VolumeBackups {
         let unusable = || format!("cannot use the Secret {NAMESPACE}/{NAME}");
         if find().is_none() {
             let (id, secret) = (random_hex(6), random_hex(32));
-            let creating = self.create(SECRETS, NAMESPACE, Key { id, secret }.manifest());
+            let creating = crate::local_requests::create(
+                &self.api,
+                SECRETS,
+                NAMESPACE,
+                Key { id, secret }.manifest(),
+            );
             creating.await.with_context(unusable)?;
             // Another replica may have created the key first.
             self.consensus.read_barrier().await?;

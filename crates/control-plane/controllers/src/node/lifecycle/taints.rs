@@ -2,6 +2,7 @@
 //! first set by the zone's rate limit, and only replaced or removed here.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use kontiki_apimachinery::scheduling::UNSCHEDULABLE_TAINT;
 use serde_json::Value;
 
 use super::status_of;
@@ -12,7 +13,6 @@ use crate::framework::prelude::*;
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 /// The taint of a node without heartbeats.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const PRESSURES: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
@@ -48,10 +48,10 @@ pub fn desired(node: &Stored<Node>, conditions: &[NodeCondition], view: &View<'_
     let active = PRESSURES.iter().filter(|(type_, _)| status_of(conditions, type_) == "True");
     no_schedule.extend(active.map(|(_, key)| *key));
     if spec.and_then(|spec| spec.unschedulable) == Some(true) {
-        no_schedule.push(UNSCHEDULABLE);
+        no_schedule.push(UNSCHEDULABLE_TAINT);
     }
     let is_managed_key = |key: &str| {
-        [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key)
+        [NOT_READY, UNREACHABLE, UNSCHEDULABLE_TAINT].contains(&key)
             || PRESSURES.iter().any(|(_, pressure)| *pressure == key)
     };
     let evicting = taints.iter().find(|taint| evicts(taint)).cloned();

@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_apimachinery::volumes::{
-    CLASS_ANNOTATION, NodeRef, SELECTED_NODE, claim_class_name, claim_volume_name,
-    find_matching_volume, is_reserved_for, mismatch_reason,
+    CLASS_ANNOTATION, NodeRef, SELECTED_NODE, STANDBY_PROVISIONER, claim_class_name,
+    claim_volume_name, find_matching_volume, is_reserved_for, mismatch_reason,
 };
 use kontiki_base::resources::{
     CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES,
@@ -15,7 +15,7 @@ use kontiki_base::resources::{
 use kontiki_kinds::storage::storage_class::default_among;
 use serde_json::{Value, json};
 
-use super::{BY_CONTROLLER, COMPLETED, annotate, csi, local_path, refusals};
+use super::{BY_CONTROLLER, COMPLETED, annotate, csi, local_path, refusals, standby};
 use crate::framework::prelude::*;
 use crate::storage::csi::Driver;
 
@@ -121,7 +121,7 @@ impl Reconciler<'_> {
             Some(volume) => {
                 let free = is_unclaimed(&volume);
                 if free || is_reserved_for(&volume, &self.claim) {
-                    local_path::expand(&volume, &self.claim, &mut self.plan);
+                    local_path::expand(self.view, &volume, &self.claim, &mut self.plan);
                     csi::expand(self.view, &volume, &self.claim, &mut self.plan)?;
                     self.bind(&volume);
                 } else {
@@ -312,7 +312,8 @@ impl Reconciler<'_> {
             return Ok(());
         };
         let driver = Driver::served(self.view, &class.provisioner)?;
-        let is_ours = driver.is_some() || class.provisioner == local_path::PROVISIONER;
+        let is_ours = driver.is_some()
+            || matches!(&*class.provisioner, local_path::PROVISIONER | STANDBY_PROVISIONER);
         if is_ours && has_source(&self.claim) {
             let message = "provisioning from a data source requires a CSI driver with sidecars";
             self.plan.warn(&self.claim, "ProvisioningFailed", message);
@@ -331,7 +332,7 @@ impl Reconciler<'_> {
         }
         match class.provisioner.as_str() {
             NO_PROVISIONER => {}
-            local_path::PROVISIONER => self.create_local(&class, node),
+            local_path::PROVISIONER | STANDBY_PROVISIONER => self.create_local(&class, node),
             external => self.wait_for_provisioner(external),
         }
         Ok(())
@@ -339,7 +340,10 @@ impl Reconciler<'_> {
 
     fn create_local(&mut self, class: &StorageClass, node: Option<&Stored<Node>>) {
         match local_path::volume(&self.claim, class, node.map(|node| &**node)) {
-            Ok(volume) => {
+            Ok(mut volume) => {
+                if !standby::allocate(self.view, &mut volume, &self.claim, &mut self.plan) {
+                    return;
+                }
                 self.plan.create(&volume);
                 let name = volume.metadata.name.unwrap_or_default();
                 let message = format!("Successfully provisioned volume {name}");

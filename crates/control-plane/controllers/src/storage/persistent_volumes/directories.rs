@@ -8,6 +8,7 @@ use kontiki_apimachinery::volumes::{
     DIRECTORY_STATE, DirectoryState, LOCAL_PATH, PV_PROTECTION_FINALIZER, local_source,
 };
 use kontiki_base::resources::PERSISTENT_VOLUMES;
+use kontiki_volume_copies::standby::Record;
 use serde_json::json;
 
 use super::PROVISIONED_BY;
@@ -66,6 +67,10 @@ pub fn delete(
     };
     let mut finalizers = volume.metadata.finalizers.iter().flatten();
     if volume.object.header.deleting && !finalizers.any(|it| it == PV_PROTECTION_FINALIZER) {
+        return Ok(());
+    }
+    // The volume's coordinator deletes the standby first, and then changes the record.
+    if Record::of(volume).is_some_and(|it| it.other_copies().next().is_some()) {
         return Ok(());
     }
     let owner = view.get::<Node>("", node)?;

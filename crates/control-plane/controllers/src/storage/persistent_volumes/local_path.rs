@@ -7,10 +7,12 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 pub use kontiki_apimachinery::volumes::LOCAL_PATH as PROVISIONER;
-use kontiki_apimachinery::volumes::{LOCAL_PATH_CLASS, capacity, local_volume, requested_storage};
+use kontiki_apimachinery::volumes::{
+    BTRFS_SUFFIX, LOCAL_PATH_CLASS, STANDBY_PROVISIONER, capacity, local_volume, requested_storage,
+};
 use serde_json::{Value, json};
 
-use super::PROVISIONED_BY;
+use super::{PROVISIONED_BY, standby};
 use crate::framework::prelude::*;
 
 /// The built-in StorageClass.
@@ -47,22 +49,35 @@ pub fn volume(
             "no node has been selected: volumeBindingMode must be WaitForFirstConsumer".into()
         );
     };
-    let mut volume =
-        local_volume(claim, node, &name_for(claim.uid())).map_err(|it| it.to_string())?;
+    let mut handle = name_for(claim.uid());
+    if class.provisioner == STANDBY_PROVISIONER {
+        if class.parameters.iter().flatten().next().is_some()
+            || class.mount_options.iter().flatten().next().is_some()
+        {
+            return Err(format!("{STANDBY_PROVISIONER} takes neither parameters nor mountOptions"));
+        }
+        handle.push_str(BTRFS_SUFFIX);
+    }
+    let mut volume = local_volume(claim, node, &handle).map_err(|it| it.to_string())?;
+    volume.metadata.name = Some(name_for(claim.uid()));
     let spec = volume.spec.get_or_insert_default();
     spec.persistent_volume_reclaim_policy = class.reclaim_policy.clone();
     spec.mount_options = class.mount_options.clone();
     Ok(volume)
 }
 
-/// Grants any expansion at once, since a directory is only limited by its disk.
+/// Grants an expansion. For a directory that happens at once, since only its disk limits it.
 pub fn expand(
+    view: &View<'_>,
     volume: &Stored<PersistentVolume>,
     claim: &Stored<PersistentVolumeClaim>,
     plan: &mut Plan,
 ) {
     let ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER);
-    if !ours || requested_storage(claim) <= capacity(volume) {
+    if !ours
+        || requested_storage(claim) <= capacity(volume)
+        || !standby::grow(view, volume, claim, plan)
+    {
         return;
     }
     let spec = claim.spec.clone().unwrap_or_default();

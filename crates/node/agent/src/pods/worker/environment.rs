@@ -62,7 +62,7 @@ pub trait PodEnvironment: Send + Sync {
         options: &'a ParsedOptions,
     ) -> BoxFuture<'a, Result<(), VolumeError>>;
     fn apply_fs_group<'a>(&'a self, pod: &'a Pod) -> BoxFuture<'a, Result<(), VolumeError>>;
-    /// Prepares the mounts and the devices of a container that is about to be created.
+    /// Prepares the mounts, fences and devices of a container that is about to be created.
     fn prepare_container<'a>(
         &'a self,
         pod: &'a Pod,
@@ -84,8 +84,11 @@ pub trait PodEnvironment: Send + Sync {
         &'a self,
         pod_uid: &'a str,
     ) -> BoxFuture<'a, Result<(), devices::Error>>;
-    /// Has CSI drivers unmount their volumes.
-    fn unpublish_volumes<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, Result<(), csi::Error>>;
+    /// Has CSI drivers unmount their volumes, and lets those of the class `standby` move.
+    fn unpublish_volumes<'a>(
+        &'a self,
+        pod_uid: &'a str,
+    ) -> BoxFuture<'a, Result<(), kontiki_agent_volumes::Error>>;
     fn release_user_namespace(&self, pod_uid: &str);
     /// Removes the volumes of a pod whose containers stay for their logs.
     fn remove_volumes(&self, pod_uid: &str) -> io::Result<()>;
@@ -181,6 +184,8 @@ impl PodEnvironment for LocalEnvironment {
             self.volumes.prepare_kubelet_mounts(pod, mounts).map_err(|error| {
                 RuntimeError::Refused(format!("failed to enable mount propagation for {error}"))
             })?;
+            let fenced = self.volumes.standby.fence(pod).await;
+            fenced.map_err(|error| RuntimeError::Refused(format!("{error:#}")))?;
             let prepared = self.device_plugins.pre_start(pod, name).await;
             prepared.map_err(|error| {
                 RuntimeError::Refused(format!("failed to prepare devices: {error}"))
@@ -210,8 +215,16 @@ impl PodEnvironment for LocalEnvironment {
         Box::pin(devices::unprepare(&self.node, &self.devices, pod_uid))
     }
 
-    fn unpublish_volumes<'a>(&'a self, pod_uid: &'a str) -> BoxFuture<'a, Result<(), csi::Error>> {
-        Box::pin(csi::unpublish(&self.volumes.csi, pod_uid))
+    fn unpublish_volumes<'a>(
+        &'a self,
+        pod_uid: &'a str,
+    ) -> BoxFuture<'a, Result<(), kontiki_agent_volumes::Error>> {
+        Box::pin(async move {
+            let unpublished = csi::unpublish(&self.volumes.csi, pod_uid).await;
+            let released = self.volumes.standby.release(pod_uid).await;
+            released.map_err(kontiki_agent_volumes::Error::FileSystem)?;
+            Ok(unpublished?)
+        })
     }
 
     fn release_user_namespace(&self, pod_uid: &str) {
@@ -249,6 +262,7 @@ impl PodEnvironment for LocalEnvironment {
         self.volumes.remove_all_mirrors()?;
         csi::forget_all(&self.node, &self.volumes.csi)?;
         dirs::remove(&self.node.data_dir.join("pods"))?;
+        self.volumes.standby.unmount_all()?;
         self.device_plugins.clean_up();
         let root = self.volumes.csi.root();
         kubelet_dir::leave(root, &self.node)

@@ -1,0 +1,171 @@
+//! What the cluster records about a volume of the class `standby`, and what its claim can ask for.
+//! `docs/design/standby-volumes.md` explains the design.
+
+pub mod protocol;
+
+use std::ops::RangeInclusive;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use kontiki_apimachinery::meta::annotation;
+use kontiki_apimachinery::volumes::is_btrfs_handle;
+use serde::{Deserialize, Serialize};
+
+use crate::Location;
+
+/// The annotation of a PersistentVolume with its [`Record`], as JSON.
+pub const RECORD: &str = "storage.kontiki.io/standby";
+/// The annotation of a claim that is `automatic` or `manual`.
+pub const PROMOTION: &str = "storage.kontiki.io/promotion";
+/// The annotation of a claim with the age that its standby copy should not exceed.
+pub const MAX_AGE: &str = "storage.kontiki.io/max-age-seconds";
+const MAX_AGE_RANGE_S: RangeInclusive<u64> = 10..=86_400;
+
+/// The copies of a volume. Persisted: only add optional fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// The copy that pods use.
+    pub owner: Location,
+    pub standby: Option<Location>,
+    pub fencing: Fencing,
+    /// The owner has to stay read-only, because the volume is moving to its standby.
+    pub is_moving: bool,
+    /// Former standbys, which are deleted once their successor is complete.
+    pub replaced: Vec<ReplacedCopy>,
+    pub last_switch: Option<Switch>,
+    /// Why the standby copy is not being updated.
+    pub copy_problem: Option<String>,
+    /// Why the automatic promotion that the claim asks for would not happen.
+    pub promotion_problem: Option<String>,
+}
+
+/// Whether the owner's pods lose their network when the standby stops renewing the owner's lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fencing {
+    Off,
+    Requested,
+    /// The owner has confirmed it. Only now may the standby be promoted automatically.
+    Armed,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplacedCopy {
+    pub location: Location,
+    /// The number of the owner's last snapshot at the time. A copy with a later one has data that
+    /// the owner lacks, and is kept.
+    pub last_number: u64,
+}
+
+/// A change of the owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Switch {
+    pub from_node: String,
+    pub unix_ms: u64,
+    pub cause: SwitchCause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SwitchCause {
+    Drain,
+    /// The pods did not fit on the node to which a drain had moved the volume.
+    Unschedulable,
+    Failure,
+}
+
+impl Record {
+    pub fn new(owner: Location) -> Self {
+        Self {
+            owner,
+            standby: None,
+            fencing: Fencing::Off,
+            is_moving: false,
+            replaced: Vec::new(),
+            last_switch: None,
+            copy_problem: None,
+            promotion_problem: None,
+        }
+    }
+
+    /// `None` for a volume of another class. An annotation that is invalid, or dates from before a
+    /// restore of the volume, counts as absent: its copies become orphans, and so are kept.
+    pub fn of(volume: &PersistentVolume) -> Option<Self> {
+        let owner = Location::of(volume).filter(|it| is_btrfs_handle(&it.name))?;
+        let stored = annotation(&volume.metadata, RECORD)
+            .and_then(|json| serde_json::from_str::<Self>(json).ok())
+            .filter(|record| record.owner == owner);
+        Some(stored.unwrap_or_else(|| Self::new(owner)))
+    }
+
+    /// The standby and its predecessors.
+    pub fn other_copies(&self) -> impl Iterator<Item = &Location> {
+        self.standby.iter().chain(self.replaced.iter().map(|it| &it.location))
+    }
+}
+
+/// Whether rules in a pod's network namespace cut it off. Sandboxed runtimes can bypass them.
+pub fn can_be_fenced(pod: &Pod) -> bool {
+    pod.spec
+        .as_ref()
+        .is_some_and(|it| it.host_network != Some(true) && it.runtime_class_name.is_none())
+}
+
+/// The settings in a claim's annotations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Policy {
+    pub is_automatic: bool,
+    pub max_age_s: u64,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PolicyError {
+    #[error("the annotation {PROMOTION} must be \"automatic\" or \"manual\"")]
+    Promotion,
+    #[error("the annotation {MAX_AGE} must be a number from {} to {}", MAX_AGE_RANGE_S.start(), MAX_AGE_RANGE_S.end())]
+    MaxAge,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self { is_automatic: false, max_age_s: 60 }
+    }
+}
+
+impl Policy {
+    pub fn of(claim: &PersistentVolumeClaim) -> Result<Self, PolicyError> {
+        let is_automatic = match annotation(&claim.metadata, PROMOTION) {
+            Some("automatic") => true,
+            Some("manual") | None => false,
+            Some(_) => return Err(PolicyError::Promotion),
+        };
+        let max_age_s = match annotation(&claim.metadata, MAX_AGE).map(str::parse) {
+            Some(Ok(seconds)) if MAX_AGE_RANGE_S.contains(&seconds) => seconds,
+            Some(_) => return Err(PolicyError::MaxAge),
+            None => Self::default().max_age_s,
+        };
+        Ok(Self { is_automatic, max_age_s })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_apimachinery::volumes::LOCAL_PATH;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn stored_record_opens_and_only_counts_for_its_owner() {
+        let stored = include_str!("../../../../tests/golden/standby-v1-record.json").trim();
+        let record = |handle: &str| {
+            let source = json!({"driver": LOCAL_PATH, "volumeHandle": handle, "volumeAttributes": {"node": "m1"}});
+            let volume =
+                json!({"metadata": {"annotations": {RECORD: stored}}, "spec": {"csi": source}});
+            Record::of(&serde_json::from_value(volume).unwrap())
+        };
+        assert_eq!(serde_json::to_string(&record("pvc-a.btrfs").unwrap()).unwrap(), stored);
+        assert_eq!(record("pvc-z.btrfs"), Some(Record::new(Location::new("m1", "pvc-z.btrfs"))));
+        assert_eq!(record("a"), None);
+    }
+}

@@ -1,0 +1,95 @@
+//! Creates and grows the volumes of the class `standby`. They take their whole size from a node's
+//! disk, so the node is asked before anything is promised to the claim.
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kontiki_apimachinery::version::runs_stock_kubelet;
+use kontiki_apimachinery::volumes::{
+    DIRECTORY_STATE, DirectoryState, LOCAL_PATH, STANDBY_CLASS, STANDBY_PROVISIONER,
+    is_btrfs_handle, local_source, requested_storage,
+};
+use kontiki_volume_copies::standby::protocol::{
+    CREATE_FILE_SYSTEM, FileSystemRequest, GROW_FILE_SYSTEM,
+};
+
+use super::{local_path, refusals};
+use crate::framework::prelude::*;
+use crate::storage::csi::{Call, Driver};
+
+pub fn class() -> StorageClass {
+    StorageClass {
+        metadata: ObjectMeta { name: Some(STANDBY_CLASS.into()), ..ObjectMeta::default() },
+        provisioner: STANDBY_PROVISIONER.into(),
+        ..local_path::class()
+    }
+}
+
+/// Returns the node and the state of the call; `None` if the volume is a plain directory.
+fn call<'a>(
+    view: &View<'_>,
+    method: &str,
+    volume: &'a PersistentVolume,
+    claim: &Stored<PersistentVolumeClaim>,
+    plan: &mut Plan,
+) -> Option<(&'a str, Call)> {
+    let (node, handle) = local_source(volume).filter(|(_, handle)| is_btrfs_handle(handle))?;
+    let size_bytes = u64::try_from(requested_storage(claim).value()).unwrap_or(u64::MAX);
+    let request = FileSystemRequest { volume_id: handle.to_owned(), size_bytes, source: None };
+    Some((
+        node,
+        Driver::new(view, LOCAL_PATH).call(plan, node, method, claim.uid(), &to_value(&request)),
+    ))
+}
+
+/// Returns whether a new volume has the file system that it needs, if any. If its node refuses,
+/// the scheduler chooses another one.
+pub fn allocate(
+    view: &View<'_>,
+    volume: &mut PersistentVolume,
+    claim: &Stored<PersistentVolumeClaim>,
+    plan: &mut Plan,
+) -> bool {
+    match call(view, CREATE_FILE_SYSTEM, volume, claim, plan) {
+        None => return true,
+        Some((_, Call::Done(_))) => {
+            let annotations = volume.metadata.annotations.get_or_insert_default();
+            annotations.insert(DIRECTORY_STATE.into(), DirectoryState::CREATED.into());
+            return true;
+        }
+        Some((node, Call::Failed { code, message })) => {
+            let message = format!("node {node} cannot create the volume: {message}");
+            plan.warn(claim, "ProvisioningFailed", message);
+            // Without a response, the node may have created the file system, so it is asked again.
+            let is_kubelet = view
+                .get::<Node>("", node)
+                .is_ok_and(|it| it.is_some_and(|it| runs_stock_kubelet(&it)));
+            if code.is_some() || is_kubelet {
+                plan.writes.clear();
+                plan.edit(&claim.object, |value| refusals::record(claim, view.now_ms, value));
+            }
+        }
+        Some((_, Call::Pending | Call::Unknown)) => {}
+    }
+    false
+}
+
+/// Returns whether the volume can hold what its claim requests.
+pub fn grow(
+    view: &View<'_>,
+    volume: &PersistentVolume,
+    claim: &Stored<PersistentVolumeClaim>,
+    plan: &mut Plan,
+) -> bool {
+    match call(view, GROW_FILE_SYSTEM, volume, claim, plan) {
+        None | Some((_, Call::Done(_))) => true,
+        Some((node, Call::Failed { message, .. })) => {
+            plan.warn(
+                claim,
+                "VolumeResizeFailed",
+                format!("node {node} cannot grow the volume: {message}"),
+            );
+            false
+        }
+        Some((_, Call::Pending | Call::Unknown)) => false,
+    }
+}

@@ -1,0 +1,93 @@
+//! The check of a volume's standby copy, and of the automatic promotion that its claim asks for.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kontiki_apimachinery::time::human_since;
+use kontiki_base::resources::PERSISTENT_VOLUME_CLAIMS;
+use kontiki_findings::{Check, Finding, ObjectRef, Severity};
+use kontiki_volume_copies::inventory::{Directory, LocalVolume};
+use kontiki_volume_copies::standby::{Policy, Switch, SwitchCause};
+
+use super::{claim_ref, quote};
+use crate::Input;
+use crate::facts::machines::{Machines, Storage};
+
+/// A reboot of the standby's machine, its replacement or a first copy should give no message.
+const HOLD: Duration = Duration::from_secs(600);
+/// How long an automatic promotion is reported.
+const PROMOTION_NOTICE_MS: u64 = 600_000;
+
+/// `standby` is the entry of the volume's standby copy.
+pub(super) fn check(
+    input: &Input<'_>,
+    machines: &Machines<'_>,
+    volume: &LocalVolume,
+    standby: Option<&Directory>,
+) -> Option<Finding> {
+    let claim = volume.claim.as_deref().filter(|_| volume.is_bound)?;
+    let object = claim_ref(claim);
+    let stored = input.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &object.namespace, &object.name)?;
+    let warning = |reason, cause: String, remedy: &str| {
+        Finding::new(
+            Check::VOLUMES,
+            object.clone(),
+            Severity::Warning,
+            reason,
+            cause,
+            remedy.to_owned(),
+        )
+    };
+    let policy = match Policy::of(&*stored.typed::<PersistentVolumeClaim>().ok()?) {
+        Ok(policy) => policy,
+        Err(error) => {
+            let cause = format!("The claim {claim} gets the default settings, because {error}.");
+            return Some(warning("StandbyMisconfigured", cause, "Correct the annotation."));
+        }
+    };
+    let Some(record) = &volume.record else {
+        let cause = format!(
+            "The claim {claim} has settings for a standby copy, but a plain directory as its volume."
+        );
+        let remedy =
+            format!("Run `kontiki volume convert {}`, which restarts its pods.", quote(claim));
+        return (policy != Policy::default())
+            .then(|| warning("StandbyMisconfigured", cause, &remedy));
+    };
+    let promotion = record.last_switch.as_ref().filter(|it| it.cause == SwitchCause::Failure);
+    if let Some(Switch { from_node, .. }) =
+        promotion.filter(|it| input.now_ms < it.unix_ms.saturating_add(PROMOTION_NOTICE_MS))
+    {
+        let cause = format!(
+            "The standby of {claim} has been promoted, because {from_node} was down. It lacks the last writes, which remain on {from_node}."
+        );
+        let remedy = "The claim's event StandbyPromoted says how many seconds are lost. `kontiki volume list` shows the old copy once its node is back.";
+        return Some(warning("StandbyPromoted", cause, remedy).with_hold(Duration::ZERO));
+    }
+    let storage = standby.map(|it| machines.storage(&it.node));
+    let state = match (standby.and_then(|it| it.age_seconds), &storage) {
+        (Some(age_s), _) if age_s <= policy.max_age_s => None,
+        (Some(age_s), _) => Some(format!("is {} old", human_since(0, age_s.saturating_mul(1000)))),
+        (None, Some(Storage::Listed(_))) => Some("is not complete yet".to_owned()),
+        (None, Some(Storage::Down)) => Some("is on a node that is down".to_owned()),
+        // The check's summary names the nodes that could not be asked.
+        (None, Some(Storage::Unchecked(_))) => None,
+        // With a single node, the class is only used for its size and its snapshots.
+        (None, None) => (machines.nodes.len() > 1).then(|| "is missing".to_owned()),
+    };
+    if let Some(state) = state {
+        let problem = record.copy_problem.as_ref().map_or_else(String::new, |it| format!(": {it}"));
+        let cause = format!("The standby copy of {claim} {state}{problem}.");
+        let remedy = "A second node needs btrfs-progs, room for the whole volume, and a disk and a link that keep up with its writes (docs/reference/standby-volumes.md).";
+        let down = standby.filter(|_| matches!(storage, Some(Storage::Down)));
+        let caused_by = down.map(|it| ObjectRef::node(&it.node));
+        return Some(Finding {
+            caused_by,
+            ..warning("StandbyBehind", cause, remedy).with_hold(HOLD)
+        });
+    }
+    let problem = record.promotion_problem.as_ref()?;
+    let cause = format!("The standby of {claim} would not be promoted automatically: {problem}.");
+    let remedy = "Until that is corrected, `kontiki retire` promotes it after a failure (docs/reference/standby-volumes.md).";
+    Some(warning("PromotionUnavailable", cause, remedy).with_hold(HOLD))
+}

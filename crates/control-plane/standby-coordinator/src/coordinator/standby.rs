@@ -1,0 +1,207 @@
+//! Chooses, updates, replaces and deletes the standby copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::{OptionFuture, join_all};
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_volume_copies::Location;
+use kontiki_volume_copies::standby::protocol::Report;
+use kontiki_volume_copies::standby::{Fencing, Record, ReplacedCopy};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Coordinator, Reports, in_time};
+use crate::TransferError;
+use crate::situation::{Health, Situation};
+
+/// How long a standby may be down or failing before it is replaced. A reboot takes less.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(300);
+/// The pause after a failed transfer, and after a failed search for a node.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How many nodes are asked in one search.
+const MAX_PROBED_NODES: usize = 16;
+const MAX_FAILED_NODES: usize = 1024;
+/// Beyond this number, the oldest replaced copies become orphans.
+const MAX_REPLACED: usize = 8;
+
+pub(super) type Transfer = AbortOnDropHandle<Result<(), TransferError>>;
+
+/// Transfers that have failed in a row.
+pub(super) struct Failure {
+    since: Instant,
+    last: TransferError,
+}
+
+impl Coordinator {
+    /// Waits for `limit`, a change, or the end of the transfer.
+    pub(super) async fn pause(&mut self, limit: Duration) {
+        let outcome = tokio::select! {
+            biased;
+            Some(outcome) = OptionFuture::from(self.transfer.as_mut()) => outcome,
+            () = self.cluster.wait(limit) => return,
+        };
+        self.transfer = None;
+        match outcome.unwrap_or_else(|error| Err(TransferError::Send(error.into()))) {
+            Ok(()) => self.failure = None,
+            Err(error) => self.fail(error),
+        }
+    }
+
+    fn fail(&mut self, last: TransferError) {
+        let since = self.failure.as_ref().map_or_else(Instant::now, |it| it.since);
+        self.failure = Some(Failure { since, last });
+    }
+
+    pub(super) async fn maintain_standby(
+        &mut self,
+        now: &Situation,
+        reports: &Reports,
+        next: &mut Record,
+    ) {
+        // While the owner is in trouble, its standby may be all that is left.
+        let Some(owner) = reports.healthy_owner() else {
+            let error = reports
+                .owner
+                .as_ref()
+                .map_or_else(|it| Some(format!("{it:#}")), |it| it.error.clone());
+            next.copy_problem = error.map(|error| format!("{}: {error}", next.owner.node));
+            return;
+        };
+        let mut problem = None;
+        let mut is_useless = false;
+        match &reports.standby {
+            Some(Ok(Report { error: Some(error), .. })) => {
+                self.fail(TransferError::Receive(anyhow::Error::msg(error.clone())));
+            }
+            Some(Ok(standby)) if self.transfer.is_none() && !standby.is_busy && !owner.is_busy => {
+                is_useless = standby.newest().is_some_and(|it| !owner.snapshots.contains(&it));
+                if !is_useless {
+                    self.transfer_if_due(now, owner, standby);
+                }
+            }
+            Some(Err(error)) if now.standby.is_some_and(|it| it.health == Health::Ready) => {
+                self.fail(TransferError::Receive(anyhow::anyhow!("{error:#}")));
+            }
+            Some(Err(error)) => {
+                self.failure = None;
+                problem = Some(format!("the standby's node is not ready: {error:#}"));
+            }
+            Some(Ok(_)) | None => {}
+        }
+        if let Some(Failure { since, last }) = &self.failure {
+            problem = Some(last.to_string());
+            if matches!(last, TransferError::Receive(_)) && since.elapsed() > REPLACEMENT_DELAY {
+                is_useless = true;
+                self.remember_failed(next.standby.iter().map(|it| it.node.clone()));
+            }
+        }
+        if is_useless {
+            replace(next, None, owner.last_number);
+        } else if self.needs_another_node(now) {
+            match self.find_node(now).await {
+                Ok(node) => {
+                    let copy = Location::new(&node, &self.cluster.new_handle());
+                    replace(next, Some(copy), owner.last_number);
+                    problem = None;
+                }
+                Err(reason) => problem = Some(reason),
+            }
+        }
+        next.copy_problem = problem;
+        if next.standby == now.record.standby {
+            let is_complete = reports.healthy_standby().and_then(Report::newest).is_some();
+            self.discard_replaced(now, next, is_complete).await;
+        }
+    }
+
+    fn transfer_if_due(&mut self, now: &Situation, owner: &Report, standby: &Report) {
+        let pause = match &self.failure {
+            Some(_) => RETRY_DELAY,
+            None if owner.is_sealed && owner.newest() != standby.newest() => Duration::ZERO,
+            // The rest of the maximum age is left for the transfer itself.
+            None => Duration::from_secs(now.policy.max_age_s) / 2,
+        };
+        let is_due = self.last_transfer.is_none_or(|last| last.elapsed() >= pause);
+        let Some(to) = self.standby.clone().filter(|_| is_due) else {
+            return;
+        };
+        let (cluster, from, parent) =
+            (Arc::clone(&self.cluster), now.record.owner.clone(), standby.newest());
+        let transfer = async move { cluster.transfer(&from, &to, parent).await };
+        self.transfer = Some(AbortOnDropHandle::new(spawn(TaskKind::Housekeeping, transfer)));
+        self.last_transfer = Some(Instant::now());
+    }
+
+    fn needs_another_node(&self, now: &Situation) -> bool {
+        let Some(node) = now.standby else {
+            return true;
+        };
+        let is_lost = matches!(node.health, Health::Down { since_unix_ms }
+            if since_unix_ms + REPLACEMENT_DELAY.as_secs() * 1000 < self.cluster.unix_ms());
+        let blocks_drain = now.owner.is_cordoned && !now.is_pinned && !now.standby_can_take_pods();
+        is_lost || blocks_drain || !now.standby_suits_pods
+    }
+
+    /// The error says why no node can take a standby.
+    async fn find_node(&mut self, now: &Situation) -> Result<String, String> {
+        if let Some((_, reason)) =
+            self.failed_search.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY)
+        {
+            return Err(reason.clone());
+        }
+        let mut nodes = self.cluster.candidates();
+        nodes.sort_by_key(|node| self.failed_nodes.iter().rposition(|it| it == node));
+        nodes.truncate(MAX_PROBED_NODES);
+        let probes = nodes.iter().map(|node| in_time(self.cluster.probe(node, now.size_bytes)));
+        let mut reason = "no other ready node suits the claim's pods".to_owned();
+        for (node, outcome) in nodes.iter().zip(join_all(probes).await) {
+            match outcome {
+                Ok(()) => return Ok(node.clone()),
+                Err(error) => reason = format!("no node can take a standby; {node}: {error:#}"),
+            }
+        }
+        self.remember_failed(nodes);
+        self.failed_search = Some((Instant::now(), reason.clone()));
+        Err(reason)
+    }
+
+    /// Puts nodes at the end of the next search, so that all of a large cluster get their turn.
+    fn remember_failed(&mut self, nodes: impl IntoIterator<Item = String>) {
+        self.failed_nodes.extend(nodes);
+        self.failed_nodes.drain(..self.failed_nodes.len().saturating_sub(MAX_FAILED_NODES));
+    }
+
+    /// Deletes former standbys, once the present one is complete.
+    async fn discard_replaced(&self, now: &Situation, next: &mut Record, is_complete: bool) {
+        let is_due =
+            |it: &&ReplacedCopy| is_complete && now.connected_nodes.contains(&it.location.node);
+        if let Some(copy) = now.record.replaced.iter().find(is_due)
+            && in_time(self.cluster.discard(copy)).await.is_ok()
+        {
+            next.replaced.retain(|it| it != copy);
+        }
+    }
+
+    /// Deletes the standbys of a volume that is being deleted. The owner's copy waits for that.
+    /// Those on nodes that are down become orphans.
+    pub(super) async fn delete_copies(&mut self, now: &Situation) -> Result<()> {
+        self.transfer = None;
+        for location in
+            now.record.other_copies().filter(|it| now.connected_nodes.contains(&it.node))
+        {
+            let copy = ReplacedCopy { location: location.clone(), last_number: u64::MAX };
+            in_time(self.cluster.discard(&copy)).await?;
+        }
+        self.store(now, Record::new(now.record.owner.clone())).await.map(drop)
+    }
+}
+
+fn replace(record: &mut Record, standby: Option<Location>, last_number: u64) {
+    let old = std::mem::replace(&mut record.standby, standby);
+    record.replaced.extend(old.map(|location| ReplacedCopy { location, last_number }));
+    record.replaced.drain(..record.replaced.len().saturating_sub(MAX_REPLACED));
+    // The new standby knows nothing of the leases that the old one has granted.
+    record.fencing = Fencing::Off;
+}

@@ -1,0 +1,340 @@
+//! What the cluster's objects say about a volume, its nodes and its pods.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kontiki_apimachinery::meta::annotation;
+use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_apimachinery::scheduling::{any_tolerates, matches_node_affinity};
+use kontiki_apimachinery::time::unix_ms;
+use kontiki_apimachinery::version::runs_stock_kubelet;
+use kontiki_apimachinery::volumes::{
+    LEASE_PORT, NodeRef, PROVISIONED_BY, capacity, claim_volume_name, is_accessible_from,
+    pod_claim_names,
+};
+use kontiki_base::resources::{
+    NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, ResourceId,
+};
+use kontiki_state::Snapshot;
+use kontiki_volume_copies::standby::{Policy, Record, can_be_fenced};
+use kontiki_volume_copies::{Choice, MOVING_TO, awaits_check, claim_of};
+use serde::de::DeserializeOwned;
+
+/// With fewer replicas, one failure could take both the standby and the control plane, and so stop
+/// a healthy owner.
+const MIN_VOTERS: usize = 3;
+/// A pod that is created later than this after a switch has chosen the old node itself.
+const STRANDED_WITHIN_MS: u64 = 10_000;
+/// The prefix of the taints that stand for a cordon or a condition, and pass by themselves.
+const TEMPORARY_TAINTS: &str = "node.kubernetes.io/";
+
+#[derive(Debug, Clone)]
+pub struct Situation {
+    /// The revision of the PersistentVolume.
+    pub revision: u64,
+    pub record: Record,
+    /// As `namespace/name`.
+    pub claim: String,
+    pub size_bytes: u64,
+    pub policy: Policy,
+    /// The claim is gone, and the reclaim policy is `Delete`.
+    pub is_deleted: bool,
+    pub owner: NodeState,
+    pub standby: Option<NodeState>,
+    pub standby_suits_pods: bool,
+    pub lease_address: Option<SocketAddr>,
+    /// Those of the other copies' nodes that are not down.
+    pub connected_nodes: BTreeSet<String>,
+    /// A pod on the owner's node uses the claim, and is not terminating.
+    pub has_active_pods: bool,
+    pub has_unschedulable_pods: bool,
+    /// The pods that the last switch has left on the previous node.
+    pub stranded_pods: Vec<PodRef>,
+    /// Another volume or a command keeps the pods on their node.
+    pub is_pinned: bool,
+    /// Why an automatic promotion would not be safe.
+    pub fencing_obstacle: Option<&'static str>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct NodeState {
+    pub health: Health,
+    pub is_cordoned: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    Ready,
+    NotReady,
+    /// The agent does not report. The time is 0 for a deleted Node.
+    Down {
+        since_unix_ms: u64,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub struct PodRef {
+    pub namespace: String,
+    pub name: String,
+    pub uid: Option<String>,
+    pub is_terminating: bool,
+}
+
+impl Situation {
+    pub fn standby_can_take_pods(&self) -> bool {
+        self.standby_suits_pods && self.standby.is_some_and(NodeState::takes_pods)
+    }
+}
+
+impl NodeState {
+    fn of(node: Option<&Node>) -> Self {
+        let conditions = node.and_then(|it| it.status.as_ref()?.conditions.as_ref());
+        let ready = conditions.and_then(|all| all.iter().find(|it| it.type_ == "Ready"));
+        let since = ready.and_then(|it| it.last_transition_time.as_ref());
+        let health = match ready.map(|it| it.status.as_str()) {
+            Some("True") => Health::Ready,
+            Some("False") => Health::NotReady,
+            _ => Health::Down { since_unix_ms: since.map_or(0, unix_ms) },
+        };
+        Self {
+            health,
+            is_cordoned: node.and_then(|it| it.spec.as_ref()?.unschedulable) == Some(true),
+        }
+    }
+
+    pub fn takes_pods(self) -> bool {
+        self.health == Health::Ready && !self.is_cordoned
+    }
+}
+
+/// A volume with the objects around it.
+pub struct VolumeView<'a> {
+    snapshot: &'a Snapshot,
+    revision: u64,
+    volume: Arc<PersistentVolume>,
+    record: Record,
+    namespace: String,
+    claim: String,
+    /// The claim's pods that are on the owner's node, or on none yet.
+    pods: Vec<Arc<Pod>>,
+    /// The other volumes of these pods that only some nodes can use, in the order of their claims.
+    siblings: Vec<(String, Arc<PersistentVolume>)>,
+}
+
+fn get<T: DeserializeOwned + Send + Sync + 'static>(
+    snapshot: &Snapshot,
+    resource: &ResourceId,
+    namespace: &str,
+    name: &str,
+) -> Option<Arc<T>> {
+    snapshot.find(resource, namespace, name)?.typed().ok()
+}
+
+fn node_of(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref()
+}
+
+impl<'a> VolumeView<'a> {
+    /// `None` unless the volume is of the class and has had a claim. Also `None` while a restore of
+    /// the cluster may have made it refer to an outdated copy.
+    pub fn new(snapshot: &'a Snapshot, name: &str) -> Option<Self> {
+        let stored = snapshot.find(PERSISTENT_VOLUMES, "", name)?;
+        let volume = stored.typed::<PersistentVolume>().ok()?;
+        let record = Record::of(&volume)?;
+        let is_outdated = Choice::of(&volume).ok()?.is_some_and(|it| it.current != record.owner);
+        let is_released = volume.status.as_ref()?.phase.as_deref() == Some("Released");
+        if (is_outdated && !is_released)
+            || awaits_check(&volume, stored.created, snapshot.revision())
+        {
+            return None;
+        }
+        let reference = volume.spec.as_ref()?.claim_ref.clone()?;
+        let (namespace, claim) = (reference.namespace?, reference.name?);
+        let (revision, pods, siblings) = (stored.revision, Vec::new(), Vec::new());
+        let mut view =
+            Self { snapshot, revision, volume, record, namespace, claim, pods, siblings };
+        if !is_released {
+            view.pods = [view.pods_on(&view.record.owner.node), view.pods_on("")].concat();
+        }
+        let claims: BTreeSet<String> =
+            view.pods.iter().flat_map(|pod| pod_claim_names(pod)).collect();
+        view.siblings = claims.into_iter().filter_map(|claim| view.sibling(claim)).collect();
+        Some(view)
+    }
+
+    /// The claim's pods on a node, except for those that have ended and stay for their logs.
+    fn pods_on(&self, node: &str) -> Vec<Arc<Pod>> {
+        (self.snapshot.by_field(PODS, "spec.nodeName", node).iter())
+            .filter(|pod| *pod.key.namespace == *self.namespace)
+            .filter_map(|pod| pod.typed::<Pod>().ok())
+            .filter(|pod| !pod.phase().is_terminal() || pod.metadata.deletion_timestamp.is_some())
+            .filter(|pod| pod_claim_names(pod).contains(&self.claim))
+            .collect()
+    }
+
+    fn get_claim(&self, name: &str) -> Option<Arc<PersistentVolumeClaim>> {
+        get(self.snapshot, PERSISTENT_VOLUME_CLAIMS, &self.namespace, name)
+    }
+
+    fn sibling(&self, name: String) -> Option<(String, Arc<PersistentVolume>)> {
+        let claim = self.get_claim(&name).filter(|_| name != self.claim)?;
+        let is_ephemeral =
+            claim.metadata.owner_references.iter().flatten().any(|it| it.kind == "Pod");
+        let volume: Arc<PersistentVolume> =
+            get(self.snapshot, PERSISTENT_VOLUMES, "", claim_volume_name(&claim))?;
+        (!is_ephemeral && volume.spec.as_ref()?.node_affinity.is_some())
+            .then(|| (name, Arc::clone(&volume)))
+    }
+
+    fn node(&self, name: &str) -> Option<Arc<Node>> {
+        get(self.snapshot, NODES, "", name)
+    }
+
+    /// Whether the claim's pods could ever run on a node. Their requests are not considered.
+    fn suits(&self, node: &Node) -> bool {
+        let name = node.metadata.name.as_deref().unwrap_or("");
+        let labels = node.metadata.labels.clone().unwrap_or_default();
+        let admits = |pod: &Arc<Pod>| {
+            let tolerations = pod.spec.as_ref().and_then(|it| it.tolerations.as_deref());
+            (node.spec.iter().flat_map(|it| it.taints.iter().flatten()))
+                .filter(|it| {
+                    it.effect != "PreferNoSchedule" && !it.key.starts_with(TEMPORARY_TAINTS)
+                })
+                .all(|taint| any_tolerates(tolerations.unwrap_or_default(), taint))
+                && matches_node_affinity(pod, &labels, name)
+        };
+        // The volumes of one pod have to move together, so all follow the first one.
+        let first = self
+            .siblings
+            .iter()
+            .filter(|(claim, _)| *claim < self.claim)
+            .find_map(|(_, volume)| Record::of(volume));
+        let is_beside =
+            |first: Record| first.standby.iter().chain([&first.owner]).any(|it| it.node == name);
+        self.pods.iter().all(admits) && first.is_none_or(is_beside)
+    }
+
+    pub fn situation(&self, n_voters: usize) -> Option<Situation> {
+        let (volume, record) = (&self.volume, &self.record);
+        let state = |name: &str| NodeState::of(self.node(name).as_deref());
+        let standby = record.standby.as_ref().and_then(|it| self.node(&it.node));
+        let is_deleted = volume.status.as_ref()?.phase.as_deref() == Some("Released")
+            && volume.spec.as_ref()?.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
+            && annotation(&volume.metadata, PROVISIONED_BY).is_some();
+        let is_moved_by_command = annotation(&volume.metadata, MOVING_TO).is_some();
+        let others = record.other_copies().map(|it| it.node.clone());
+        Some(Situation {
+            revision: self.revision,
+            record: record.clone(),
+            claim: claim_of(volume)?,
+            size_bytes: u64::try_from(capacity(volume).value()).ok()?,
+            // The health checks report an invalid annotation.
+            policy: self
+                .get_claim(&self.claim)
+                .and_then(|it| Policy::of(&it).ok())
+                .unwrap_or_default(),
+            is_deleted,
+            owner: state(&record.owner.node),
+            standby: record.standby.as_ref().map(|it| state(&it.node)),
+            standby_suits_pods: standby.as_ref().is_some_and(|node| self.suits(node)),
+            lease_address: standby.as_deref().and_then(lease_address),
+            connected_nodes: others
+                .filter(|it| !matches!(state(it).health, Health::Down { .. }))
+                .collect(),
+            has_active_pods: self
+                .pods
+                .iter()
+                .any(|pod| node_of(pod).is_some() && pod.metadata.deletion_timestamp.is_none()),
+            has_unschedulable_pods: self.pods.iter().any(|pod| is_unschedulable(pod)),
+            stranded_pods: self.stranded_pods(),
+            is_pinned: is_moved_by_command || self.is_pinned(standby.as_deref()),
+            fencing_obstacle: self.fencing_obstacle(n_voters),
+        })
+    }
+
+    /// Whether a move would separate the pods from a volume that cannot follow.
+    fn is_pinned(&self, standby: Option<&Node>) -> bool {
+        let reaches = |node: Option<&Node>, volume: &PersistentVolume| {
+            let named =
+                node.and_then(|it| it.metadata.name.as_deref().zip(it.metadata.labels.as_ref()));
+            named.is_some_and(|(name, labels)| is_accessible_from(volume, NodeRef { name, labels }))
+        };
+        let owner = self.node(&self.record.owner.node);
+        self.siblings.iter().any(|(_, volume)| {
+            Record::of(volume).is_none()
+                && reaches(owner.as_deref(), volume)
+                && !reaches(standby, volume)
+        })
+    }
+
+    fn fencing_obstacle(&self, n_voters: usize) -> Option<&'static str> {
+        if n_voters < MIN_VOTERS {
+            Some("the control plane has fewer than three replicas")
+        } else if !self.siblings.is_empty() {
+            Some("a pod of the claim has another local volume, whose copy would be of another time")
+        } else if !self.pods.iter().all(|pod| can_be_fenced(pod)) {
+            Some("a pod of the claim has hostNetwork or a RuntimeClass, and so cannot be fenced")
+        } else {
+            None
+        }
+    }
+
+    fn stranded_pods(&self) -> Vec<PodRef> {
+        let Some(last) = &self.record.last_switch else {
+            return Vec::new();
+        };
+        (self.pods_on(&last.from_node).iter().map(|pod| &pod.metadata))
+            .filter(|it| {
+                it.creation_timestamp.as_ref().map_or(0, unix_ms)
+                    < last.unix_ms + STRANDED_WITHIN_MS
+            })
+            .map(|it| PodRef {
+                namespace: self.namespace.clone(),
+                name: it.name.clone().unwrap_or_default(),
+                uid: it.uid.clone(),
+                is_terminating: it.deletion_timestamp.is_some(),
+            })
+            .collect()
+    }
+
+    /// The nodes for a new standby. Other machines come first, and among them those without a pod
+    /// of the same controller. A hash spreads the volumes over the rest.
+    pub fn candidates(&self) -> Vec<String> {
+        let boot_id = |node: &Node| Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.clone());
+        let own_machine = self.node(&self.record.owner.node).and_then(|it| boot_id(&it));
+        let owners =
+            self.pods.iter().flat_map(|pod| pod.metadata.owner_references.iter().flatten());
+        let taken: BTreeSet<String> = owners
+            .flat_map(|owner| self.snapshot.by_owner(&owner.uid))
+            .filter_map(|pod| pod.header.field("spec.nodeName").map(str::to_owned))
+            .collect();
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let mut ranked: Vec<_> = (self.snapshot.list(NODES, None, None))
+            .filter_map(|node| Some((node.typed::<Node>().ok()?, node.key.name.to_string())))
+            .filter(|(node, name)| *name != self.record.owner.node && !runs_stock_kubelet(node))
+            .filter(|(node, _)| NodeState::of(Some(node)).takes_pods() && self.suits(node))
+            .map(|(node, name)| {
+                let hash = hasher.hash_one((&self.volume.metadata.name, &name));
+                (boot_id(&node) == own_machine, taken.contains(&name), hash, name)
+            })
+            .collect();
+        ranked.sort();
+        ranked.into_iter().map(|(.., name)| name).collect()
+    }
+}
+
+/// The node's own address in the pod network, which the other nodes reach even behind NAT.
+fn lease_address(node: &Node) -> Option<SocketAddr> {
+    let spec = node.spec.as_ref()?;
+    let mut cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
+    Some((cidrs.find_map(|it| it.parse::<Ipv4Net>().ok())?.hosts().next()?, LEASE_PORT).into())
+}
+
+fn is_unschedulable(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    node_of(pod).is_none() && conditions.any(|it| it.reason.as_deref() == Some("Unschedulable"))
+}

@@ -1,0 +1,205 @@
+//! A leader's view of the cluster, and its links to the agents.
+
+use std::future::pending;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use async_trait::async_trait;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_standby_coordinator::situation::{Health, NodeState, PodRef, Situation};
+use kontiki_standby_coordinator::{Cluster, TransferError};
+use kontiki_volume_copies::Location;
+use kontiki_volume_copies::standby::protocol::{Order, Report, Role, Snapshot};
+use kontiki_volume_copies::standby::{Policy, Record, ReplacedCopy, SwitchCause};
+use tokio::time::{sleep, timeout};
+
+use crate::agent::Agent;
+use crate::world::{Disk, Fault, N_NODES, Simulation, World, node_of};
+
+/// Shorter than in a cluster, so that only the lease protects a silent owner.
+const GRACE_MS: u64 = 3000;
+/// Twice the maximum age, and a lease.
+const MAX_LOST_ROWS: usize = 165;
+
+pub struct Leader {
+    simulation: Simulation,
+    /// The last situation of a leader that has been deposed.
+    outdated: OnceLock<Situation>,
+}
+
+impl Leader {
+    pub fn new(simulation: &Simulation) -> Arc<Self> {
+        Arc::new(Self { simulation: simulation.clone(), outdated: OnceLock::new() })
+    }
+
+    pub fn depose(&self, world: &World) {
+        self.outdated.get_or_init(|| self.observe(world));
+    }
+
+    fn state(&self, world: &World, node: usize) -> NodeState {
+        let since_unix_ms = world.nodes[node].last_heartbeat_ms + GRACE_MS;
+        let health = if since_unix_ms < self.unix_ms() {
+            Health::Down { since_unix_ms }
+        } else {
+            Health::Ready
+        };
+        NodeState { health, is_cordoned: world.has(node, &[Fault::Drained]) }
+    }
+
+    fn observe(&self, world: &World) -> Situation {
+        let (owner, standby) =
+            (node_of(&world.record.owner), world.record.standby.as_ref().map(node_of));
+        let stranded = world.bound_to.filter(|it| *it != owner).map(|node| PodRef {
+            namespace: "shop".into(),
+            name: node.to_string(),
+            uid: None,
+            is_terminating: false,
+        });
+        Situation {
+            revision: world.revision,
+            record: world.record.clone(),
+            claim: "shop/db".into(),
+            size_bytes: 0,
+            policy: Policy { is_automatic: true, ..Policy::default() },
+            is_deleted: false,
+            owner: self.state(world, owner),
+            standby: standby.map(|node| self.state(world, node)),
+            standby_suits_pods: true,
+            lease_address: standby.map(|node| ([0; 4], node as u16).into()),
+            connected_nodes: (0..N_NODES)
+                .filter(|it| world.is_connected(*it))
+                .map(|it| it.to_string())
+                .collect(),
+            has_active_pods: world.bound_to == Some(owner),
+            has_unschedulable_pods: world.bound_to.is_none(),
+            stranded_pods: stranded.into_iter().collect(),
+            is_pinned: false,
+            fencing_obstacle: None,
+        }
+    }
+
+    /// A request can arrive after its sender has given up, and its response can be lost.
+    async fn call<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        &self,
+        copy: &Location,
+        serve: impl FnOnce(Arc<Agent>, String) -> F + Send + 'static,
+    ) -> Result<T> {
+        let (simulation, node, handle) =
+            (self.simulation.clone(), node_of(copy), copy.name.clone());
+        let call = spawn(TaskKind::Request, async move {
+            let travel = || async {
+                simulation.delay().await;
+                if !simulation.world().is_connected(node) {
+                    pending::<()>().await;
+                }
+                simulation.world().nodes[node].agent.clone().unwrap()
+            };
+            let agent = travel().await;
+            let response = serve(Arc::clone(&agent), handle).await;
+            agent.proceed().await;
+            travel().await;
+            response
+        });
+        timeout(Duration::from_secs(60), call).await??
+    }
+}
+
+#[async_trait]
+impl Cluster for Leader {
+    fn unix_ms(&self) -> u64 {
+        self.simulation.now_ms()
+    }
+
+    fn new_handle(&self) -> String {
+        self.simulation.below(usize::MAX).to_string()
+    }
+
+    fn situation(&self) -> Option<Situation> {
+        self.outdated.get().cloned().or_else(|| Some(self.observe(&self.simulation.world())))
+    }
+
+    fn candidates(&self) -> Vec<String> {
+        let world = self.simulation.world();
+        let others = (0..N_NODES).filter(|it| *it != node_of(&world.record.owner));
+        others.filter(|it| self.state(&world, *it).takes_pods()).map(|it| it.to_string()).collect()
+    }
+
+    async fn wait(&self, limit: Duration) {
+        sleep(limit).await;
+    }
+
+    async fn store(&self, revision: u64, record: &Record) -> Result<()> {
+        self.simulation.delay().await;
+        let world = &mut *self.simulation.world();
+        ensure!(world.has_quorum() && world.revision == revision);
+        if record.owner != world.record.owner {
+            let cause = record.last_switch.as_ref().unwrap().cause;
+            if cause == SwitchCause::Failure {
+                world.n_safe_rows =
+                    world.n_safe_rows.min(world.rows.len().saturating_sub(MAX_LOST_ROWS));
+            }
+            world.switches.push(cause);
+        }
+        (world.revision, world.record) = (revision + 1, record.clone());
+        Ok(())
+    }
+
+    async fn delete_pod(&self, pod: &PodRef, _: bool) -> Result<()> {
+        self.simulation.world().bound_to.take_if(|node| node.to_string() == pod.name);
+        Ok(())
+    }
+
+    async fn event(&self, _: bool, _: &str, _: &str) {}
+
+    async fn probe(&self, node: &str, _: u64) -> Result<()> {
+        self.call(&Location::new(node, ""), |_, _| async { Ok(()) }).await
+    }
+
+    async fn order(&self, copy: &Location, order: Order) -> Result<Report> {
+        let (simulation, node) = (self.simulation.clone(), node_of(copy));
+        self.call(copy, move |agent, handle| async move {
+            if matches!(order.role, Role::Standby { .. }) && agent.copy(&handle).is_err() {
+                simulation.world().nodes[node].disks.insert(handle.clone(), Disk::default());
+                agent.open(&handle, Default::default());
+            }
+            agent.copy(&handle)?.follow(order).await
+        })
+        .await
+    }
+
+    async fn transfer(
+        &self,
+        from: &Location,
+        to: &Location,
+        parent: Option<Snapshot>,
+    ) -> Result<(), TransferError> {
+        let sending =
+            self.call(
+                from,
+                move |agent, handle| async move { agent.copy(&handle)?.send(parent).await },
+            );
+        let (header, stream) = sending.await.map_err(TransferError::Send)?;
+        let receiving = self.call(to, move |agent, handle| async move {
+            agent.copy(&handle)?.receive(header, stream).await
+        });
+        receiving.await.map_err(TransferError::Receive)
+    }
+
+    async fn discard(&self, copy: &ReplacedCopy) -> Result<()> {
+        let (simulation, node, last_number) =
+            (self.simulation.clone(), node_of(&copy.location), copy.last_number);
+        self.call(&copy.location, move |agent, handle| async move {
+            let Ok(copy) = agent.copy(&handle) else {
+                return Ok(());
+            };
+            let _disk = copy.lock().await?;
+            if copy.is_redundant(last_number).await? {
+                agent.copies.lock().remove(&handle);
+                simulation.world().nodes[node].disks.remove(&handle);
+            }
+            Ok(())
+        })
+        .await
+    }
+}

@@ -1,0 +1,120 @@
+//! Runs the real coordinator and the nodes' real `VolumeCopy` in virtual time, with simulated disks,
+//! kernels, links and Raft. `KONTIKI_STANDBY_HISTORIES` sets the number of random histories.
+
+#![allow(clippy::unwrap_used)]
+
+mod agent;
+mod leader;
+mod world;
+
+use kontiki_volume_copies::standby::{Fencing, SwitchCause};
+
+use self::world::{Fault, N_NODES, Simulation};
+
+/// Runs a history that begins with a running pod and a fenced owner.
+fn simulate<T>(seed: u64, history: impl AsyncFnOnce(&Simulation) -> T) -> T {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let simulation = Simulation::start(seed);
+        simulation.settle().await;
+        simulation.world().down_s = 0;
+        history(&simulation).await
+    })
+}
+
+#[test]
+fn no_history_has_two_writers_or_replaces_newer_data() {
+    let n_histories =
+        std::env::var("KONTIKI_STANDBY_HISTORIES").map_or(100, |it| it.parse().unwrap());
+    let mut switches = Vec::new();
+    for seed in 0..n_histories {
+        switches.extend(simulate(seed, async |simulation| {
+            simulation.world().has_late_messages = true;
+            for _ in 0..12 {
+                let (owner, other) = (simulation.owner(), simulation.below(N_NODES));
+                let node = if simulation.below(2) == 0 { owner } else { other };
+                let fault = Fault::ALL[simulation.below(Fault::ALL.len())];
+                // Most faults end at about the time at which a lease does.
+                let seconds = [5, 45, 50, 55, 100, 400][simulation.below(6)] + simulation.below(10);
+                simulation.inject(node, fault, seconds);
+                simulation.run(simulation.below(100)).await;
+            }
+            simulation.world().has_late_messages = false;
+            simulation.settle().await;
+            simulation.world().switches.clone()
+        }));
+    }
+    let count = |cause| switches.iter().filter(|it| **it == cause).count() as u64;
+    let (n_drains, n_failures) = (count(SwitchCause::Drain), count(SwitchCause::Failure));
+    println!("{n_histories} histories had {n_drains} moves and {n_failures} promotions");
+    assert!(n_drains.min(n_failures) > n_histories / 4);
+}
+
+#[test]
+fn database_keeps_running_without_the_control_plane_or_without_its_standby() {
+    for seed in 0..10 {
+        simulate(seed, async |simulation| {
+            let owner = simulation.owner();
+            simulation.inject(owner, Fault::ControlPlaneDown, 600);
+            for node in 0..N_NODES {
+                simulation.inject(node, Fault::AgentKilled, 10);
+                simulation.run(60).await;
+            }
+            simulation.settle().await;
+            for fault in [Fault::CutFromReplicas, Fault::CutFromNodes] {
+                simulation.inject(owner, fault, 200);
+                simulation.settle().await;
+            }
+            let lost = simulation.standby();
+            simulation.inject(lost, Fault::PowerCut, 600);
+            simulation.inject(lost, Fault::LeaderReplaced, 0);
+            simulation.settle().await;
+            assert_ne!(simulation.standby(), lost);
+            let world = simulation.world();
+            assert_eq!((world.down_s, world.switches.len()), (0, 0));
+            assert!(world.nodes[lost].disks.is_empty());
+        });
+    }
+}
+
+#[test]
+fn failed_owner_is_replaced_and_its_copy_is_kept() {
+    for fault in [Fault::PowerCut, Fault::Isolated, Fault::AgentFrozen, Fault::AgentKilled] {
+        simulate(1, async |simulation| {
+            let old = simulation.world().record.owner.clone();
+            let owner = simulation.owner();
+            simulation.inject(owner, fault, 600);
+            simulation.settle().await;
+            let world = simulation.world();
+            assert_eq!(world.switches, [SwitchCause::Failure]);
+            assert!(world.nodes[owner].disks[&old.name].data.is_some());
+        });
+    }
+}
+
+#[test]
+fn promotion_waits_for_a_command_if_the_copy_is_old_or_the_owner_unfenced() {
+    for (fault, fencing) in
+        [(Fault::ControlPlaneDown, Fencing::Armed), (Fault::CutFromNodes, Fencing::Off)]
+    {
+        simulate(1, async |simulation| {
+            simulation.inject(simulation.owner(), fault, 300);
+            simulation.run(290).await;
+            assert_eq!(simulation.world().record.fencing, fencing);
+            simulation.inject(simulation.owner(), Fault::PowerCut, 600);
+            simulation.settle().await;
+            assert_eq!(simulation.world().switches, []);
+        });
+    }
+}
+
+#[test]
+fn volume_goes_back_if_its_pod_does_not_fit_after_a_drain() {
+    simulate(1, async |simulation| {
+        simulation.inject(simulation.standby(), Fault::Full, 600);
+        simulation.inject(simulation.owner(), Fault::Drained, 100);
+        simulation.settle().await;
+        assert_eq!(simulation.world().switches, [SwitchCause::Drain, SwitchCause::Unschedulable]);
+    });
+}

@@ -1,0 +1,269 @@
+//! The machines, their faults and the database's pods, and the invariants of each second.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_base::random::{Random as _, SeededRandom};
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_standby_volumes::{Deadline, State};
+use kontiki_volume_copies::Location;
+use kontiki_volume_copies::standby::{Fencing, Record, SwitchCause};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::agent::Agent;
+use crate::leader::Leader;
+
+pub const N_NODES: usize = 3;
+
+/// The content of a volume: the times of all its writes.
+pub type Rows = Vec<u64>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    PowerCut,
+    /// The node's pod keeps running in these.
+    AgentKilled,
+    AgentFrozen,
+    Isolated,
+    CutFromReplicas,
+    CutFromNodes,
+    DiskErrors,
+    Drained,
+    /// No new pod fits on the node.
+    Full,
+    ControlPlaneDown,
+    /// The previous leader goes on with its last view for as long as this lasts.
+    LeaderReplaced,
+}
+
+impl Fault {
+    pub const ALL: [Self; 11] = [
+        Self::PowerCut,
+        Self::AgentKilled,
+        Self::AgentFrozen,
+        Self::Isolated,
+        Self::CutFromReplicas,
+        Self::CutFromNodes,
+        Self::DiskErrors,
+        Self::Drained,
+        Self::Full,
+        Self::ControlPlaneDown,
+        Self::LeaderReplaced,
+    ];
+}
+
+#[derive(Default)]
+pub struct Disk {
+    pub state: State,
+    pub data: Option<Rows>,
+    /// By number.
+    pub snapshots: BTreeMap<u64, Rows>,
+}
+
+pub struct Pod {
+    pub handle: String,
+    pub fence: Option<Deadline>,
+    pub is_running: bool,
+}
+
+#[derive(Default)]
+pub struct Node {
+    pub disks: BTreeMap<String, Disk>,
+    pub agent: Option<Arc<Agent>>,
+    pub pod: Option<Pod>,
+    pub last_heartbeat_ms: u64,
+}
+
+pub struct World {
+    pub nodes: [Node; N_NODES],
+    pub revision: u64,
+    pub record: Record,
+    /// The node to which the pod is bound.
+    pub bound_to: Option<usize>,
+    /// What clients have seen, less what promotions have lost.
+    pub rows: Rows,
+    /// How many of `rows` the next writer must have. Only a promotion makes it less than all.
+    pub n_safe_rows: usize,
+    pub switches: Vec<SwitchCause>,
+    pub down_s: u64,
+    pub has_late_messages: bool,
+    /// Each with its node and its end.
+    faults: Vec<(usize, Fault, Instant)>,
+    /// The present one last.
+    leaders: Vec<(Arc<Leader>, AbortOnDropHandle<()>)>,
+}
+
+impl World {
+    pub fn has(&self, node: usize, faults: &[Fault]) -> bool {
+        self.faults.iter().any(|(at, fault, _)| *at == node && faults.contains(fault))
+    }
+
+    pub fn has_quorum(&self) -> bool {
+        !self.faults.iter().any(|it| it.1 == Fault::ControlPlaneDown)
+    }
+
+    pub fn is_connected(&self, node: usize) -> bool {
+        let cuts = [Fault::AgentFrozen, Fault::Isolated, Fault::CutFromReplicas];
+        self.has_quorum() && self.nodes[node].agent.is_some() && !self.has(node, &cuts)
+    }
+}
+
+pub fn node_of(copy: &Location) -> usize {
+    copy.node.parse().unwrap()
+}
+
+#[derive(Clone)]
+pub struct Simulation {
+    pub seed: u64,
+    world: Arc<Mutex<World>>,
+    random: Arc<SeededRandom>,
+    started: Instant,
+}
+
+impl Simulation {
+    pub fn start(seed: u64) -> Self {
+        let mut nodes: [Node; N_NODES] = Default::default();
+        nodes[0].disks.insert("first".into(), Disk { data: Some(Rows::new()), ..Disk::default() });
+        let world = World {
+            nodes,
+            revision: 1,
+            record: Record::new(Location::new("0", "first")),
+            bound_to: None,
+            rows: Rows::new(),
+            switches: Vec::new(),
+            n_safe_rows: 0,
+            down_s: 0,
+            has_late_messages: false,
+            faults: Vec::new(),
+            leaders: Vec::new(),
+        };
+        let random = Arc::new(SeededRandom::new(seed));
+        Self { seed, world: Arc::new(Mutex::new(world)), random, started: Instant::now() }
+    }
+
+    pub fn world(&self) -> MutexGuard<'_, World> {
+        self.world.lock()
+    }
+
+    pub fn below(&self, bound: usize) -> usize {
+        self.random.below(bound as u64) as usize
+    }
+
+    pub fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    pub fn owner(&self) -> usize {
+        node_of(&self.world().record.owner)
+    }
+
+    pub fn standby(&self) -> usize {
+        node_of(self.world().record.standby.as_ref().unwrap())
+    }
+
+    /// The time that a message or a write takes. A few take longer than a lease.
+    pub async fn delay(&self) {
+        let is_late = self.world().has_late_messages && self.below(100) == 0;
+        sleep(Duration::from_millis(self.random.below(if is_late { 70_000 } else { 100 }))).await;
+    }
+
+    pub fn inject(&self, node: usize, fault: Fault, seconds: usize) {
+        let end = Instant::now() + Duration::from_secs(seconds as u64);
+        self.world().faults.push((node, fault, end));
+        if fault == Fault::LeaderReplaced {
+            self.elect(&mut self.world());
+        }
+    }
+
+    fn elect(&self, world: &mut World) {
+        world.leaders.iter().for_each(|(leader, _)| leader.depose(world));
+        let leader = Leader::new(self);
+        let task =
+            spawn(TaskKind::Housekeeping, kontiki_standby_coordinator::coordinate(leader.clone()));
+        world.leaders.push((leader, AbortOnDropHandle::new(task)));
+    }
+
+    pub async fn run(&self, seconds: usize) {
+        for _ in 0..seconds {
+            self.apply_faults();
+            self.write();
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Waits until all faults have ended, and the database is running and protected again.
+    pub async fn settle(&self) {
+        for _ in 0..200 {
+            self.run(10).await;
+            let world = self.world();
+            let Record { fencing, replaced, copy_problem, promotion_problem, .. } = &world.record;
+            if world.faults.is_empty()
+                && (*fencing, replaced.len(), copy_problem, promotion_problem)
+                    == (Fencing::Armed, 0, &None, &None)
+                && world.rows.last() == Some(&(self.now_ms() - 1000))
+            {
+                return;
+            }
+        }
+        panic!("history {} does not recover: {:?}", self.seed, self.world().record);
+    }
+
+    fn apply_faults(&self) {
+        let world = &mut *self.world();
+        world.faults.retain(|it| it.2 > Instant::now());
+        if !world.has_quorum() {
+            world.leaders.clear();
+        } else if world.leaders.is_empty() {
+            self.elect(world);
+        } else if !world.faults.iter().any(|it| it.1 == Fault::LeaderReplaced) {
+            world.leaders.drain(..world.leaders.len() - 1);
+        }
+        for node in 0..N_NODES {
+            if world.has(node, &[Fault::PowerCut]) {
+                world.nodes[node].pod = None;
+            }
+            if world.has(node, &[Fault::PowerCut, Fault::AgentKilled]) {
+                world.nodes[node].agent = None;
+            } else if world.nodes[node].agent.is_none() {
+                world.nodes[node].agent = Some(Agent::start(self, node, &world.nodes[node]));
+            }
+            if world.is_connected(node) {
+                world.nodes[node].last_heartbeat_ms = self.now_ms();
+                world.bound_to =
+                    world.bound_to.filter(|it| *it != node || !world.has(node, &[Fault::Drained]));
+            }
+        }
+        let owner = node_of(&world.record.owner);
+        if world.is_connected(owner) && !world.has(owner, &[Fault::Drained, Fault::Full]) {
+            world.bound_to.get_or_insert(owner);
+        }
+    }
+
+    /// Each pod whose fence is open takes a write, since clients may be on its side of a partition.
+    fn write(&self) {
+        let (world, seed) = (&mut *self.world(), self.seed);
+        world.down_s += 1;
+        for node in &mut world.nodes {
+            let is_reachable = |pod: &&Pod| {
+                pod.is_running && pod.fence.is_none_or(|it| it.monotonic > Instant::now())
+            };
+            let Some(pod) = node.pod.as_ref().filter(is_reachable) else {
+                continue;
+            };
+            assert_eq!(
+                pod.handle, world.record.owner.name,
+                "history {seed}: a former owner is reachable"
+            );
+            let data = node.disks.get_mut(&pod.handle).unwrap().data.as_mut().unwrap();
+            let is_whole = world.rows.starts_with(data) && data.len() >= world.n_safe_rows;
+            assert!(is_whole, "history {seed}: the owner has lost rows");
+            data.push(self.now_ms());
+            world.rows.clone_from(data);
+            world.n_safe_rows = data.len();
+            world.down_s -= 1;
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! The volumes of the class `standby` on this node: their folders, and their use by pods.
+//!
+//! A copy is prepared under a hidden name and then renamed, and is renamed again before it is
+//! deleted. So a crash leaves a copy either whole or hidden, and the next agent removes hidden ones.
+
+mod driver;
+mod host;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kontiki_agent_core::cache::ObjectCache;
+use kontiki_agent_core::files;
+use kontiki_agent_core::node::NodeInfo;
+use kontiki_agent_core::pod::PodExt as _;
+use kontiki_apimachinery::scheduling::{OWN_NODE_RESOURCE, UNSCHEDULABLE_TAINT};
+use kontiki_apimachinery::volumes::is_btrfs_handle;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_io::atomic_file::sync_parent;
+use kontiki_pki::random_hex;
+use kontiki_runtime::Runtime;
+pub use kontiki_standby_volumes::ByteStream;
+use kontiki_standby_volumes::btrfs::{self, Btrfs};
+use kontiki_standby_volumes::{FileSystem as _, VolumeCopy, lease};
+use kontiki_volume_backup::run_blocking;
+use parking_lot::Mutex;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tokio::net::UdpSocket;
+use tokio::sync::{Mutex as AsyncMutex, Notify, OnceCell};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::host::NodeHost;
+use crate::{dirs, local_path, size_limit};
+
+/// The folder of the copies, in that of the local volumes.
+const COPIES: &str = ".btrfs";
+/// The pause between attempts to open the port for leases, whose address may not exist yet.
+const BIND_RETRY: Duration = Duration::from_secs(2);
+
+type SharedCopy = Arc<VolumeCopy<Btrfs>>;
+
+pub struct StandbyVolumes {
+    node: Arc<NodeInfo>,
+    cache: Arc<ObjectCache>,
+    host: Arc<NodeHost>,
+    /// By handle, each with its background task.
+    copies: Mutex<BTreeMap<String, (SharedCopy, AbortOnDropHandle<()>)>>,
+    /// Set once the hidden folders of an earlier agent have been removed.
+    swept: OnceCell<()>,
+    creating: AsyncMutex<()>,
+    /// By the handle of the new copy.
+    conversions: Mutex<BTreeMap<String, AbortOnDropHandle<Result<()>>>>,
+    ordered: Notify,
+}
+
+fn folder(node: &NodeInfo) -> PathBuf {
+    local_path::folder(node).join(COPIES)
+}
+
+pub(crate) fn data_path(node: &NodeInfo, handle: &str) -> PathBuf {
+    btrfs::data_path(&folder(node).join(handle))
+}
+
+async fn remove(files: Btrfs) -> Result<()> {
+    files.detach().await?;
+    run_blocking(move || Ok(dirs::remove(&files.folder)?)).await
+}
+
+impl StandbyVolumes {
+    pub fn new(node: Arc<NodeInfo>, cache: Arc<ObjectCache>, runtime: Arc<dyn Runtime>) -> Self {
+        let host = Arc::new(NodeHost::new(Arc::clone(&node), runtime));
+        let (copies, swept, creating, conversions, ordered) = Default::default();
+        Self { node, cache, host, copies, swept, creating, conversions, ordered }
+    }
+
+    fn files_in(&self, name: &str) -> Btrfs {
+        let node = Arc::clone(&self.node);
+        let check_space = Arc::new(move |bytes| size_limit::check_room(&node, bytes));
+        Btrfs { folder: folder(&self.node).join(name), check_space }
+    }
+
+    fn files_of(&self, handle: &str) -> Result<Btrfs> {
+        let is_valid = local_path::is_plain(handle) && is_btrfs_handle(handle);
+        ensure!(is_valid, "{handle:?} is not the name of a volume's file system");
+        Ok(self.files_in(handle))
+    }
+
+    fn hidden_files(&self) -> Btrfs {
+        self.files_in(&format!(".{}", random_hex(8)))
+    }
+
+    /// The names of all folders, also of the hidden ones.
+    fn names(&self) -> Vec<String> {
+        files::list(&folder(&self.node))
+            .filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()))
+            .collect()
+    }
+
+    pub(crate) fn handles(&self) -> impl Iterator<Item = String> {
+        self.names().into_iter().filter(|it| local_path::is_plain(it))
+    }
+
+    pub(crate) fn exists(&self, handle: &str) -> Result<bool> {
+        Ok(self.files_of(handle)?.folder.try_exists()?)
+    }
+
+    pub(crate) fn open(&self, handle: &str) -> Result<SharedCopy> {
+        let mut copies = self.copies.lock();
+        if !self.exists(handle)? {
+            copies.remove(handle);
+            anyhow::bail!("the file system {handle} is missing");
+        }
+        if let Some((copy, _)) = copies.get(handle) {
+            return Ok(Arc::clone(copy));
+        }
+        let files = self.files_of(handle)?;
+        let state = files.load()?;
+        let copy = VolumeCopy::new(handle, files, state, self.host.clone());
+        let task = AbortOnDropHandle::new(spawn(TaskKind::Agent, Arc::clone(&copy).run()));
+        copies.insert(handle.to_owned(), (Arc::clone(&copy), task));
+        Ok(copy)
+    }
+
+    async fn sweep(&self) {
+        let sweep = async || {
+            for name in self.names().iter().filter(|it| it.starts_with('.')) {
+                if let Err(error) = remove(self.files_in(name)).await {
+                    tracing::warn!(name, "failed to remove an unfinished file system: {error:#}");
+                }
+            }
+        };
+        self.swept.get_or_init(sweep).await;
+    }
+
+    /// Creates a copy. `fill` writes its files, and returns its handle. No copy is ever replaced.
+    pub(crate) async fn create_with<T, F: Future<Output = Result<(String, T)>>>(
+        &self,
+        size_bytes: u64,
+        is_writable: bool,
+        fill: impl FnOnce(Btrfs) -> F,
+    ) -> Result<T> {
+        self.sweep().await;
+        self.probe(size_bytes).await?;
+        fs::create_dir_all(folder(&self.node))?;
+        let files = self.hidden_files();
+        let creating = async {
+            files.create(size_bytes, is_writable).await?;
+            let (handle, outcome) = fill(files.clone()).await?;
+            files.sync().await?;
+            let target = self.files_of(&handle)?.folder;
+            renameat_with(CWD, &files.folder, CWD, &target, RenameFlags::NOREPLACE)
+                .with_context(|| format!("cannot create {}", target.display()))?;
+            run_blocking(move || Ok(target.ancestors().take(3).try_for_each(sync_parent)?)).await?;
+            Ok(outcome)
+        };
+        let created = creating.await;
+        remove(files).await.and(created)
+    }
+
+    /// Creates an empty copy, unless it exists.
+    pub(crate) async fn create(
+        &self,
+        handle: &str,
+        size_bytes: u64,
+        is_writable: bool,
+    ) -> Result<()> {
+        if self.exists(handle)? {
+            return Ok(());
+        }
+        let _creating = self.creating.lock().await;
+        if self.exists(handle)? {
+            return Ok(());
+        }
+        self.copies.lock().remove(handle);
+        self.create_with(size_bytes, is_writable, |_| async { Ok((handle.to_owned(), ())) }).await
+    }
+
+    pub(crate) async fn delete(&self, handle: &str) -> Result<()> {
+        self.sweep().await;
+        if !self.exists(handle)? {
+            return Ok(());
+        }
+        let hidden = self.hidden_files();
+        fs::rename(self.files_of(handle)?.folder, &hidden.folder)?;
+        self.copies.lock().remove(handle);
+        tracing::info!(handle, "deleted a volume's file system");
+        remove(hidden).await
+    }
+
+    /// Mounts a copy, and keeps it writable until the pod is released.
+    pub(crate) async fn acquire(&self, pod: &Pod, handle: &str) -> Result<()> {
+        let copy = self.open(handle)?;
+        // A running pod comes here whenever its volumes are refreshed, and must not wait.
+        if self.host.handles_of(pod.uid())?.contains(&copy.handle)
+            && copy.files.is_writable().unwrap_or(false)
+        {
+            return Ok(());
+        }
+        let _writable = copy.lock_writable().await?;
+        Ok(self.host.add_user(pod, handle)?)
+    }
+
+    /// Must succeed before each container of a pod is created.
+    pub async fn fence(&self, pod: &Pod) -> Result<()> {
+        for handle in self.host.handles_of(pod.uid())? {
+            self.open(&handle)?.fence_new_pods().await?;
+        }
+        Ok(())
+    }
+
+    /// Call this when a pod's containers have ended for good. During a drain it returns only when
+    /// the pod's volumes have moved, so that `kubectl drain` does not end before that.
+    pub async fn release(&self, pod_uid: &str) -> Result<()> {
+        let handles = self.host.remove_user(pod_uid)?;
+        if !handles.is_empty() && self.is_being_drained(pod_uid) {
+            let unused =
+                handles.iter().filter(|it| self.host.users(it).is_ok_and(|it| it.is_empty()));
+            let copies: Vec<SharedCopy> = unused.filter_map(|it| self.open(it).ok()).collect();
+            join_all(copies.iter().map(|copy| copy.wait_for_move())).await;
+        }
+        Ok(())
+    }
+
+    fn is_being_drained(&self, pod_uid: &str) -> bool {
+        let node = self.cache.get::<Node>(OWN_NODE_RESOURCE, "", &self.node.name);
+        let mut taints = node.and_then(|it| it.spec?.taints).into_iter().flatten();
+        taints.any(|it| it.key == UNSCHEDULABLE_TAINT)
+            && self
+                .cache
+                .pods()
+                .get(pod_uid)
+                .is_some_and(|it| it.metadata.deletion_timestamp.is_some())
+    }
+
+    /// Call this after the containers are removed.
+    pub fn unmount_all(&self) -> Result<()> {
+        self.names().iter().try_for_each(|name| self.files_in(name).unmount())
+    }
+
+    /// Mounts all copies, and keeps their leases going. It needs no control plane.
+    pub async fn run(self: Arc<Self>) {
+        let mount = async |handle: &str| {
+            let copy = self.open(handle)?;
+            let _disk = copy.lock().await?;
+            copy.files.mount(0).await?;
+            copy.files.end_backup().await
+        };
+        let mounts = self.handles().map(|handle| async move {
+            if let Err(error) = mount(&handle).await {
+                tracing::warn!(handle, "failed to mount a volume: {error:#}");
+            }
+        });
+        tokio::join!(biased; join_all(mounts), self.sweep(), self.grant_leases());
+    }
+
+    /// Keeps a port open for as long as a standby grants leases.
+    async fn grant_leases(&self) {
+        // An orphan may still have the address that the node had before it joined again.
+        let wanted = || {
+            let copies = self.copies.lock();
+            let states = copies.values().map(|(copy, _)| copy.state());
+            Some(states.filter_map(|it| Some((it.revision, it.granted_lease?.address))).max()?.1)
+        };
+        loop {
+            let address = wanted();
+            let changed = async {
+                while wanted() == address {
+                    self.ordered.notified().await;
+                }
+            };
+            let Some(address) = address else {
+                changed.await;
+                continue;
+            };
+            let find = |handle: &str| Some(Arc::clone(&self.copies.lock().get(handle)?.0));
+            match UdpSocket::bind(address).await {
+                Ok(socket) => tokio::select! {
+                    () = lease::serve(socket, find) => {}
+                    () = changed => {}
+                },
+                // The owner reports that it gets no lease.
+                Err(error) => {
+                    tracing::debug!(%error, %address, "failed to open the port for leases");
+                    let _ = timeout(BIND_RETRY, changed).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The calls of the built-in driver that concern a file system, and its entry in `GET /volumes`.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_standby_volumes::FileSystem as _;
+use kontiki_volume_copies::standby::protocol::{
+    CONVERT_DIRECTORY, CREATE_FILE_SYSTEM, FileSystemRequest, GROW_FILE_SYSTEM,
+};
+use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{SharedCopy, StandbyVolumes};
+use crate::local_path;
+
+impl StandbyVolumes {
+    pub(crate) async fn call(
+        self: Arc<Self>,
+        method: String,
+        handle: String,
+        request: Value,
+    ) -> Result<Value> {
+        let request = || kontiki_base::json::from_value::<FileSystemRequest>(&request);
+        match method.as_str() {
+            CREATE_FILE_SYSTEM => self.create(&handle, request()?.size_bytes, true).await?,
+            GROW_FILE_SYSTEM => {
+                let copy = self.open(&handle)?;
+                let _disk = copy.lock().await?;
+                copy.files.mount(request()?.size_bytes).await?;
+            }
+            CONVERT_DIRECTORY => return Ok(json!({"done": self.convert(request()?).await?})),
+            "ControllerGetVolume" => drop(self.open(&handle)?),
+            "DeleteVolume" => self.delete(&handle).await?,
+            other => bail!("unsupported CSI method {other}"),
+        }
+        Ok(json!({}))
+    }
+
+    /// Starts to copy a directory into a new file system, and returns whether that is complete.
+    async fn convert(self: &Arc<Self>, request: FileSystemRequest) -> Result<bool> {
+        let FileSystemRequest { volume_id: handle, size_bytes, source } = request;
+        let finished = {
+            let mut conversions = self.conversions.lock();
+            match conversions.get(&handle).map(AbortOnDropHandle::is_finished) {
+                Some(true) => conversions.remove(&handle),
+                Some(false) => None,
+                None if self.exists(&handle)? => return Ok(true),
+                None => {
+                    let source = source.filter(|it| local_path::is_plain(it));
+                    let source = local_path::path(&self.node, &source.context("invalid source")?);
+                    ensure!(source.is_dir(), "the directory {} is missing", source.display());
+                    let (this, key) = (Arc::clone(self), handle.clone());
+                    let task = spawn(TaskKind::Agent, async move {
+                        this.create_with(size_bytes, true, |files| async move {
+                            files.copy_from(&source.join(".")).await.map(|()| (handle, ()))
+                        })
+                        .await
+                    });
+                    conversions.insert(key, AbortOnDropHandle::new(task));
+                    None
+                }
+            }
+        };
+        match finished {
+            Some(task) => task.await?.map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// Adds what only a file system has to the description of its directory.
+    pub(crate) fn describe(&self, copy: &SharedCopy, entry: &mut Value) {
+        entry["usedBytes"] = json!(copy.files.usage().map(|(used, _)| used));
+        entry["sizeBytes"] = json!(copy.files.usage().map(|(_, size)| size));
+        if let (Ok(false), Some(newest)) = (copy.files.is_writable(), copy.state().snapshots.last())
+        {
+            entry["modifiedUnixSeconds"] = json!(newest.unix_ms / 1000);
+            entry["ageSeconds"] = json!(self.node.now_ms().saturating_sub(newest.unix_ms) / 1000);
+        }
+    }
+}

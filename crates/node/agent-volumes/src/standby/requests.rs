@@ -1,0 +1,56 @@
+//! The requests of the leader, which `kontiki_volume_copies::standby::protocol` defines. Each must
+//! run to its end, even if the leader stops waiting.
+
+use anyhow::Result;
+use kontiki_standby_volumes::{ByteStream, btrfs};
+use kontiki_volume_copies::standby::protocol::{Order, Report, Role, Snapshot, StreamHeader};
+
+use super::StandbyVolumes;
+use crate::size_limit;
+
+impl StandbyVolumes {
+    /// Fails with the reason why the node cannot create a copy of this size.
+    pub async fn probe(&self, size_bytes: u64) -> Result<()> {
+        btrfs::check_support().await?;
+        size_limit::check_room(&self.node, btrfs::image_bytes(size_bytes))
+    }
+
+    pub async fn order(&self, handle: &str, order: Order) -> Result<Report> {
+        if matches!(order.role, Role::Standby { .. }) {
+            self.create(handle, order.size_bytes, false).await?;
+        }
+        let report = self.open(handle)?.follow(order).await;
+        self.ordered.notify_one();
+        report
+    }
+
+    pub async fn send(
+        &self,
+        handle: &str,
+        parent: Option<Snapshot>,
+    ) -> Result<(StreamHeader, ByteStream)> {
+        self.open(handle)?.send(parent).await
+    }
+
+    pub async fn receive(
+        &self,
+        handle: &str,
+        header: StreamHeader,
+        stream: ByteStream,
+    ) -> Result<()> {
+        self.open(handle)?.receive(header, stream).await
+    }
+
+    /// Deletes a former standby, unless it may have files that the volume lacks.
+    pub async fn discard(&self, handle: &str, last_number: u64) -> Result<()> {
+        // A copy that cannot be examined stays as an orphan too.
+        let Ok(copy) = self.open(handle) else {
+            return Ok(());
+        };
+        let _disk = copy.lock().await?;
+        if copy.is_redundant(last_number).await.unwrap_or(false) {
+            self.delete(handle).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,46 @@
+//! Cuts a pod off from the network at a deadline, even if the agent has died by then.
+//!
+//! The rules are in the pod's own namespace, where no reload of the machine's firewall removes
+//! them. They check two clocks: a set's timeout does not notice that the agent or the machine was
+//! suspended, and the wall clock can be set back.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::Duration;
+
+use super::{namespace, programs};
+use crate::Result;
+
+fn table(id: &str) -> String {
+    format!("kontiki_fence_{}", id.replace(|it: char| !it.is_ascii_alphanumeric(), "_"))
+}
+
+/// Lets packets pass for `remaining`, but not beyond `unix_s`. It replaces the fence with this `id`.
+pub async fn set(namespace: &Path, id: &str, remaining: Duration, unix_s: u64) -> Result<()> {
+    // A timeout of zero would mean none.
+    let (table, ms) = (table(id), remaining.as_millis().max(10));
+    let mut rules = format!(
+        "add table inet {table}\n\
+         add set inet {table} lease {{ type nf_proto; flags timeout; }}\n\
+         flush table inet {table}\n\
+         flush set inet {table} lease\n\
+         add element inet {table} lease {{ ipv4 timeout {ms}ms, ipv6 timeout {ms}ms }}\n"
+    );
+    for hook in ["prerouting", "postrouting"] {
+        let _ = write!(
+            rules,
+            "add chain inet {table} {hook} {{ type filter hook {hook} priority 0; policy drop; }}\n\
+             add rule inet {table} {hook} meta nfproto @lease meta time < {unix_s} accept\n"
+        );
+    }
+    namespace::within(namespace, move |_, _| async move { programs::nft(&rules).await }).await
+}
+
+pub async fn remove(namespace: &Path, id: &str) -> Result<()> {
+    let table = table(id);
+    namespace::within(
+        namespace,
+        move |_, _| async move { programs::remove_table("inet", &table).await },
+    )
+    .await
+}

@@ -1,0 +1,232 @@
+//! A copy as a btrfs file system in a preallocated file. Its folder has these entries:
+//!
+//! ```text
+//! image                    the file system, mounted through a loop device
+//! state.json               the copy's `State`, outside of the file system because that can be full
+//! mount/data               the writable subvolume, which pods mount; a standby has none
+//! mount/snapshots/N-TIME   read-only snapshots; the root directory of `btrfs receive`
+//! mount/reserve            space that pods cannot take
+//! mount/backup/HANDLE      the snapshot that a backup is reading
+//! ```
+
+mod image;
+mod programs;
+mod reserve;
+#[cfg(test)]
+#[cfg(system_tests)]
+mod tests;
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, ensure};
+use async_trait::async_trait;
+use kontiki_io::atomic_file::{self, Durability, Mode};
+use kontiki_volume_copies::standby::protocol::{Snapshot, StreamHeader};
+use tokio::task::spawn_blocking;
+
+pub use self::image::{check_support, image_bytes};
+use self::programs::{btrfs, command, run};
+use crate::{ByteStream, FileSystem, State};
+
+/// The inode number of a subvolume's root (`BTRFS_FIRST_FREE_OBJECTID`).
+const SUBVOLUME_INODE: u64 = 256;
+const NEARLY_FULL_PERCENT: u64 = 95;
+
+/// Fails unless the node can spare this many bytes of its disk.
+pub type SpaceCheck = Arc<dyn Fn(u64) -> Result<()> + Send + Sync>;
+
+#[derive(Clone)]
+pub struct Btrfs {
+    pub folder: PathBuf,
+    pub check_space: SpaceCheck,
+}
+
+/// The files of the copy in `folder`, as pods see them.
+pub fn data_path(folder: &Path) -> PathBuf {
+    folder.join("mount/data")
+}
+
+/// Does not follow a symbolic link, which a stream could have put in a snapshot's place.
+fn is_subvolume(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|it| it.is_dir() && it.ino() == SUBVOLUME_INODE)
+}
+
+impl Btrfs {
+    fn mount_point(&self) -> PathBuf {
+        self.folder.join("mount")
+    }
+
+    pub fn data(&self) -> PathBuf {
+        data_path(&self.folder)
+    }
+
+    fn snapshots(&self) -> PathBuf {
+        self.mount_point().join("snapshots")
+    }
+
+    fn backups(&self) -> PathBuf {
+        self.mount_point().join("backup")
+    }
+
+    fn snapshot_path(&self, snapshot: Snapshot) -> PathBuf {
+        self.snapshots().join(format!("{}-{}", snapshot.number, snapshot.unix_ms))
+    }
+
+    fn existing(&self, snapshot: Snapshot) -> Result<PathBuf> {
+        let path = self.snapshot_path(snapshot);
+        ensure!(is_subvolume(&path), "the snapshot {} is missing", path.display());
+        Ok(path)
+    }
+
+    /// Creates and mounts an empty copy. The folder must not exist.
+    pub async fn create(&self, size_bytes: u64, is_writable: bool) -> Result<()> {
+        self.format(size_bytes).await?;
+        self.mount(0).await?;
+        fs::create_dir(self.snapshots())?;
+        fs::create_dir(self.backups())?;
+        if is_writable {
+            self.change(btrfs("subvolume create").arg(self.data())).await?;
+            fs::set_permissions(self.data(), fs::Permissions::from_mode(0o777))?;
+        }
+        self.save(&State::default()).await
+    }
+
+    pub fn load(&self) -> Result<State> {
+        let path = self.folder.join("state.json");
+        let state = fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?));
+        state.with_context(|| format!("cannot read {}", path.display()))
+    }
+
+    /// Copies a directory's files with their owners, times, links and attributes.
+    pub async fn copy_from(&self, source: &Path) -> Result<()> {
+        programs::run_long(
+            command("cp", "--archive --no-target-directory").args([source, &self.data()]),
+        )
+        .await
+    }
+
+    /// Commits all writes. It also makes the kernel free the space of deleted subvolumes.
+    pub async fn sync(&self) -> Result<()> {
+        run(btrfs("filesystem sync").arg(self.mount_point())).await.map(drop)
+    }
+
+    /// The bytes that are not available for new files, and the size. Snapshots count as used.
+    pub fn usage(&self) -> Option<(u64, u64)> {
+        let stats = rustix::fs::statvfs(self.snapshots()).ok()?;
+        let used = stats.f_blocks.saturating_sub(stats.f_bavail);
+        Some((used * stats.f_frsize, stats.f_blocks * stats.f_frsize))
+    }
+
+    /// Takes a snapshot that stays until [`Self::end_backup`].
+    pub async fn begin_backup(&self, name: &str) -> Result<PathBuf> {
+        self.end_backup().await?;
+        let path = self.backups().join(name);
+        self.snapshot_to(&path).await?;
+        Ok(path)
+    }
+
+    pub async fn end_backup(&self) -> Result<()> {
+        self.clear(&self.backups(), &[]).await
+    }
+
+    async fn snapshot_to(&self, path: &Path) -> Result<()> {
+        let nested = run(btrfs("subvolume list -o").arg(self.data())).await?;
+        ensure!(
+            nested.trim().is_empty(),
+            "a pod has created a btrfs subvolume in the volume, which snapshots would leave out; \
+             replace it by a plain directory"
+        );
+        self.change(btrfs("subvolume snapshot -r").args([&self.data(), path])).await
+    }
+
+    /// Deletes the entries of a directory, except for `kept`.
+    async fn clear(&self, dir: &Path, kept: &[PathBuf]) -> Result<()> {
+        let mut has_deleted = false;
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            let path = entry.path();
+            if kept.contains(&path) {
+                continue;
+            }
+            if is_subvolume(&path) {
+                self.change(btrfs("subvolume delete").arg(path)).await?;
+            } else {
+                run(command("rm", "--recursive --force --one-file-system").arg(path)).await?;
+            }
+            has_deleted = true;
+        }
+        if has_deleted { self.sync().await } else { Ok(()) }
+    }
+}
+
+#[async_trait]
+impl FileSystem for Btrfs {
+    async fn save(&self, state: &State) -> Result<()> {
+        let (path, json) = (self.folder.join("state.json"), serde_json::to_vec(state)?);
+        spawn_blocking(move || {
+            let (temporary, durability) =
+                (path.with_extension("new"), Durability::SyncFileAndDirectory);
+            let write = |file: &mut fs::File| -> io::Result<()> { file.write_all(&json) };
+            atomic_file::replace(&path, &temporary, Mode::PRIVATE, durability, write)
+                .with_context(|| format!("cannot write {}", path.display()))
+        })
+        .await?
+    }
+
+    async fn mount(&self, size_bytes: u64) -> Result<()> {
+        if !self.is_mounted()? {
+            let attached = self.attach().await;
+            attached.with_context(|| format!("cannot mount {}", self.folder.display()))?;
+        }
+        self.grow(size_bytes).await
+    }
+
+    fn is_writable(&self) -> Result<bool> {
+        ensure!(self.is_mounted()?, "{} is not mounted", self.folder.display());
+        Ok(self.data().try_exists()?)
+    }
+
+    fn is_nearly_full(&self) -> bool {
+        self.usage().is_some_and(|(used, size)| used >= size / 100 * NEARLY_FULL_PERCENT)
+    }
+
+    async fn create_writable(&self, from: Snapshot) -> Result<()> {
+        self.change(btrfs("subvolume snapshot").args([self.existing(from)?, self.data()])).await
+    }
+
+    async fn delete_writable(&self) -> Result<()> {
+        self.change(btrfs("subvolume delete --commit-after").arg(self.data())).await
+    }
+
+    async fn take_snapshot(&self, snapshot: Snapshot) -> Result<()> {
+        // The last snapshot before a move must also have the writes that no pod has synced.
+        self.sync().await?;
+        self.snapshot_to(&self.snapshot_path(snapshot)).await
+    }
+
+    async fn retain(&self, snapshots: &[Snapshot]) -> Result<()> {
+        let kept: Vec<PathBuf> = snapshots.iter().map(|it| self.snapshot_path(*it)).collect();
+        self.clear(&self.snapshots(), &kept).await
+    }
+
+    fn send(&self, header: StreamHeader) -> Result<ByteStream> {
+        let mut send = btrfs("--quiet send");
+        if let Some(parent) = header.parent {
+            send.arg("-p").arg(self.existing(parent)?);
+        }
+        programs::output_of(send.arg(self.existing(header.snapshot)?))
+    }
+
+    async fn receive(&self, snapshot: Snapshot, stream: ByteStream) -> Result<()> {
+        programs::feed(btrfs("--quiet receive -e --chroot").arg(self.snapshots()), stream).await?;
+        // `btrfs receive` makes a subvolume read-only when its stream is complete.
+        let property =
+            run(btrfs("property get -ts").arg(self.existing(snapshot)?).arg("ro")).await?;
+        ensure!(property.trim() == "ro=true", "the stream is incomplete");
+        self.sync().await
+    }
+}

@@ -1,0 +1,142 @@
+//! The file that holds a copy's file system, and its loop device.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use rustix::fs::{FallocateFlags, fallocate};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+
+use super::Btrfs;
+use super::programs::{btrfs, command, run};
+
+/// Below this size, the metadata of btrfs leaves too little room.
+const MIN_BYTES: u64 = 256 << 20;
+const MOUNT_OPTIONS: &str = "nodiscard";
+
+/// Held from the check of the free space until it has been taken.
+static ALLOCATING: Mutex<()> = Mutex::const_new(());
+
+/// The disk space that a copy of this size takes.
+pub fn image_bytes(size_bytes: u64) -> u64 {
+    size_bytes.max(MIN_BYTES).checked_next_multiple_of(1 << 20).unwrap_or(u64::MAX)
+}
+
+/// Fails with the reason why this machine cannot hold copies.
+pub async fn check_support() -> Result<()> {
+    for program in ["btrfs", "mkfs.btrfs"] {
+        run(&mut command(program, "--version")).await.context("install the package btrfs-progs")?;
+    }
+    run(&mut command("losetup", "--find")).await.context("the agent cannot use loop devices")?;
+    let is_loaded = fs::read_to_string("/proc/filesystems")?.contains("\tbtrfs\n");
+    let has_module = is_loaded || run(&mut command("modprobe", "btrfs")).await.is_ok();
+    ensure!(has_module, "the kernel has no btrfs");
+    Ok(())
+}
+
+impl Btrfs {
+    fn image(&self) -> PathBuf {
+        self.folder.join("image")
+    }
+
+    pub(super) fn is_mounted(&self) -> Result<bool> {
+        let device = |path: &Path| {
+            let found = fs::metadata(path).map(|it| it.dev());
+            found.with_context(|| format!("cannot access {}", path.display()))
+        };
+        Ok(device(&self.mount_point())? != device(&self.folder)?)
+    }
+
+    pub(super) async fn format(&self, size_bytes: u64) -> Result<()> {
+        // The machine's users must not reach the lease's key, or setuid files of a stream.
+        DirBuilder::new().mode(0o700).create(&self.folder)?;
+        fs::create_dir(self.mount_point())?;
+        File::create_new(self.image())?;
+        self.allocate(image_bytes(size_bytes)).await?;
+        // With mixed block groups, metadata cannot run out of space while data still has some, so
+        // nobody has to balance them. Their small nodes also halve what a database's commit writes.
+        let mut mkfs =
+            command("mkfs.btrfs", "--quiet --nodiscard --mixed --data single --metadata single");
+        run(mkfs.arg(self.image())).await.map(drop)
+    }
+
+    /// Reserves the blocks now, because btrfs turns read-only if its device runs out of space.
+    async fn allocate(&self, bytes: u64) -> Result<()> {
+        let _allocating = ALLOCATING.lock().await;
+        let file = File::options().write(true).open(self.image())?;
+        let before = file.metadata()?.len();
+        if bytes <= before {
+            return Ok(());
+        }
+        (self.check_space)(bytes - before)?;
+        let allocated = spawn_blocking(move || {
+            if let Err(error) = fallocate(&file, FallocateFlags::empty(), before, bytes - before) {
+                file.set_len(before)?;
+                return Err(error.into());
+            }
+            file.sync_all()
+        });
+        allocated.await?.with_context(|| format!("cannot allocate {}", self.image().display()))
+    }
+
+    /// Reuses the image's device if it has one. Mounting it through two would corrupt it. That
+    /// also undoes [`Self::detach`].
+    async fn loop_device(&self) -> Result<String> {
+        let mut losetup = command("losetup", "--find --show --nooverlap --sector-size 4096");
+        Ok(run(losetup.arg(self.image())).await?.trim().to_owned())
+    }
+
+    pub(super) async fn attach(&self) -> Result<()> {
+        let device = self.loop_device().await?;
+        // Direct I/O avoids caching each page twice, but not every file system has it.
+        if let Err(error) = run(command("losetup", "--direct-io=on").arg(&device)).await {
+            tracing::debug!("{error:#}");
+        }
+        // `fstrim` would otherwise punch holes into the image, and so undo its preallocation.
+        let queue = Path::new("/sys/block").join(device.trim_start_matches("/dev/")).join("queue");
+        if let Err(error) = fs::write(queue.join("discard_max_bytes"), "0") {
+            tracing::warn!(%error, device, "failed to turn off discards; do not run fstrim on it");
+        }
+        let (source, target) = (device.clone(), self.mount_point());
+        // `nodev` keeps a stream from creating a device file and writing to it.
+        let flags = MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
+        let mounting =
+            move || mount(Some(&*source), &target, Some("btrfs"), flags, Some(MOUNT_OPTIONS));
+        let mounted = spawn_blocking(mounting).await?;
+        self.detach().await?;
+        Ok(mounted?)
+    }
+
+    /// Has the kernel release the loop device once it is unmounted. Until then, even a deleted image
+    /// keeps its space.
+    pub async fn detach(&self) -> Result<()> {
+        if self.image().try_exists()? {
+            let mut list = command("losetup", "--list --noheadings --output NAME --associated");
+            for device in run(list.arg(self.image())).await?.split_whitespace() {
+                run(command("losetup", "--detach").arg(device)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn grow(&self, size_bytes: u64) -> Result<()> {
+        if self.usage().is_none_or(|(_, present)| present >= size_bytes) {
+            return Ok(());
+        }
+        self.allocate(image_bytes(size_bytes)).await?;
+        run(command("losetup", "--set-capacity").arg(self.loop_device().await?)).await?;
+        self.detach().await?;
+        self.change(btrfs("filesystem resize max").arg(self.mount_point())).await
+    }
+
+    /// Containers that still have the file system keep it until they end.
+    pub fn unmount(&self) -> Result<()> {
+        if self.mount_point().try_exists()? && self.is_mounted()? {
+            umount2(&self.mount_point(), MntFlags::MNT_DETACH)?;
+        }
+        Ok(())
+    }
+}

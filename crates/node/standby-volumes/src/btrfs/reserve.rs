@@ -1,0 +1,64 @@
+//! A file that keeps some space from pods, because btrfs needs room even to take or delete a
+//! snapshot. A volume that pods have filled can then still be backed up, moved and grown.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use rustix::fs::{FallocateFlags, fallocate};
+use tokio::process::Command;
+use tokio::task::spawn_blocking;
+
+use super::Btrfs;
+use super::programs::run;
+use crate::FileSystem as _;
+
+const RESERVE_MIB: u64 = 16;
+
+impl Btrfs {
+    fn reserve_path(&self) -> PathBuf {
+        self.mount_point().join("reserve")
+    }
+
+    /// Runs a command that changes the file system. If that is full, the command gets the reserve.
+    pub(super) async fn change(&self, command: &mut Command) -> Result<()> {
+        let mut outcome = run(command).await;
+        if outcome.is_err() && self.is_nearly_full() && self.release_reserve().await? {
+            outcome = run(command).await;
+        }
+        // A standby has no pods, and needs the room for what a full owner sends.
+        if self.is_writable()? {
+            self.fill_reserve().await?;
+        } else {
+            self.release_reserve().await?;
+        }
+        outcome.map(drop)
+    }
+
+    /// Returns whether there was one.
+    async fn release_reserve(&self) -> Result<bool> {
+        let path = self.reserve_path();
+        let exists = path.try_exists()?;
+        if exists {
+            spawn_blocking(move || fs::remove_file(path)).await??;
+            self.sync().await?;
+        }
+        Ok(exists)
+    }
+
+    /// Takes as much as is free. The next change tries to get the rest.
+    async fn fill_reserve(&self) -> Result<()> {
+        let path = self.reserve_path();
+        let filled = spawn_blocking(move || {
+            let file = File::options().create(true).append(true).open(path)?;
+            for mib in file.metadata()?.len() >> 20..RESERVE_MIB {
+                fallocate(&file, FallocateFlags::empty(), mib << 20, 1 << 20)?;
+            }
+            anyhow::Ok(())
+        });
+        if let Err(error) = filled.await? {
+            tracing::debug!(%error, folder = %self.folder.display(), "failed to fill the reserve");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,235 @@
+//! One copy of a volume, and how it carries out the leader's orders.
+//!
+//! ```text
+//!            seal: a last snapshot, once no pod uses the copy
+//!  writable ─────────────────────────────────────────────────▶ read-only ◀─┐ receive a descendant
+//!           ◀─────────────────────────────────────────────────           ──┘ of the newest snapshot
+//!            promote: the newest snapshot becomes writable
+//! ```
+//!
+//! The methods that change the copy must run to their end, so callers that can be cancelled spawn
+//! them.
+
+mod fencing;
+mod transfer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_volume_copies::standby::protocol::{Lease, Order, Report, Role};
+use parking_lot::Mutex;
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, watch};
+use tokio::time::{Instant, timeout};
+
+use self::fencing::Leases;
+use crate::{FileSystem, Host, State};
+
+/// How long a report waits for the file system. A slow disk must not hide the state of a lease.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
+/// How long a request waits for earlier ones.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the deletion of a pod waits for the next order, and for the whole move.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub struct VolumeCopy<F> {
+    pub handle: String,
+    pub files: F,
+    host: Arc<dyn Host>,
+    /// Only changes after it has been saved.
+    state: Mutex<State>,
+    saving: AsyncMutex<()>,
+    /// Held while the file system changes.
+    disk: Arc<AsyncMutex<()>>,
+    /// Held while an order is accepted, or a fence changes.
+    fencing: AsyncMutex<()>,
+    order: watch::Sender<Option<Order>>,
+    /// The revision of the last order that the file system has followed, or why it has not.
+    applied: Mutex<Result<u64>>,
+    leases: Mutex<Leases>,
+    /// When the snapshots were last of use to a standby.
+    last_sent: Arc<Mutex<Instant>>,
+}
+
+impl<F: FileSystem> VolumeCopy<F> {
+    pub fn new(handle: &str, files: F, state: State, host: Arc<dyn Host>) -> Arc<Self> {
+        Arc::new(Self {
+            handle: handle.to_owned(),
+            leases: Mutex::new(Leases::new(&state, host.unix_ms())),
+            files,
+            host,
+            state: Mutex::new(state),
+            saving: AsyncMutex::default(),
+            disk: Arc::default(),
+            fencing: AsyncMutex::default(),
+            order: watch::Sender::new(None),
+            applied: Mutex::new(Ok(0)),
+            last_sent: Arc::new(Mutex::new(Instant::now())),
+        })
+    }
+
+    pub fn state(&self) -> State {
+        self.state.lock().clone()
+    }
+
+    async fn update(&self, change: impl FnOnce(&mut State)) -> Result<()> {
+        let _saving = self.saving.lock().await;
+        let mut state = self.state();
+        change(&mut state);
+        if state != self.state() {
+            self.files.save(&state).await?;
+            *self.state.lock() = state;
+        }
+        Ok(())
+    }
+
+    /// Keeps the file system from changing.
+    pub async fn lock(&self) -> Result<OwnedMutexGuard<()>> {
+        let locked = timeout(LOCK_TIMEOUT, Arc::clone(&self.disk).lock_owned()).await;
+        locked.with_context(|| format!("the file system {} is busy", self.handle))
+    }
+
+    /// Mounts the copy, and keeps it writable until the result is dropped.
+    pub async fn lock_writable(&self) -> Result<OwnedMutexGuard<()>> {
+        let guard = self.lock().await?;
+        self.files.mount(0).await?;
+        ensure!(self.files.is_writable()?, "{} is read-only while the volume moves", self.handle);
+        Ok(guard)
+    }
+
+    /// Whether the copy has nothing that the owner's snapshot `last_number` lacks. Call this with
+    /// the lock.
+    pub async fn is_redundant(&self, last_number: u64) -> Result<bool> {
+        self.files.mount(0).await?;
+        Ok(!self.files.is_writable()? && self.state().last_number <= last_number)
+    }
+
+    pub async fn follow(self: &Arc<Self>, order: Order) -> Result<Report> {
+        self.accept(&order).await?;
+        let mut is_busy = true;
+        if let Ok(guard) = Arc::clone(&self.disk).try_lock_owned() {
+            let copy = Arc::clone(self);
+            let work = spawn(TaskKind::Agent, async move {
+                let applied = copy.apply_order().await;
+                *copy.applied.lock() = applied;
+                drop(guard);
+            });
+            is_busy = timeout(REPORT_DELAY, work).await.is_err();
+        }
+        let (is_applied, error) = match &*self.applied.lock() {
+            Ok(revision) => (*revision == order.revision, None),
+            Err(error) => (false, Some(format!("{error:#}"))),
+        };
+        // Read after `applied`, so that a sealed copy reports its last snapshot.
+        let state = self.state();
+        Ok(Report {
+            is_busy,
+            error,
+            is_in_use: self.host.is_in_use(&self.handle)?,
+            is_sealed: is_applied && matches!(order.role, Role::Owner { seal: true, .. }),
+            is_revoked: state.revoked_at == Some(order.revision),
+            snapshots: state.snapshots,
+            last_number: state.last_number,
+            lease: state.granted_lease,
+            ..self.leases.lock().report()
+        })
+    }
+
+    /// Records an order, and carries out the part that concerns leases.
+    async fn accept(&self, order: &Order) -> Result<()> {
+        let locked = timeout(LOCK_TIMEOUT, self.fencing.lock()).await;
+        let _fencing = locked.context("an earlier order has not finished")?;
+        let before = self.state();
+        ensure!(order.revision >= before.revision, "the order is outdated");
+        let (mut lease, mut is_fenced, mut granted) = (None, false, None);
+        match &order.role {
+            Role::Owner { lease: ordered, fence, .. } => {
+                lease = ordered.clone().or_else(|| before.lease.clone().filter(|_| *fence));
+                is_fenced = *fence;
+            }
+            Role::Standby { lease_address, .. } => {
+                let key = before.granted_lease.map_or_else(|| self.host.new_key(), |it| it.key);
+                granted = lease_address.map(|address| Lease {
+                    address,
+                    handle: self.handle.clone(),
+                    key,
+                });
+            }
+        }
+        if lease != before.lease {
+            self.leases.lock().forget_renewal();
+        }
+        // This comes before the write, so that a full disk keeps no database cut off.
+        if before.is_fenced && !is_fenced {
+            self.remove_fence().await?;
+        }
+        let revokes = matches!(order.role, Role::Standby { revoke: true, .. });
+        let revoked_at = self.leases.lock().revoke_if_expired(revokes.then_some(order.revision));
+        self.update(|state| {
+            (state.revision, state.max_age_s) = (order.revision, order.max_age_s);
+            (state.lease, state.is_fenced) = (lease, is_fenced);
+            (state.granted_lease, state.revoked_at) = (granted, revoked_at);
+            state.claim = Some(order.claim.clone());
+        })
+        .await?;
+        self.order.send_replace(Some(order.clone()));
+        Ok(())
+    }
+
+    /// Makes the file system match the latest order, and returns its revision.
+    async fn apply_order(&self) -> Result<u64> {
+        let order = self.order.borrow().clone().context("there is no order")?;
+        self.files.mount(0).await?;
+        match (&order.role, self.files.is_writable()?) {
+            (Role::Standby { .. }, is_writable) => {
+                ensure!(!is_writable, "{} may have newer files than the volume", self.handle);
+            }
+            (Role::Owner { seal: true, .. }, true) => {
+                ensure!(!self.host.is_in_use(&self.handle)?, "a pod still uses the volume");
+                self.take_snapshot().await?;
+                self.files.delete_writable().await?;
+            }
+            (Role::Owner { seal: false, .. }, false) => {
+                let newest = self.state().snapshots.pop();
+                let newest = newest.with_context(|| format!("{} is incomplete", self.handle))?;
+                *self.last_sent.lock() = Instant::now();
+                self.files.create_writable(newest).await?;
+                tracing::info!(handle = self.handle, "made a volume's copy writable");
+            }
+            (Role::Owner { .. }, _) => {}
+        }
+        if let Role::Owner { acknowledged: Some(oldest), .. } = order.role
+            && self.state().snapshots.iter().skip(1).any(|it| *it == oldest)
+        {
+            self.retain(|it| it.number >= oldest.number).await?;
+        }
+        self.files.mount(order.size_bytes).await?;
+        Ok(order.revision)
+    }
+
+    /// Returns when the volume has moved away, or when the leader does not intend to move it.
+    pub async fn wait_for_move(&self) {
+        let mut orders = self.order.subscribe();
+        let waiting = async {
+            // The first order may have left the leader before the node was cordoned.
+            let mut n_staying = 0;
+            while n_staying < 2 && timeout(ORDER_TIMEOUT, orders.changed()).await.is_ok() {
+                match orders.borrow_and_update().as_ref().map(|it| &it.role) {
+                    Some(Role::Owner { is_leaving: true, .. }) => n_staying = 0,
+                    Some(Role::Owner { .. }) => n_staying += 1,
+                    _ => return,
+                }
+            }
+        };
+        if timeout(MOVE_TIMEOUT, waiting).await.is_err() {
+            tracing::warn!(handle = self.handle, "the volume has not left the drained node yet");
+        }
+    }
+
+    /// Renews the lease and watches the free space, also without a control plane. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.keep_lease(), self.keep_space());
+    }
+}

@@ -1,0 +1,131 @@
+//! Both ends of the lease that a standby grants to the owner.
+//!
+//! The owner counts a lease from before its request, and the standby from after it. So the owner's
+//! pods are cut off before the standby considers the lease expired.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use kontiki_volume_copies::standby::protocol::{LEASE_DURATION, Report};
+use tokio::time::{Instant, sleep};
+
+use super::VolumeCopy;
+use crate::{Deadline, FileSystem, State};
+
+const RENEWAL_PERIOD: Duration = Duration::from_secs(2);
+/// After this time without a renewal, the owner reports the lease as lost. The rest of the lease
+/// is left for the leader to turn fencing off.
+const LOST_AFTER: Duration = Duration::from_secs(10);
+/// Covers clocks that run at different rates, and packets that are still on their way.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
+
+pub(super) struct Leases {
+    /// The end of the owner's lease.
+    deadline: Option<Deadline>,
+    /// The outcome of the last attempt to pass `deadline` on to the kernel.
+    fenced: Option<Result<()>>,
+    last_grant: Instant,
+    last_grant_unix_ms: u64,
+    /// Takes effect at once, before [`State::revoked_at`] has been saved.
+    revoked_at: Option<u64>,
+}
+
+impl Leases {
+    /// The previous agent may have granted a lease just before this one started.
+    pub(super) fn new(state: &State, now_ms: u64) -> Self {
+        Self {
+            deadline: None,
+            fenced: None,
+            last_grant: Instant::now(),
+            last_grant_unix_ms: now_ms,
+            revoked_at: state.revoked_at,
+        }
+    }
+
+    pub(super) fn forget_renewal(&mut self) {
+        (self.deadline, self.fenced) = (None, None);
+    }
+
+    /// Returns the revision of the last revocation.
+    pub(super) fn revoke_if_expired(&mut self, revision: Option<u64>) -> Option<u64> {
+        if self.last_grant.elapsed() > LEASE_DURATION + EXPIRY_MARGIN {
+            self.revoked_at = self.revoked_at.max(revision);
+        }
+        self.revoked_at
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let is_recent = |it: Deadline| it.monotonic + LOST_AFTER > Instant::now() + LEASE_DURATION;
+        let error = self.fenced.as_ref().and_then(|it| it.as_ref().err());
+        Report {
+            has_lease: self.deadline.is_some_and(is_recent),
+            is_fenced: matches!(self.fenced, Some(Ok(()))),
+            fence_error: error.map(|error| format!("{error:#}")),
+            last_grant_unix_ms: self.last_grant_unix_ms,
+            ..Report::default()
+        }
+    }
+}
+
+impl<F: FileSystem> VolumeCopy<F> {
+    /// Decides on a request that has been authenticated with this key.
+    pub fn grant_lease(&self, key: &str) -> bool {
+        let (mut leases, state) = (self.leases.lock(), self.state.lock());
+        let is_granted = state.granted_lease.as_ref().is_some_and(|it| it.key == key)
+            && leases.revoked_at.is_none_or(|revision| revision < state.revision);
+        if is_granted {
+            (leases.last_grant, leases.last_grant_unix_ms) = (Instant::now(), self.host.unix_ms());
+        }
+        is_granted
+    }
+
+    /// Fences new sandboxes, if the volume needs that. No container may start before this succeeds.
+    pub async fn fence_new_pods(&self) -> Result<()> {
+        let _fencing = self.fencing.lock().await;
+        if !self.state().is_fenced {
+            return Ok(());
+        }
+        let deadline = self.leases.lock().deadline.filter(|it| it.monotonic > Instant::now());
+        let deadline =
+            deadline.context("the volume's standby has not renewed this node's lease")?;
+        self.host.fence(&self.handle, Some(deadline)).await
+    }
+
+    pub(super) async fn remove_fence(&self) -> Result<()> {
+        self.leases.lock().fenced = None;
+        self.host.fence(&self.handle, None).await
+    }
+
+    pub(super) async fn keep_lease(&self) {
+        let mut has_failed = false;
+        loop {
+            let renewed = self.renew_lease().await;
+            if let (Err(error), false) = (&renewed, has_failed) {
+                tracing::warn!(handle = self.handle, "failed to renew a volume's lease: {error:#}");
+            }
+            has_failed = renewed.is_err();
+            sleep(RENEWAL_PERIOD).await;
+        }
+    }
+
+    async fn renew_lease(&self) -> Result<()> {
+        let Some(lease) = self.state().lease else {
+            return Ok(());
+        };
+        let deadline = Deadline {
+            monotonic: Instant::now() + LEASE_DURATION,
+            unix_ms: self.host.unix_ms() + LEASE_DURATION.as_secs() * 1000,
+        };
+        self.host.request_lease(&lease).await?;
+        let _fencing = self.fencing.lock().await;
+        let state = self.state();
+        if state.lease == Some(lease) {
+            self.leases.lock().deadline = Some(deadline);
+            if state.is_fenced {
+                let fenced = self.host.fence(&self.handle, Some(deadline)).await;
+                self.leases.lock().fenced = Some(fenced);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! Takes, sends, receives and deletes a copy's snapshots.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use futures::StreamExt as _;
+use kontiki_volume_copies::standby::protocol::{Order, Role, Snapshot, StreamHeader};
+use tokio::time::{Instant, sleep};
+
+use super::VolumeCopy;
+use crate::{ByteStream, FileSystem, State};
+
+const SPACE_CHECK_PERIOD: Duration = Duration::from_secs(2);
+
+fn is_standby(order: &Option<Order>) -> bool {
+    matches!(order, Some(Order { role: Role::Standby { .. }, .. }))
+}
+
+impl<F: FileSystem> VolumeCopy<F> {
+    pub(super) async fn take_snapshot(&self) -> Result<()> {
+        let number = self.state().last_number.saturating_add(1);
+        let snapshot = Snapshot { number, unix_ms: self.host.unix_ms() };
+        self.files.take_snapshot(snapshot).await?;
+        self.add_snapshot(snapshot).await
+    }
+
+    async fn add_snapshot(&self, snapshot: Snapshot) -> Result<()> {
+        self.update(|state| {
+            state.snapshots.push(snapshot);
+            state.last_number = snapshot.number;
+        })
+        .await
+    }
+
+    pub(super) async fn retain(&self, is_kept: impl Fn(&Snapshot) -> bool) -> Result<()> {
+        self.update(|state| state.snapshots.retain(is_kept)).await?;
+        self.files.retain(&self.state().snapshots).await
+    }
+
+    /// Streams the changes from `parent` up to now.
+    pub async fn send(&self, parent: Option<Snapshot>) -> Result<(StreamHeader, ByteStream)> {
+        let _disk = self.lock().await?;
+        *self.last_sent.lock() = Instant::now();
+        let before = self.state().snapshots;
+        ensure!(parent.is_none_or(|it| before.contains(&it)), "the standby's snapshot is unknown");
+        if self.files.is_writable()? {
+            // The newest one stays, because it may still be arriving at the standby.
+            self.retain(|it| Some(*it) == parent || Some(it) == before.last()).await?;
+            self.take_snapshot().await?;
+        }
+        let snapshot = self.state().snapshots.pop().context("the copy has no snapshot")?;
+        let header = StreamHeader { snapshot, parent };
+        let last_sent = Arc::clone(&self.last_sent);
+        let stream = self.files.send(header)?.inspect(move |_| *last_sent.lock() = Instant::now());
+        Ok((header, stream.boxed()))
+    }
+
+    /// Replaces the copy's snapshot by a descendant. Anything else could put older files in the
+    /// place of newer ones, so a full copy is only accepted once.
+    pub async fn receive(&self, header: StreamHeader, stream: ByteStream) -> Result<()> {
+        let StreamHeader { snapshot, parent } = header;
+        let _disk = self.lock().await?;
+        let mut orders = self.order.subscribe();
+        ensure!(
+            is_standby(&orders.borrow()) && !self.files.is_writable()?,
+            "the copy is no standby"
+        );
+        let state = self.state();
+        if state.snapshots.last() == Some(&snapshot) {
+            return Ok(());
+        }
+        ensure!(
+            parent.as_ref() == state.snapshots.last() && snapshot.number > state.last_number,
+            "the snapshot does not follow the standby's"
+        );
+        self.retain(|it| Some(*it) == parent).await?;
+        // A stream from a dead machine must not delay the promotion.
+        let promoted = async { drop(orders.wait_for(|it| !is_standby(it)).await) };
+        tokio::select! {
+            biased;
+            () = promoted => Err(anyhow!("the copy has been promoted")),
+            received = self.files.receive(snapshot, stream) => received,
+        }?;
+        self.add_snapshot(snapshot).await?;
+        self.retain(|it| *it == snapshot).await
+    }
+
+    /// Gives up the snapshots that wait for an absent standby, before they fill the volume.
+    pub(super) async fn keep_space(&self) {
+        loop {
+            sleep(SPACE_CHECK_PERIOD).await;
+            let State { snapshots, max_age_s, .. } = self.state();
+            if !snapshots.is_empty()
+                && self.last_sent.lock().elapsed() / 2 > Duration::from_secs(max_age_s)
+                && self.files.is_nearly_full()
+                && let Ok(_disk) = self.lock_writable().await
+            {
+                tracing::warn!(handle = self.handle, "deleting the snapshots of a full volume");
+                if let Err(error) = self.retain(|_| false).await {
+                    tracing::warn!(handle = self.handle, "failed to delete snapshots: {error:#}");
+                }
+            }
+        }
+    }
+}

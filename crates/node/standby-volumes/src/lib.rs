@@ -1,0 +1,94 @@
+//! A node's copies of the volumes of the class `standby`. `docs/design/standby-volumes.md` explains
+//! the design.
+//!
+//! [`VolumeCopy`] has the rules that keep data safe whatever the leader orders. It reaches the disk
+//! and the rest of the node through two traits, so that the coordinator's simulation can run it.
+//!
+//! Not here: Kubernetes objects, HTTP, and the choice of a volume's nodes.
+
+pub mod btrfs;
+mod copy;
+pub mod lease;
+
+use std::io;
+
+use anyhow::Result;
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use kontiki_volume_copies::standby::protocol::{Lease, Snapshot, StreamHeader};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+pub use self::copy::VolumeCopy;
+
+pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
+
+/// What a copy remembers across restarts. Persisted: only add optional fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct State {
+    /// The revision of the last order.
+    pub revision: u64,
+    pub claim: Option<String>,
+    pub max_age_s: u64,
+    /// The complete snapshots, the oldest first.
+    pub snapshots: Vec<Snapshot>,
+    pub last_number: u64,
+    /// The lease that this copy renews as the owner.
+    pub lease: Option<Lease>,
+    pub is_fenced: bool,
+    /// The lease that this copy grants as the standby.
+    pub granted_lease: Option<Lease>,
+    /// The revision at which this copy grants no lease.
+    pub revoked_at: Option<u64>,
+}
+
+/// The storage of one copy: read-only snapshots, and at most one writable subvolume. Each change is
+/// atomic, and durable when it returns.
+#[async_trait]
+pub trait FileSystem: Send + Sync + 'static {
+    async fn save(&self, state: &State) -> Result<()>;
+    /// Mounts the file system unless it is mounted, and grows it to at least this size.
+    async fn mount(&self, size_bytes: u64) -> Result<()>;
+    /// Whether the writable subvolume exists. Fails unless the file system is mounted.
+    fn is_writable(&self) -> Result<bool>;
+    fn is_nearly_full(&self) -> bool;
+    async fn create_writable(&self, from: Snapshot) -> Result<()>;
+    async fn delete_writable(&self) -> Result<()>;
+    async fn take_snapshot(&self, snapshot: Snapshot) -> Result<()>;
+    /// Deletes all other snapshots, and whatever an unfinished stream has left.
+    async fn retain(&self, snapshots: &[Snapshot]) -> Result<()>;
+    fn send(&self, header: StreamHeader) -> Result<ByteStream>;
+    async fn receive(&self, snapshot: Snapshot, stream: ByteStream) -> Result<()>;
+}
+
+/// The end of a lease on both clocks. Pods lose their network when either has passed.
+#[derive(Debug, Clone, Copy)]
+pub struct Deadline {
+    pub monotonic: Instant,
+    pub unix_ms: u64,
+}
+
+/// The rest of the node.
+#[async_trait]
+pub trait Host: Send + Sync + 'static {
+    fn unix_ms(&self) -> u64;
+    fn new_key(&self) -> String;
+    /// Whether a pod may still write to a copy.
+    fn is_in_use(&self, handle: &str) -> Result<bool>;
+    /// Has the kernel cut off the pods of a copy at a deadline, or with `None` never.
+    async fn fence(&self, handle: &str, deadline: Option<Deadline>) -> Result<()>;
+    /// Succeeds if the standby has granted the lease during this call.
+    async fn request_lease(&self, lease: &Lease) -> Result<()>;
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_state_keeps_its_format() {
+        let stored = include_str!("../../../../tests/golden/standby-v1-state.json").trim();
+        let state: super::State = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::to_string(&state).unwrap(), stored);
+    }
+}

@@ -1,0 +1,70 @@
+//! `kontiki volume convert`: copies a claim's directory into a file system of the class `standby`,
+//! on the same node. The claim keeps its `storageClassName`, which is immutable, so its manifest
+//! still applies.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_apimachinery::volumes::is_btrfs_handle;
+use kontiki_io::output::size;
+use kontiki_volume_copies::Location;
+use kontiki_volume_copies::standby::protocol::{CONVERT_DIRECTORY, FileSystemRequest};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::backups::ClaimArgs;
+use super::call_driver;
+use super::claim::{Claim, new_handle, ready_node};
+use super::inventory::{Inventory, Status};
+use super::relocate::replace_while_stopped;
+use super::restore::print_old_directory;
+
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+/// Metadata and snapshots need the rest of the file system.
+const MAX_USED_PERCENT: u64 = 80;
+
+pub async fn run(args: ClaimArgs) -> Result<()> {
+    let (name, client) = (&args.claim, args.kubeconfig.api_client().await?);
+    let claim = Claim::read(&client, name).await?;
+    let (node_name, old_handle) =
+        claim.directory()?.with_context(|| format!("{name} is not a claim with a volume"))?;
+    if is_btrfs_handle(old_handle) {
+        println!("The volume of {name} is already of the class standby.");
+        return Ok(());
+    }
+    let inventory = Inventory::read(&client, Some(node_name)).await?;
+    let directory = inventory.find(&Location::new(node_name, old_handle));
+    let directory = directory.filter(|it| it.status == Status::Present).with_context(|| {
+        format!(
+            "node {node_name} is down or lacks the current files of {name}; run `kontiki doctor`"
+        )
+    })?;
+    // If the node is still measuring the directory, the copy itself finds out whether it fits.
+    let (used, size_bytes) =
+        (directory.used_bytes.unwrap_or(0), claim.size_bytes(&Default::default())?);
+    ensure!(
+        used <= size_bytes / 100 * MAX_USED_PERCENT,
+        "the claim {name} of {} holds {}, and its size would be enforced; first raise its storage request to about twice its files",
+        size(size_bytes),
+        size(used)
+    );
+    let (node, handle) = (ready_node(&client, node_name).await?, new_handle(true));
+    claim.check_attach(&client, &Default::default(), &node, &handle).await?;
+    let source = Some(old_handle.to_owned());
+    let request = json!(FileSystemRequest { volume_id: handle.clone(), size_bytes, source });
+    let copy = async {
+        println!("Copying the files of {name} on node {node_name}.");
+        while call_driver(&client, node_name, CONVERT_DIRECTORY, request.clone()).await?["done"]
+            == false
+        {
+            sleep(POLL_PERIOD).await;
+        }
+        Ok(())
+    };
+    replace_while_stopped(&client, &claim, &node, &handle, copy).await?;
+    println!(
+        "The volume of {name} is of the class standby. `kontiki volume list` shows its copies."
+    );
+    print_old_directory(node_name, old_handle);
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! Volumes of the class `standby` in a local cluster. `tests/standby/` has those of separate
+//! machines, with automatic promotion.
+
+use std::fs;
+
+use kontiki_tests::{LocalCluster, eventually};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::busybox::{IMAGE, load_busybox};
+use crate::volume_backups::{cluster_with_backups, deploy, in_pod, volume};
+
+fn copies(cluster: &LocalCluster, claim: &str) -> Vec<Value> {
+    let listed: Value = serde_json::from_str(&volume(cluster, "list --json")).unwrap();
+    listed["directories"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|it| it["claim"] == claim)
+        .cloned()
+        .collect()
+}
+
+async fn complete_standby(cluster: &LocalCluster, claim: &str) -> Value {
+    let is_complete = |it: &Value| it["status"] == "Standby" && it["ageSeconds"].is_u64();
+    eventually("the standby is complete", || async {
+        copies(cluster, claim).into_iter().find(is_complete)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn converted_volume_follows_drains_and_survives_its_node() {
+    let cluster = cluster_with_backups().await;
+    let kubectl = cluster.kubectl();
+    let run = async |line: &str| kubectl.run(&Vec::from_iter(line.split(' '))).await.unwrap();
+    deploy(&kubectl, json!({})).await;
+    let (mut node, _) = in_pod(&kubectl, "echo first >file").await;
+    volume(&cluster, "convert default/db");
+    assert_eq!(in_pod(&kubectl, "/bin/busybox cat file stopped").await.1, "first\nyes");
+    volume(&cluster, "backup default/db");
+
+    for round in ["1", "2"] {
+        let standby = complete_standby(&cluster, "default/db").await;
+        in_pod(&kubectl, &format!("echo {round} >file; /bin/busybox rm stopped")).await;
+        run(&format!("drain {node} --ignore-daemonsets")).await;
+        // The machine may be switched off as soon as the drain has ended.
+        assert_eq!(run("get pv -o jsonpath={..volumeHandle}").await.trim(), standby["name"]);
+        run(&format!("uncordon {node}")).await;
+        let (now, files) = in_pod(&kubectl, "/bin/busybox cat file stopped").await;
+        assert_eq!((json!(now), files), (standby["node"].clone(), format!("{round}\nyes")));
+        node = now;
+    }
+
+    // The patch saves the wait for the grace period.
+    cluster.signal(&node, Signal::SIGKILL).await;
+    let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
+    let retired = eventually("the node is retired", || async {
+        run(&format!("patch node {node} --subresource=status -p {unknown}")).await;
+        Some(cluster.kontiki(&["retire", &node, "--yes", "--json"]))
+            .filter(|it| it.status.success())
+    })
+    .await;
+    let claim = &serde_json::from_slice::<Value>(&retired.stdout).unwrap()["claims"][0];
+    assert!(claim["action"] == "promote" && claim["lostSeconds"].is_u64(), "{claim}");
+    assert_eq!(in_pod(&kubectl, "/bin/busybox cat file").await.1, "2");
+
+    volume(&cluster, "restore default/db --replace");
+    let script = "/bin/busybox grep -c ' /data btrfs' /proc/mounts; /bin/busybox cat file";
+    assert_eq!(in_pod(&kubectl, script).await.1, "1\nfirst");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_copies_are_allocated_grown_and_deleted_with_their_claim() {
+    let cluster = LocalCluster::up(1, 2);
+    let kubectl = cluster.kubectl();
+    let request = async |name: &str, size: &str| {
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": name, "annotations": {"volume.kubernetes.io/selected-node": "node-1"}},
+            "spec": {"storageClassName": "standby", "accessModes": ["ReadWriteOnce"],
+                "resources": {"requests": {"storage": size}}}});
+        kubectl.apply(&claim.to_string()).await.unwrap();
+    };
+    let described = async |name: &str, text: &str| {
+        eventually(text, || async {
+            kubectl.run(&["describe", "pvc", name]).await.ok().filter(|it| it.contains(text))
+        })
+        .await
+    };
+    request("huge", "1Ei").await;
+    described("huge", "node node-1 cannot create the volume: it needs").await;
+    request("db", "300Mi").await;
+    assert_eq!(complete_standby(&cluster, "default/db").await["node"], "node-2");
+    request("db", "400Mi").await;
+    eventually("both copies have grown", || async {
+        let grown =
+            copies(&cluster, "default/db").into_iter().filter(|it| it["sizeBytes"] == 400 << 20);
+        (grown.count() == 2).then_some(())
+    })
+    .await;
+    request("db", "1Ei").await;
+    assert!(described("db", "cannot grow the volume").await.contains("400Mi"));
+
+    kubectl.run(&["delete", "pvc", "db", "huge"]).await.unwrap();
+    for node in ["node-1", "node-2"] {
+        let folder = cluster.layout.data(node).join("local-volumes/.btrfs");
+        eventually("the copy is deleted", || async {
+            (fs::read_dir(&folder).unwrap().count() == 0).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn volumes_of_one_pod_move_together_or_not_at_all() {
+    load_busybox();
+    let cluster = LocalCluster::up(1, 3);
+    let kubectl = cluster.kubectl();
+    let run = async |line: &str| kubectl.run(&Vec::from_iter(line.split(' '))).await.unwrap();
+    let deploy = async |claims: &[(&str, &str)]| {
+        let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+        for (name, class) in claims {
+            let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+                "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"],
+                    "resources": {"requests": {"storage": "1Mi"}}}});
+            kubectl.apply(&claim.to_string()).await.unwrap();
+            volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+            mounts.push(json!({"name": name, "mountPath": format!("/{name}")}));
+        }
+        let container = json!({"name": "main", "image": IMAGE, "volumeMounts": mounts,
+            "command": ["/bin/busybox", "sleep", "1000"]});
+        let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "db"},
+            "spec": {"selector": {"matchLabels": {"app": "db"}}, "template": {"metadata": {"labels": {"app": "db"}},
+                "spec": {"containers": [container], "volumes": volumes, "terminationGracePeriodSeconds": 1}}}});
+        kubectl.apply(&deployment.to_string()).await.unwrap();
+    };
+    let drain = async |node: &str| {
+        run(&format!("drain {node} --ignore-daemonsets")).await;
+        run(&format!("uncordon {node}")).await;
+        in_pod(&kubectl, "/bin/busybox cat /a/file /b/file").await
+    };
+    deploy(&[("a", "standby"), ("b", "standby")]).await;
+    let (first, _) = in_pod(&kubectl, "echo 1 >/a/file; echo 2 >/b/file").await;
+    let second = complete_standby(&cluster, "default/b").await["node"].as_str().unwrap().to_owned();
+    assert_eq!(drain(&first).await, (second.clone(), "1\n2".into()));
+
+    deploy(&[("a", "standby"), ("b", "standby"), ("c", "local-path")]).await;
+    in_pod(&kubectl, "echo 3 >/c/file").await;
+    assert_eq!(drain(&second).await.0, second);
+    assert!(!run("get events").await.contains(&format!("Moved the volume from {second}")));
+}
