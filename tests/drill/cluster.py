@@ -85,22 +85,22 @@ class Cluster:
     def findings(self):
         return json.loads(self.sh("kubectl get --raw /findings"))["findings"]
 
-    def install(self, webhook):
+    def install_machines(self, settings):
         first = SERVERS[0]
         for machine in self.init_pids:
             self.sh(f"sudo sh install.sh {self.folder}/release", machine=machine)
         for machine in SERVERS:
             self.sh(f"""echo 'virtual-ip = "{NET}.9"' >server.toml""", machine=machine)
         self.sh("sudo kontiki install server --config server.toml", machine=first)
-        for role, machines, flags in [("server", SERVERS[1:], "--config server.toml"), ("node", WORKERS, "")]:
+        for role, machines, flags in [("server", SERVERS[1:], "--config server.toml"), ("node", sorted(self.init_pids.keys() & WORKERS), "")]:
             for machine in machines:
                 printed = self.sh(f"kontiki token create --role {role}", machine=first)
                 self.sh(f"{re.search('echo .*kontiki install .*', printed)[0]} {flags}", machine=machine)
         self.sh("mkdir .kube; cat >.kube/config", self.sh("kubectl config view --raw --flatten", machine=first))
         self.sh("age-keygen -o backup.key")
-        self.sh(
-            "kontiki config set backup.to=/mnt/backups backup.recipients=$(age-keygen -y backup.key) backup.interval=1m"
-            f" backup.volumes=true address-pool={POOL} certificate-issuer=https://acme.example.com:14000/dir"
-        )
+        self.sh(f"kontiki config set backup.to=/mnt/backups backup.recipients=$(age-keygen -y backup.key) backup.volumes=true {settings}")
+
+    def install(self, webhook):
+        self.install_machines(f"backup.interval=1m address-pool={POOL} certificate-issuer=https://acme.example.com:14000/dir")
         self.load_image("busybox:1")
         self.sh(f"kontiki config set notify.to={webhook} notify.log-lines=true")

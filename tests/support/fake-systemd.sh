@@ -52,6 +52,7 @@ restart)
     ;;
 stop) stop ;;
 reset-failed) ;;
+is-system-running) if [ -e "$state/stopping" ]; then echo stopping; else echo running; fi ;;
 *)
     echo "unknown command $1" >&2
     exit 1

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Makes new namespaces look like a Debian machine with systemd, kubectl and no Docker, on which the user anna may use sudo.
 #
-#   machine.sh boot NAME FOLDER    sets the machine up with the shared files of FOLDER, writes FOLDER/NAME.booted, and keeps running
+#   machine.sh boot NAME FOLDER    sets the machine up with the shared files of FOLDER, writes FOLDER/NAME.booted, and keeps running;
+#                                  its own files are in FOLDER/NAME.disk if that exists, and otherwise in memory
 #   machine.sh run COMMAND...      in the machine's namespaces: runs a command as anna
 set -euo pipefail
 
@@ -17,24 +18,31 @@ make_files_private() {
     mount -t tmpfs -o mode=755 tmpfs /mnt
 }
 
-boot() {
-    local name=$1 shared=$2
-    # Copied first, because the checkout and kubectl may be in /home.
-    cp "$(dirname "$0")/../support/fake-systemd.sh" "$KUBECTL" /var/lib/
-    make_files_private
-    hostname "$name"
+first_boot() {
+    local shared=$1
     rm -rf /usr/{,local/}{bin,sbin}/{containerd,docker,dockerd,kontiki,kubectl,systemctl,journalctl} \
         /etc/kontiki /etc/systemd/system/{,*/}kontiki*
     install "/var/lib/${KUBECTL##*/}" /usr/local/bin/kubectl
     install /var/lib/fake-systemd.sh /usr/bin/systemctl
     ln -s systemctl /usr/bin/journalctl
-    mkdir -p /run/fake /run/systemd/system /etc/systemd/system/multi-user.target.wants /mnt/backups
-    mount --bind "$shared/backups" /mnt/backups
     cp "$shared/hosts" /etc/hosts
     cat "$shared/acme.crt" >>/etc/ssl/certs/ca-certificates.crt
 
     useradd --create-home --no-log-init --shell /bin/bash anna
     echo 'anna ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/anna
+}
+
+boot() {
+    local name=$1 shared=$2
+    [ ! -d "$shared/$name.disk" ] || mount --bind "$shared/$name.disk" /var/lib
+    # Copied first, because the checkout and kubectl may be in /home.
+    cp "$(dirname "$0")/../support/fake-systemd.sh" "$KUBECTL" /var/lib/
+    make_files_private
+    hostname "$name"
+    [ -e /etc/sudoers.d/anna ] || first_boot "$shared"
+    mkdir -p /run/fake /run/systemd/system /etc/systemd/system/multi-user.target.wants /mnt/backups
+    mount --bind "$shared/backups" /mnt/backups
+    install -d -o anna -g anna /home/anna
     cp "$shared/release/install.sh" /home/anna/
     # A failed request must fail the test, and a terminal would show no progress meter.
     printf '%s\n' fail no-progress-meter 'max-time 10' >/home/anna/.curlrc

@@ -16,6 +16,12 @@ prepare_shared_files() {
         -keyout "$work/acme.key" -out "$work/acme.crt" 2>/dev/null
 }
 
+start_switch() {
+    prepare_shared_files
+    ip link add switch up type bridge
+    ip address add "$NET.1/24" dev switch
+}
+
 # as_root MACHINE COMMAND...
 as_root() {
     nsenter --target "${init_pids[$1]}" --all "${@:2}"
@@ -57,7 +63,7 @@ route add default via $NET.1
 END
 }
 
-# stop_machine NAME: cuts a machine's power. Its files were in memory, so it starts again with an empty disk.
+# stop_machine NAME: cuts a machine's power. Unless it has a folder as its disk, it starts again without its files.
 stop_machine() {
     local hierarchy
     ip link delete "$1"
@@ -96,9 +102,7 @@ print_logs() {
 start_machines() {
     local number
     work=$1
-    prepare_shared_files
-    ip link add switch up type bridge
-    ip address add "$NET.1/24" dev switch
+    start_switch
     for number in 1 2 3; do
         start_machine "server-$number" "1$number"
     done
