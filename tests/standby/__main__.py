@@ -38,6 +38,8 @@ def main():
         cluster.install_machines(f"backup.volumes.interval=1d backup.volumes.keep=2 address-pool={NET}.30-{NET}.33")
         cluster.sh(f"kontiki image load {args.folder}/image.tar")
         database = Database(cluster, args.image, args.scale, "standby")
+        database.sql("checkpoint")
+        database.wait_until_copied()
         for name, _, count in chosen:
             print(f"\n== {name}")
             check, default = checks[name]

@@ -16,7 +16,7 @@ def check(cluster, machine, path):
         pg pg_ctl start --silent --timeout 500 --log /home/anna/check.log -o '-k "" -c fsync=off' || cat /home/anna/check.log >&2
         pg pg_amcheck --install-missing --heapallindexed postgres >&2
         pg psql -XAtc '{SUMS}'
-        pg pg_ctl stop --silent --mode immediate; umount /mnt/check""",
+        pg pg_ctl stop --silent --mode immediate; umount --lazy /mnt/check""",
     )
     assert len(sums.split()) == 1, f"the balances differ: {sums}"
     return sums

@@ -1,5 +1,6 @@
 """The checks in which machines are drained or fail."""
 
+import os
 import random
 import re
 import time
@@ -82,7 +83,7 @@ def control_plane(cluster, database, count):
 def histories(cluster, database, count):
     faults = [cluster.isolated, cluster.agent_frozen, cluster.frozen, cluster.switched_off, cluster.agent_killed]
     faults += [cluster.cut_from_replicas, cluster.cut_from_pod_network]
-    for seed in range(count):
+    for seed in range(int(os.environ.get("FIRST_HISTORY", "0")), count):
         # Faults end before, during and after the promotion.
         fault, seconds = faults[seed % len(faults)], LEASE_S + random.Random(seed).choice([-25, 3, 7, 20, 20])
         role = "standby" if seed % 5 == 4 else "owner"

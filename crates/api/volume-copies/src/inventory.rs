@@ -185,9 +185,12 @@ pub fn compare<'a>(
         directory.volume = Some(volume.name.clone());
         directory.claim.clone_from(&volume.claim);
         directory.size_bytes = directory.size_bytes.or(volume.size_bytes);
-        if let Some(Location { node, name }) =
-            volume.record.as_ref().and_then(|it| it.standby.as_ref())
-        {
+        // After a restore of the cluster, the recorded standby can be the copy with the newest
+        // files.
+        let is_current =
+            |copy: &Location| volume.choice.as_ref().is_some_and(|it| it.current == *copy);
+        let standby = volume.record.as_ref().and_then(|it| it.standby.as_ref());
+        if let Some(Location { node, name }) = standby.filter(|it| !is_current(it)) {
             let standby = all
                 .entry((node, name))
                 .or_insert_with(|| Directory::new(node, name, Status::Standby));

@@ -230,7 +230,8 @@ fn requested_handle(request: &Value) -> Result<String, Status> {
     Ok(handle)
 }
 
-/// Checks a call like [`VolumeManager::call_local_path`], and reports success without doing anything.
+/// Checks a call like [`VolumeManager::call_local_path`], and reports success without doing
+/// anything.
 pub fn simulate_call(method: &str, request: &Value) -> Result<Value, Status> {
     if !matches!(method, LIST_CHOICES | RECORD_CHOICE) {
         requested_handle(request)?;

@@ -1,7 +1,8 @@
 //! The volumes of the class `standby` on this node: their folders, and their use by pods.
 //!
 //! A copy is prepared under a hidden name and then renamed, and is renamed again before it is
-//! deleted. So a crash leaves a copy either whole or hidden, and the next agent removes hidden ones.
+//! deleted. So a crash leaves a copy either whole or hidden, and the next agent removes hidden
+//! ones.
 
 mod driver;
 mod host;

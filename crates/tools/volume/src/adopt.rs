@@ -41,9 +41,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     ensure!(directory.exists, "the directory {handle} is missing on node {node}");
     ensure!(
-        directory.status != Status::Standby
-            || directory.age_seconds.is_some()
-            || directory.modified_unix_seconds > Some(0),
+        directory.status != Status::Standby || directory.age_seconds.is_some(),
         "the standby copy {handle} is not complete yet"
     );
     let owner: Option<Node> = get(&client, &format!("/api/v1/nodes/{node}")).await?;

@@ -1,5 +1,5 @@
-//! Runs the real coordinator and the nodes' real `VolumeCopy` in virtual time, with simulated disks,
-//! kernels, links and Raft. `KONTIKI_STANDBY_HISTORIES` sets the number of random histories.
+//! Runs the real coordinator and the nodes' real `VolumeCopy` in virtual time, with simulated
+//! disks, kernels, links and Raft. `KONTIKI_STANDBY_HISTORIES` sets the number of random histories.
 
 #![allow(clippy::unwrap_used)]
 

@@ -15,7 +15,8 @@ fn table(id: &str) -> String {
     format!("kontiki_fence_{}", id.replace(|it: char| !it.is_ascii_alphanumeric(), "_"))
 }
 
-/// Lets packets pass for `remaining`, but not beyond `unix_s`. It replaces the fence with this `id`.
+/// Lets packets pass for `remaining`, but not beyond `unix_s`. It replaces the fence with this
+/// `id`.
 pub async fn set(namespace: &Path, id: &str, remaining: Duration, unix_s: u64) -> Result<()> {
     // A timeout of zero would mean none.
     let (table, ms) = (table(id), remaining.as_millis().max(10));

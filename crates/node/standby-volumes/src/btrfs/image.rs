@@ -110,8 +110,8 @@ impl Btrfs {
         Ok(mounted?)
     }
 
-    /// Has the kernel release the loop device once it is unmounted. Until then, even a deleted image
-    /// keeps its space.
+    /// Has the kernel release the loop device once it is unmounted. Until then, even a deleted
+    /// image keeps its space.
     pub async fn detach(&self) -> Result<()> {
         if self.image().try_exists()? {
             let mut list = command("losetup", "--list --noheadings --output NAME --associated");

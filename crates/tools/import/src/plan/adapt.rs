@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use k8s_openapi::api::core::v1::ServiceSpec;
 use kontiki_apimachinery::field_path::OrEmpty as _;
-use kontiki_apimachinery::volumes::LOCAL_PATH;
+use kontiki_apimachinery::volumes::{LOCAL_PATH, STANDBY_PROVISIONER};
 use kontiki_client::json::items;
 use serde_json::{Value, json};
 
@@ -160,7 +160,8 @@ impl<'a> Adapter<'a> {
         let provisioner = original.provisioner.as_str();
         let driver = Key::new((STORAGE, "CSIDriver"), "", provisioner);
         let is_local = components::is_local_provisioner(provisioner);
-        let is_available = [LOCAL_PATH, "kubernetes.io/no-provisioner"].contains(&provisioner)
+        let is_available = [LOCAL_PATH, STANDBY_PROVISIONER, "kubernetes.io/no-provisioner"]
+            .contains(&provisioner)
             || self.imported.contains(&driver)
             || self.target.objects.contains_key(&driver)
             || self.workload_settings.contains(provisioner);
