@@ -194,14 +194,14 @@ impl Outbox {
     /// superseded statuses.
     pub fn restart(&self) {
         let mut inner = self.inner.lock();
+        // The Hello has carried a newer status of the node. Only changes are reported after it, so
+        // nothing would correct an older one.
+        inner.node = None;
         let open: Vec<StatusBatch> = inner.in_flight.drain(..).collect();
         for batch in open.into_iter().rev() {
             for update in batch.pods {
                 let uid = update.uid.clone();
                 inner.pods.entry(uid).or_insert(QueuedStatus { update, not_before: None });
-            }
-            if inner.node.is_none() {
-                inner.node = batch.node_status_json;
             }
             for event in batch.events_json.into_iter().rev() {
                 inner.events.push_front((String::new(), event));
@@ -310,5 +310,15 @@ mod tests {
         assert!(outbox.ready_with_pod_status().now_or_never().is_none());
         outbox.put_pod(PodStatusUpdate::default());
         assert!(outbox.ready_with_pod_status().now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn node_status_of_an_earlier_session_does_not_follow_the_next_hello() {
+        let outbox = Outbox::default();
+        outbox.put_node("sent".into());
+        assert!(outbox.take().is_some());
+        outbox.put_node("unsent".into());
+        outbox.restart();
+        assert_eq!(outbox.take(), None);
     }
 }
