@@ -20,7 +20,7 @@ use kontiki_volume_copies::standby::protocol::{Order, Report, Role};
 use kontiki_volume_copies::standby::{Fencing, Record, Switch, SwitchCause};
 use tokio::time::{Instant, timeout};
 
-use self::standby::{Failure, Transfer};
+use self::standby::{Failures, Transfer};
 use crate::Cluster;
 use crate::situation::Situation;
 
@@ -33,8 +33,6 @@ const MOVE_PERIOD: Duration = Duration::from_millis(250);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long pods may be unschedulable after a drain, before their volume goes back.
 const RETURN_DELAY_MS: u64 = 30_000;
-/// How long a drain is held up by transfers that fail.
-const DRAIN_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the text of a lasting problem may change, since each change is a write.
 const PROBLEM_PERIOD: Duration = Duration::from_secs(60);
 
@@ -45,14 +43,13 @@ struct Coordinator {
     standby_report: Option<Report>,
     transfer: Option<Transfer>,
     last_transfer: Option<Instant>,
-    failure: Option<Failure>,
+    failed_transfers: Option<Failures>,
+    failed_orders: Option<Failures>,
     /// When no node for a standby was found, and why.
     failed_search: Option<(Instant, String)>,
     /// The nodes on which a standby has failed lately, the latest last.
     failed_nodes: Vec<String>,
     last_write: Instant,
-    /// Since when the record has a `copy_problem`.
-    problem_since: Option<Instant>,
 }
 
 /// The responses to the orders of one round.
@@ -84,11 +81,11 @@ pub async fn coordinate(cluster: Arc<dyn Cluster>) {
         standby_report: None,
         transfer: None,
         last_transfer: None,
-        failure: None,
+        failed_transfers: None,
+        failed_orders: None,
         failed_search: None,
         failed_nodes: Vec::new(),
         last_write: Instant::now(),
-        problem_since: None,
     };
     loop {
         let pause = match coordinator.cluster.situation() {
@@ -104,89 +101,84 @@ pub async fn coordinate(cluster: Arc<dyn Cluster>) {
 
 impl Coordinator {
     /// Returns the pause before the next round.
-    async fn round(&mut self, now: &Situation) -> Result<Duration> {
-        if self.standby != now.record.standby {
-            self.standby.clone_from(&now.record.standby);
+    async fn round(&mut self, situation: &Situation) -> Result<Duration> {
+        if self.standby != situation.record.standby {
+            self.standby.clone_from(&situation.record.standby);
             (self.standby_report, self.transfer) = (None, None);
-            (self.last_transfer, self.failure) = (None, None);
+            (self.last_transfer, self.failed_transfers, self.failed_orders) = (None, None, None);
         }
-        if now.is_deleted {
-            return self.delete_copies(now).await.map(|()| IDLE_PERIOD);
+        if situation.is_deleted {
+            return self.delete_copies(situation).await.map(|()| IDLE_PERIOD);
         }
-        self.delete_stranded_pods(now).await;
-        let cause = self.reason_to_move(now);
-        self.problem_since = now
-            .record
-            .copy_problem
-            .as_ref()
-            .map(|_| self.problem_since.unwrap_or_else(Instant::now));
-        let may_pass =
-            |since: Instant| now.standby_can_take_pods() && since.elapsed() < DRAIN_RETRY_TIMEOUT;
-        let is_leaving = cause.is_some() && self.problem_since.is_none_or(may_pass);
-        let reports = self.send_orders(now, is_leaving).await;
-        if let Some(lost_ms) = failover::loss_if_promoted(now, &reports) {
-            return self.switch(now, SwitchCause::Failure, lost_ms).await;
+        self.delete_stranded_pods(situation).await;
+        let cause = self.reason_to_move(situation);
+        // A drain only ends without the move if the volume has nowhere to go.
+        let is_leaving = cause.is_some()
+            && (situation.standby_can_take_pods() || situation.record.copy_problem.is_none());
+        let reports = self.send_orders(situation, is_leaving).await;
+        if let Some(lost_ms) = failover::loss_if_promoted(situation, &reports) {
+            return self.switch(situation, SwitchCause::Failure, lost_ms).await;
         }
-        let mut next = now.record.clone();
+        let mut next = situation.record.clone();
         if let Ok(owner) = &reports.owner {
             next.is_moving = cause.is_some()
-                && now.standby_can_take_pods()
-                && !now.has_active_pods
+                && situation.standby_can_take_pods()
+                && !situation.has_active_pods
                 && !owner.is_in_use;
             let is_copied = reports.healthy_standby().is_some_and(|standby| {
                 standby.newest().is_some() && standby.newest() == owner.newest()
             });
             if let Some(cause) = cause.filter(|_| next.is_moving && owner.is_sealed && is_copied) {
-                return self.switch(now, cause, 0).await;
+                return self.switch(situation, cause, 0).await;
             }
         }
-        failover::update_fencing(now, &reports, &mut next);
+        failover::update_fencing(situation, &reports, &mut next);
         // Turning fencing off is urgent, and the rest can take several calls.
-        if next.fencing == now.record.fencing {
-            self.maintain_standby(now, &reports, &mut next).await;
+        if next.fencing == situation.record.fencing {
+            self.maintain_standby(situation, &reports, &mut next).await;
         }
-        if self.store(now, next).await? {
+        if self.store(situation, next).await? {
             return Ok(Duration::ZERO);
         }
-        let is_calm = reports.owner.is_ok() && reports.healthy_standby().is_some();
-        Ok(if is_leaving && reports.owner.is_ok() && !now.has_active_pods {
+        let both_respond = reports.owner.is_ok() && reports.healthy_standby().is_some();
+        Ok(if is_leaving && reports.owner.is_ok() && !situation.has_active_pods {
             MOVE_PERIOD
-        } else if now.record.fencing == Fencing::Off || is_calm {
+        } else if situation.record.fencing == Fencing::Off || both_respond {
             IDLE_PERIOD
         } else {
             ALERT_PERIOD
         })
     }
 
-    fn reason_to_move(&self, now: &Situation) -> Option<SwitchCause> {
+    fn reason_to_move(&self, situation: &Situation) -> Option<SwitchCause> {
         let may_return = |last: &Switch| {
             last.cause == SwitchCause::Drain
                 && last.unix_ms + RETURN_DELAY_MS < self.cluster.unix_ms()
         };
-        if now.is_pinned {
+        if situation.is_pinned {
             None
-        } else if now.owner.is_cordoned {
+        } else if situation.owner.is_cordoned {
             Some(SwitchCause::Drain)
         } else {
-            let is_stuck = now.has_unschedulable_pods && now.standby_can_take_pods();
-            (is_stuck && now.record.last_switch.as_ref().is_some_and(may_return))
+            let is_stuck = situation.has_unschedulable_pods && situation.standby_can_take_pods();
+            (is_stuck && situation.record.last_switch.as_ref().is_some_and(may_return))
                 .then_some(SwitchCause::Unschedulable)
         }
     }
 
-    async fn send_orders(&mut self, now: &Situation, is_leaving: bool) -> Reports {
+    async fn send_orders(&mut self, situation: &Situation, is_leaving: bool) -> Reports {
         let send = |copy, role| {
-            let (claim, max_age_s) = (now.claim.clone(), now.policy.max_age_s);
+            let (claim, max_age_s) = (situation.claim.clone(), situation.policy.max_age_s);
             let order = Order {
-                revision: now.revision,
+                revision: situation.revision,
                 claim,
-                size_bytes: now.size_bytes,
+                size_bytes: situation.size_bytes,
                 max_age_s,
                 role,
             };
             in_time(self.cluster.order(copy, order))
         };
-        let (record, known) = (&now.record, self.standby_report.as_ref());
+        let (record, known) = (&situation.record, self.standby_report.as_ref());
         let owner = Role::Owner {
             seal: record.is_moving,
             is_leaving,
@@ -195,8 +187,8 @@ impl Coordinator {
             fence: record.fencing != Fencing::Off,
         };
         let standby = Role::Standby {
-            lease_address: now.lease_address.filter(|_| now.policy.is_automatic),
-            revoke: known.is_some_and(|it| failover::may_promote(now, it)),
+            lease_address: situation.lease_address.filter(|_| situation.policy.is_automatic),
+            revoke: known.is_some_and(|it| failover::may_promote(situation, it)),
         };
         let standby = OptionFuture::from(record.standby.as_ref().map(|copy| send(copy, standby)));
         let (owner, standby) = tokio::join!(send(&record.owner, owner), standby);
@@ -207,36 +199,41 @@ impl Coordinator {
     }
 
     /// Returns whether the record has changed.
-    async fn store(&mut self, now: &Situation, next: Record) -> Result<bool> {
+    async fn store(&mut self, situation: &Situation, next: Record) -> Result<bool> {
         let without_texts = |record: &Record| Record {
             copy_problem: record.copy_problem.as_ref().map(|_| String::new()),
             promotion_problem: record.promotion_problem.as_ref().map(|_| String::new()),
             ..record.clone()
         };
-        let is_reworded = without_texts(&next) == without_texts(&now.record);
-        if next == now.record || (is_reworded && self.last_write.elapsed() < PROBLEM_PERIOD) {
+        let is_reworded = without_texts(&next) == without_texts(&situation.record);
+        if next == situation.record || (is_reworded && self.last_write.elapsed() < PROBLEM_PERIOD) {
             return Ok(false);
         }
-        self.cluster.store(now.revision, &next).await?;
+        self.cluster.store(situation.revision, &next).await?;
         self.last_write = Instant::now();
         Ok(true)
     }
 
     /// Makes the standby the owner. After a move the two swap their roles, whereas a failed owner
     /// becomes an orphan, because it may have writes that the standby lacks.
-    async fn switch(&self, now: &Situation, cause: SwitchCause, lost_ms: u64) -> Result<Duration> {
-        let (old, has_failed) = (&now.record.owner, cause == SwitchCause::Failure);
+    async fn switch(
+        &self,
+        situation: &Situation,
+        cause: SwitchCause,
+        lost_ms: u64,
+    ) -> Result<Duration> {
+        let (old, has_failed) = (&situation.record.owner, cause == SwitchCause::Failure);
         let next = Record {
             standby: (!has_failed).then(|| old.clone()),
-            replaced: now.record.replaced.clone(),
+            replaced: situation.record.replaced.clone(),
             last_switch: Some(Switch {
                 from_node: old.node.clone(),
                 unix_ms: self.cluster.unix_ms(),
                 cause,
             }),
-            ..Record::new(now.record.standby.clone().context("the volume has no standby")?)
+            ..Record::new(situation.record.standby.clone().context("the volume has no standby")?)
         };
-        self.cluster.store(now.revision, &next).await?;
+        self.cluster.store(situation.revision, &next).await?;
         let (from, to, lost_s) = (&old.node, &next.owner.node, lost_ms.div_ceil(1000));
         let (reason, message) = if has_failed {
             (
@@ -248,20 +245,23 @@ impl Coordinator {
         } else {
             ("VolumeMoved", format!("Moved the volume from {from} to {to}."))
         };
-        tracing::info!(claim = now.claim, "{message}");
+        tracing::info!(claim = situation.claim, "{message}");
         self.cluster.event(has_failed, reason, &message).await;
         Ok(Duration::ZERO)
     }
 
     /// Has controllers replace the pods that are bound to the volume's previous node. A failed node
     /// will not confirm their end, but they are fenced.
-    async fn delete_stranded_pods(&self, now: &Situation) {
-        let is_forced =
-            now.record.last_switch.as_ref().is_some_and(|it| it.cause == SwitchCause::Failure);
-        for pod in now.stranded_pods.iter().filter(|it| is_forced || !it.is_terminating) {
+    async fn delete_stranded_pods(&self, situation: &Situation) {
+        let is_forced = situation
+            .record
+            .last_switch
+            .as_ref()
+            .is_some_and(|it| it.cause == SwitchCause::Failure);
+        for pod in situation.stranded_pods.iter().filter(|it| is_forced || !it.is_terminating) {
             if let Err(error) = in_time(self.cluster.delete_pod(pod, is_forced)).await {
                 tracing::warn!(
-                    claim = now.claim,
+                    claim = situation.claim,
                     pod = pod.name,
                     "failed to delete a pod: {error:#}"
                 );

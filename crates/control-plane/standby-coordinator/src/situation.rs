@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kontiki_apimachinery::accessors::node_condition;
 use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::scheduling::{any_tolerates, matches_node_affinity};
@@ -85,6 +86,10 @@ pub struct PodRef {
 }
 
 impl Situation {
+    pub fn is_owner_drained(&self) -> bool {
+        self.owner.is_cordoned && !self.has_active_pods
+    }
+
     pub fn standby_can_take_pods(&self) -> bool {
         self.standby_suits_pods && self.standby.is_some_and(NodeState::takes_pods)
     }
@@ -92,8 +97,7 @@ impl Situation {
 
 impl NodeState {
     fn of(node: Option<&Node>) -> Self {
-        let conditions = node.and_then(|it| it.status.as_ref()?.conditions.as_ref());
-        let ready = conditions.and_then(|all| all.iter().find(|it| it.type_ == "Ready"));
+        let ready = node.and_then(|it| node_condition(it, "Ready"));
         let since = ready.and_then(|it| it.last_transition_time.as_ref());
         let health = match ready.map(|it| it.status.as_str()) {
             Some("True") => Health::Ready,

@@ -28,10 +28,23 @@ const MAX_REPLACED: usize = 8;
 
 pub(super) type Transfer = AbortOnDropHandle<Result<(), TransferError>>;
 
-/// Transfers that have failed in a row.
-pub(super) struct Failure {
+/// Consecutive failures of transfers, or of orders to the standby.
+pub(super) struct Failures {
     since: Instant,
+    /// From the first failure to the last. An attempt that is still running does not count.
+    duration: Duration,
     last: TransferError,
+}
+
+impl Failures {
+    fn extend(earlier: Option<Self>, last: TransferError) -> Self {
+        let since = earlier.map_or_else(Instant::now, |it| it.since);
+        Self { since, duration: since.elapsed(), last }
+    }
+
+    fn calls_for_replacement(&self) -> bool {
+        matches!(self.last, TransferError::Receive(_)) && self.duration > REPLACEMENT_DELAY
+    }
 }
 
 impl Coordinator {
@@ -43,20 +56,13 @@ impl Coordinator {
             () = self.cluster.wait(limit) => return,
         };
         self.transfer = None;
-        match outcome.unwrap_or_else(|error| Err(TransferError::Send(error.into()))) {
-            Ok(()) => self.failure = None,
-            Err(error) => self.fail(error),
-        }
-    }
-
-    fn fail(&mut self, last: TransferError) {
-        let since = self.failure.as_ref().map_or_else(Instant::now, |it| it.since);
-        self.failure = Some(Failure { since, last });
+        let error = outcome.unwrap_or_else(|error| Err(TransferError::Send(error.into()))).err();
+        self.failed_transfers = error.map(|it| Failures::extend(self.failed_transfers.take(), it));
     }
 
     pub(super) async fn maintain_standby(
         &mut self,
-        now: &Situation,
+        situation: &Situation,
         reports: &Reports,
         next: &mut Record,
     ) {
@@ -69,38 +75,40 @@ impl Coordinator {
             next.copy_problem = error.map(|error| format!("{}: {error}", next.owner.node));
             return;
         };
-        let mut problem = None;
-        let mut is_useless = false;
+        let (mut problem, mut order_error) = (None, None);
+        let mut needs_replacement = false;
         match &reports.standby {
-            Some(Ok(Report { error: Some(error), .. })) => {
-                self.fail(TransferError::Receive(anyhow::Error::msg(error.clone())));
-            }
+            Some(Ok(Report { error: Some(error), .. })) => order_error = Some(error.clone()),
             Some(Ok(standby)) if self.transfer.is_none() && !standby.is_busy && !owner.is_busy => {
-                is_useless = standby.newest().is_some_and(|it| !owner.snapshots.contains(&it));
-                if !is_useless {
-                    self.transfer_if_due(now, owner, standby);
+                needs_replacement =
+                    standby.newest().is_some_and(|it| !owner.snapshots.contains(&it));
+                if !needs_replacement {
+                    self.transfer_if_due(situation, owner, standby);
                 }
             }
-            Some(Err(error)) if now.standby.is_some_and(|it| it.health == Health::Ready) => {
-                self.fail(TransferError::Receive(anyhow::anyhow!("{error:#}")));
+            Some(Err(error)) if situation.standby.is_some_and(|it| it.health == Health::Ready) => {
+                order_error = Some(format!("{error:#}"));
             }
             Some(Err(error)) => {
-                self.failure = None;
+                self.failed_transfers = None;
                 problem = Some(format!("the standby's node is not ready: {error:#}"));
             }
             Some(Ok(_)) | None => {}
         }
-        if let Some(Failure { since, last }) = &self.failure {
-            problem = Some(last.to_string());
-            if matches!(last, TransferError::Receive(_)) && since.elapsed() > REPLACEMENT_DELAY {
-                is_useless = true;
-                self.remember_failed(next.standby.iter().map(|it| it.node.clone()));
-            }
+        self.failed_orders = order_error.map(|text| {
+            let error = TransferError::Receive(anyhow::Error::msg(text));
+            Failures::extend(self.failed_orders.take(), error)
+        });
+        let failures = [self.failed_orders.as_ref(), self.failed_transfers.as_ref()];
+        problem = failures.into_iter().flatten().next().map(|it| it.last.to_string()).or(problem);
+        if failures.into_iter().flatten().any(Failures::calls_for_replacement) {
+            needs_replacement = true;
+            self.remember_failed(next.standby.iter().map(|it| it.node.clone()));
         }
-        if is_useless {
+        if needs_replacement {
             replace(next, None, owner.last_number);
-        } else if self.needs_another_node(now) {
-            match self.find_node(now).await {
+        } else if self.needs_another_node(situation) {
+            match self.find_node(situation).await {
                 Ok(node) => {
                     let copy = Location::new(&node, &self.cluster.new_handle());
                     replace(next, Some(copy), owner.last_number);
@@ -110,42 +118,44 @@ impl Coordinator {
             }
         }
         next.copy_problem = problem;
-        if next.standby == now.record.standby {
+        if next.standby == situation.record.standby {
             let is_complete = reports.healthy_standby().and_then(Report::newest).is_some();
-            self.discard_replaced(now, next, is_complete).await;
+            self.discard_replaced(situation, next, is_complete).await;
         }
     }
 
-    fn transfer_if_due(&mut self, now: &Situation, owner: &Report, standby: &Report) {
-        let pause = match &self.failure {
+    fn transfer_if_due(&mut self, situation: &Situation, owner: &Report, standby: &Report) {
+        let pause = match &self.failed_transfers {
             Some(_) => RETRY_DELAY,
             None if owner.is_sealed && owner.newest() != standby.newest() => Duration::ZERO,
             // The rest of the maximum age is left for the transfer itself.
-            None => Duration::from_secs(now.policy.max_age_s) / 2,
+            None => Duration::from_secs(situation.policy.max_age_s) / 2,
         };
         let is_due = self.last_transfer.is_none_or(|last| last.elapsed() >= pause);
         let Some(to) = self.standby.clone().filter(|_| is_due) else {
             return;
         };
         let (cluster, from, parent) =
-            (Arc::clone(&self.cluster), now.record.owner.clone(), standby.newest());
+            (Arc::clone(&self.cluster), situation.record.owner.clone(), standby.newest());
         let transfer = async move { cluster.transfer(&from, &to, parent).await };
         self.transfer = Some(AbortOnDropHandle::new(spawn(TaskKind::Housekeeping, transfer)));
         self.last_transfer = Some(Instant::now());
     }
 
-    fn needs_another_node(&self, now: &Situation) -> bool {
-        let Some(node) = now.standby else {
+    fn needs_another_node(&self, situation: &Situation) -> bool {
+        let Some(node) = situation.standby else {
             return true;
         };
         let is_lost = matches!(node.health, Health::Down { since_unix_ms }
             if since_unix_ms + REPLACEMENT_DELAY.as_secs() * 1000 < self.cluster.unix_ms());
-        let blocks_drain = now.owner.is_cordoned && !now.is_pinned && !now.standby_can_take_pods();
-        is_lost || blocks_drain || !now.standby_suits_pods
+        let blocks_drain = situation.owner.is_cordoned
+            && !situation.is_pinned
+            && !situation.standby_can_take_pods();
+        is_lost || blocks_drain || !situation.standby_suits_pods
     }
 
     /// The error says why no node can take a standby.
-    async fn find_node(&mut self, now: &Situation) -> Result<String, String> {
+    async fn find_node(&mut self, situation: &Situation) -> Result<String, String> {
         if let Some((_, reason)) =
             self.failed_search.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY)
         {
@@ -154,7 +164,8 @@ impl Coordinator {
         let mut nodes = self.cluster.candidates();
         nodes.sort_by_key(|node| self.failed_nodes.iter().rposition(|it| it == node));
         nodes.truncate(MAX_PROBED_NODES);
-        let probes = nodes.iter().map(|node| in_time(self.cluster.probe(node, now.size_bytes)));
+        let probes =
+            nodes.iter().map(|node| in_time(self.cluster.probe(node, situation.size_bytes)));
         let mut reason = "no other ready node suits the claim's pods".to_owned();
         for (node, outcome) in nodes.iter().zip(join_all(probes).await) {
             match outcome {
@@ -174,10 +185,11 @@ impl Coordinator {
     }
 
     /// Deletes former standbys, once the present one is complete.
-    async fn discard_replaced(&self, now: &Situation, next: &mut Record, is_complete: bool) {
-        let is_due =
-            |it: &&ReplacedCopy| is_complete && now.connected_nodes.contains(&it.location.node);
-        if let Some(copy) = now.record.replaced.iter().find(is_due)
+    async fn discard_replaced(&self, situation: &Situation, next: &mut Record, is_complete: bool) {
+        let is_due = |it: &&ReplacedCopy| {
+            is_complete && situation.connected_nodes.contains(&it.location.node)
+        };
+        if let Some(copy) = situation.record.replaced.iter().find(is_due)
             && in_time(self.cluster.discard(copy)).await.is_ok()
         {
             next.replaced.retain(|it| it != copy);
@@ -186,15 +198,17 @@ impl Coordinator {
 
     /// Deletes the standbys of a volume that is being deleted. The owner's copy waits for that.
     /// Those on nodes that are down become orphans.
-    pub(super) async fn delete_copies(&mut self, now: &Situation) -> Result<()> {
+    pub(super) async fn delete_copies(&mut self, situation: &Situation) -> Result<()> {
         self.transfer = None;
-        for location in
-            now.record.other_copies().filter(|it| now.connected_nodes.contains(&it.node))
+        for location in situation
+            .record
+            .other_copies()
+            .filter(|it| situation.connected_nodes.contains(&it.node))
         {
             let copy = ReplacedCopy { location: location.clone(), last_number: u64::MAX };
             in_time(self.cluster.discard(&copy)).await?;
         }
-        self.store(now, Record::new(now.record.owner.clone())).await.map(drop)
+        self.store(situation, Record::new(situation.record.owner.clone())).await.map(drop)
     }
 }
 

@@ -19,8 +19,8 @@ use crate::world::{Disk, Fault, N_NODES, Simulation, World, node_of};
 
 /// Shorter than in a cluster, so that only the lease protects a silent owner.
 const GRACE_MS: u64 = 3000;
-/// Twice the maximum age, and a lease.
-const MAX_LOST_ROWS: usize = 165;
+/// The maximum age, and a lease.
+const MAX_LOST_ROWS: usize = 105;
 
 pub struct Leader {
     simulation: Simulation,
@@ -158,6 +158,7 @@ impl Cluster for Leader {
 
     async fn order(&self, copy: &Location, order: Order) -> Result<Report> {
         let (simulation, node) = (self.simulation.clone(), node_of(copy));
+        ensure!(!simulation.world().has(node, &[Fault::OrdersLost]));
         self.call(copy, move |agent, handle| async move {
             if matches!(order.role, Role::Standby { .. }) && agent.copy(&handle).is_err() {
                 simulation.world().nodes[node].disks.insert(handle.clone(), Disk::default());
@@ -180,7 +181,12 @@ impl Cluster for Leader {
                 move |agent, handle| async move { agent.copy(&handle)?.send(parent).await },
             );
         let (header, stream) = sending.await.map_err(TransferError::Send)?;
+        while self.simulation.world().has(node_of(to), &[Fault::SlowTransfers]) {
+            sleep(Duration::from_secs(1)).await;
+        }
+        let fails = self.simulation.world().has(node_of(to), &[Fault::TransfersFail]);
         let receiving = self.call(to, move |agent, handle| async move {
+            ensure!(!fails);
             agent.copy(&handle)?.receive(header, stream).await
         });
         receiving.await.map_err(TransferError::Receive)

@@ -118,3 +118,67 @@ fn volume_goes_back_if_its_pod_does_not_fit_after_a_drain() {
         assert_eq!(simulation.world().switches, [SwitchCause::Drain, SwitchCause::Unschedulable]);
     });
 }
+
+#[test]
+fn long_transfer_outlasts_an_earlier_failure() {
+    for fault in [Fault::OrdersLost, Fault::TransfersFail] {
+        simulate(1, async |simulation| {
+            let standby = simulation.world().record.standby.clone();
+            simulation.inject(simulation.standby(), fault, 60);
+            simulation.run(55).await;
+            simulation.inject(simulation.standby(), Fault::SlowTransfers, 900);
+            simulation.settle().await;
+            assert_eq!(simulation.world().record.standby, standby, "{fault:?}");
+        });
+    }
+}
+
+#[test]
+fn standby_that_keeps_failing_is_replaced() {
+    for fault in [Fault::OrdersLost, Fault::TransfersFail] {
+        simulate(1, async |simulation| {
+            let standby = simulation.standby();
+            simulation.inject(standby, fault, 600);
+            simulation.settle().await;
+            assert_ne!(simulation.standby(), standby, "{fault:?}");
+        });
+    }
+}
+
+#[test]
+fn drain_waits_while_transfers_fail() {
+    simulate(1, async |simulation| {
+        let agent = simulation.world().nodes[0].agent.clone().unwrap();
+        let copy = agent.copy("first").unwrap();
+        simulation.inject(simulation.standby(), Fault::TransfersFail, 200);
+        simulation.inject(0, Fault::Drained, 600);
+        tokio::select! {
+            () = copy.wait_for_move() => {}
+            () = simulation.run(500) => panic!("the drain does not end"),
+        }
+        assert_eq!(simulation.world().switches, [SwitchCause::Drain]);
+    });
+}
+
+#[test]
+fn volume_waits_for_a_drained_machine_that_is_switched_off_before_the_move() {
+    simulate(1, async |simulation| {
+        simulation.inject(simulation.standby(), Fault::SlowTransfers, 200);
+        simulation.inject(simulation.owner(), Fault::Drained, 100);
+        simulation.run(10).await;
+        simulation.inject(simulation.owner(), Fault::PowerCut, 300);
+        simulation.settle().await;
+        assert_eq!(simulation.world().switches, []);
+    });
+}
+
+#[test]
+fn copy_beyond_its_maximum_age_is_not_promoted() {
+    simulate(1, async |simulation| {
+        simulation.inject(simulation.standby(), Fault::SlowTransfers, 300);
+        simulation.run(75).await;
+        simulation.inject(simulation.owner(), Fault::PowerCut, 200);
+        simulation.settle().await;
+        assert_eq!(simulation.world().switches, []);
+    });
+}

@@ -31,6 +31,10 @@ pub enum Fault {
     CutFromReplicas,
     CutFromNodes,
     DiskErrors,
+    /// Transfers to the node take as long as this lasts.
+    SlowTransfers,
+    TransfersFail,
+    OrdersLost,
     Drained,
     /// No new pod fits on the node.
     Full,
@@ -40,7 +44,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::PowerCut,
         Self::AgentKilled,
         Self::AgentFrozen,
@@ -48,6 +52,9 @@ impl Fault {
         Self::CutFromReplicas,
         Self::CutFromNodes,
         Self::DiskErrors,
+        Self::SlowTransfers,
+        Self::TransfersFail,
+        Self::OrdersLost,
         Self::Drained,
         Self::Full,
         Self::ControlPlaneDown,
