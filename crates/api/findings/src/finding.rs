@@ -30,6 +30,7 @@ impl Check {
     pub const REPLICAS: Self = Self::new("replicas");
     pub const ROUTES: Self = Self::new("routes");
     pub const SETTINGS: Self = Self::new("settings");
+    pub const STANDBYS: Self = Self::new("standbys");
     pub const STORE: Self = Self::new("store");
     pub const VOLUME_BACKUPS: Self = Self::new("volume-backup");
     pub const VOLUMES: Self = Self::new("volumes");

@@ -15,13 +15,14 @@ const SITES: &[&str] = &["ingresses.networking.k8s.io", "httproutes.gateway.netw
 
 /// The main resources of each check. A user who may get all of them can tell that the check has
 /// found nothing. Checks that are not listed concern replicas or the whole cluster.
-static CHECKED_RESOURCES: [(Check, &[&str]); 9] = [
+static CHECKED_RESOURCES: [(Check, &[&str]); 10] = [
     (Check::ADDRESSES, &["services"]),
     (Check::HTTPS, SITES),
     (Check::JOBS, &["jobs.batch", "cronjobs.batch"]),
     (Check::NODES, &[NODES]),
     (Check::PODS, &["pods"]),
     (Check::ROUTES, SITES),
+    (Check::STANDBYS, &["persistentvolumeclaims"]),
     (Check::VOLUME_BACKUPS, &["persistentvolumeclaims"]),
     (Check::VOLUMES, &["persistentvolumeclaims"]),
     (Check::WORKLOADS, &["deployments.apps", "statefulsets.apps", "daemonsets.apps"]),

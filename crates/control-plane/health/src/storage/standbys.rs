@@ -30,7 +30,7 @@ pub(super) fn check(
     let stored = input.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &object.namespace, &object.name)?;
     let warning = |reason, cause: String, remedy: &str| {
         Finding::new(
-            Check::VOLUMES,
+            Check::STANDBYS,
             object.clone(),
             Severity::Warning,
             reason,

@@ -220,4 +220,10 @@ fn standby_is_reported_unless_it_is_recent_and_does_what_its_claim_asks() {
     }
     record.promotion_problem = Some("no lease".into());
     assert_eq!(causes(&record, Some(1), json!({PROMOTION: "automatic"})), ["PromotionUnavailable"]);
+
+    let full = json!([{"name": "pvc-a.btrfs", "usedBytes": GIB, "sizeBytes": GIB}]);
+    cluster.set_storage(1, 50 * GIB, full);
+    let mut reasons = cluster.reasons();
+    reasons.sort();
+    assert_eq!(reasons, ["PromotionUnavailable", "VolumeFilling"]);
 }

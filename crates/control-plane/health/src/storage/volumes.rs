@@ -57,29 +57,35 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
 
     let superseded = directories.iter().filter(|it| it.status == Status::Superseded);
     let awaited: BTreeSet<&Location> = superseded.flat_map(|it| &it.superseded_by).collect();
-    let mut objects = BTreeSet::new();
+    let mut findings = Vec::new();
     for directory in directories.iter().filter(|it| it.status != Status::Standby) {
-        let finding = match directory.volume.as_deref().and_then(|name| volumes.get(name)) {
+        match directory.volume.as_deref().and_then(|name| volumes.get(name)) {
             Some((volume, revision)) => {
-                let finding = check_volume(directory, volume, *revision, machines);
-                finding.or_else(|| check_size(directory, volume)).or_else(|| {
-                    let standby = volume
-                        .record
-                        .as_ref()
-                        .and_then(|it| find(&directories, it.standby.as_ref()?));
-                    standbys::check(input, machines, volume, standby)
-                })
+                if let Some(finding) = check_volume(directory, volume, *revision, machines) {
+                    findings.push(finding);
+                    continue;
+                }
+                let standby =
+                    volume.record.as_ref().and_then(|it| find(&directories, it.standby.as_ref()?));
+                findings.extend(check_size(directory, volume));
+                findings.extend(standbys::check(input, machines, volume, standby));
             }
             // The finding about the waiting claim names this directory.
-            None if awaited.contains(&directory.location()) => None,
-            None => Some(orphan(directory, &directories)),
-        };
-        // While a claim's volume is replaced, two volumes can name the claim.
-        if let Some(mut finding) = finding.filter(|it| objects.insert(it.object.clone())) {
-            // In a large cluster, the node is asked once more before the finding is sent.
-            finding.hold_seconds += input.facts.node_cycle_ms / 1000;
-            report.findings.push(finding);
+            None if awaited.contains(&directory.location()) => {}
+            None => findings.push(orphan(directory, &directories)),
         }
+    }
+    let n_standbys = directories.len() - n_volumes;
+    if n_standbys > 0 || findings.iter().any(|it| it.check == Check::STANDBYS) {
+        let summary = counted(n_standbys, "standby");
+        report.add_check(Check::STANDBYS, summary).extend(summarize_unchecked(&unchecked));
+    }
+    // While a claim's volume is replaced, two volumes can name the claim.
+    let mut ids = BTreeSet::new();
+    for mut finding in findings.into_iter().filter(|it| ids.insert(it.id())) {
+        // In a large cluster, the node is asked once more before the finding is sent.
+        finding.hold_seconds += input.facts.node_cycle_ms / 1000;
+        report.findings.push(finding);
     }
 }
 
