@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use kontiki_apimachinery::volumes::{LOCAL_PATH, STANDBY_PROVISIONER, is_btrfs_handle};
 use kontiki_tests::{LocalCluster, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -19,6 +20,13 @@ fn copies(cluster: &LocalCluster, claim: &str) -> Vec<Value> {
         .filter(|it| it["claim"] == claim)
         .cloned()
         .collect()
+}
+
+fn small_claim(name: &str, class: &str) -> String {
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+        "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "1Mi"}}}})
+    .to_string()
 }
 
 async fn complete_standby(cluster: &LocalCluster, claim: &str) -> Value {
@@ -38,7 +46,6 @@ async fn converted_volume_follows_drains_and_survives_its_node() {
     let (mut node, _) = in_pod(&kubectl, "echo first >file").await;
     volume(&cluster, "convert default/db");
     assert_eq!(in_pod(&kubectl, "/bin/busybox cat file stopped").await.1, "first\nyes");
-    volume(&cluster, "backup default/db");
 
     for round in ["1", "2"] {
         let standby = complete_standby(&cluster, "default/db").await;
@@ -52,6 +59,20 @@ async fn converted_volume_follows_drains_and_survives_its_node() {
         node = now;
     }
 
+    let grown = r#"{"spec":{"resources":{"requests":{"storage":"400Mi"}}}}"#;
+    let pod = run("get pods -o name").await;
+    run(&format!("patch pvc db -p {grown}")).await;
+    eventually("the running pod sees the new size", || async {
+        in_pod(&kubectl, "/bin/busybox df -m /data").await.1.contains(" 400 ").then_some(())
+    })
+    .await;
+    assert_eq!(run("get pods -o name").await, pod);
+
+    node = complete_standby(&cluster, "default/db").await["node"].as_str().unwrap().to_owned();
+    volume(&cluster, &format!("move default/db --node {node}"));
+    assert_eq!(in_pod(&kubectl, "/bin/busybox cat file").await, (node.clone(), "2".into()));
+    assert_ne!(complete_standby(&cluster, "default/db").await["node"], node);
+
     // The patch saves the wait for the grace period.
     cluster.signal(&node, Signal::SIGKILL).await;
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
@@ -63,11 +84,27 @@ async fn converted_volume_follows_drains_and_survives_its_node() {
     .await;
     let claim = &serde_json::from_slice::<Value>(&retired.stdout).unwrap()["claims"][0];
     assert!(claim["action"] == "promote" && claim["lostSeconds"].is_u64(), "{claim}");
-    assert_eq!(in_pod(&kubectl, "/bin/busybox cat file").await.1, "2");
+    assert_eq!(in_pod(&kubectl, "/bin/busybox cat file; echo 3 >file").await.1, "2");
 
     volume(&cluster, "restore default/db --replace");
     let script = "/bin/busybox grep -c ' /data btrfs' /proc/mounts; /bin/busybox cat file";
-    assert_eq!(in_pod(&kubectl, script).await.1, "1\nfirst");
+    assert_eq!(in_pod(&kubectl, script).await.1, "1\n2");
+
+    // The backup's class is still `local-path`.
+    let (survivor, _) = in_pod(&kubectl, "true").await;
+    let mut claims = vec![("missing", true)];
+    for (name, provisioner) in [("fast", STANDBY_PROVISIONER), ("plain", LOCAL_PATH)] {
+        let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
+            "metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
+        kubectl.apply(&class.to_string()).await.unwrap();
+        kubectl.apply(&small_claim(name, name)).await.unwrap();
+        claims.push((name, provisioner == STANDBY_PROVISIONER));
+    }
+    for (name, is_btrfs) in claims {
+        volume(&cluster, &format!("restore default/db --to default/{name} --node {survivor}"));
+        let copy = &copies(&cluster, &format!("default/{name}"))[0];
+        assert_eq!(is_btrfs_handle(copy["name"].as_str().unwrap()), is_btrfs, "{name}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,10 +157,7 @@ async fn volumes_of_one_pod_move_together_or_not_at_all() {
     let deploy = async |claims: &[(&str, &str)]| {
         let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
         for (name, class) in claims {
-            let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
-                "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"],
-                    "resources": {"requests": {"storage": "1Mi"}}}});
-            kubectl.apply(&claim.to_string()).await.unwrap();
+            kubectl.apply(&small_claim(name, class)).await.unwrap();
             volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
             mounts.push(json!({"name": name, "mountPath": format!("/{name}")}));
         }

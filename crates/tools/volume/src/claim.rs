@@ -6,17 +6,18 @@ use std::str::FromStr;
 use anyhow::{Context as _, Result, ensure};
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::names::{dns1123_label, dns1123_subdomain};
 use kontiki_apimachinery::volumes::{
     BTRFS_SUFFIX, DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, STANDBY_CLASS,
-    claim_class_name, claim_volume_name, is_btrfs_handle, is_reserved_for, local_source,
-    local_volume, requested_storage,
+    STANDBY_PROVISIONER, claim_class_name, claim_volume_name, is_btrfs_handle, is_reserved_for,
+    local_source, local_volume, requested_storage,
 };
 use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
 use kontiki_client::typed::{Decode, is_node_ready, name_of};
 use kontiki_pki::random_hex;
-use kontiki_volume_backup::Claim as Description;
+use kontiki_volume_backup::{Backup, Claim as Description};
 use kontiki_volume_copies::standby::{RECORD, protocol};
 use kontiki_volume_copies::{CHOICE, Choice, Location, MOVING_TO};
 use serde_json::{Value, json};
@@ -103,13 +104,20 @@ impl Claim {
         source.with_context(not_local).map(Some)
     }
 
-    /// A name for the claim's next directory. It names a file system if the claim has or wants one.
-    pub fn new_handle(&self, description: &Description) -> String {
-        let class = self.object.as_ref().map_or(&*description.storage_class, claim_class_name);
-        let present = self.volume.as_ref().and_then(local_source);
-        new_handle(
-            class == STANDBY_CLASS || present.is_some_and(|(_, handle)| is_btrfs_handle(handle)),
-        )
+    /// A name for the claim's next directory, which also says whether that is a file system. A
+    /// converted claim keeps its class, so its volume or its backup counts for more than that.
+    pub async fn new_handle(&self, client: &ApiClient, backup: Option<&Backup>) -> Result<String> {
+        let is_btrfs = match (self.volume.as_ref().and_then(local_source), &self.object) {
+            (Some((_, handle)), _) => is_btrfs_handle(handle),
+            (None, Some(claim)) => {
+                let was_btrfs = |it: &Backup| {
+                    is_btrfs_handle(&it.handle) && it.claim.storage_class == claim_class_name(claim)
+                };
+                backup.is_some_and(was_btrfs) || has_standby_class(client, claim).await?
+            }
+            (None, None) => backup.is_some_and(|it| is_btrfs_handle(&it.handle)),
+        };
+        Ok(new_handle(is_btrfs))
     }
 
     /// The size of the claim, or of the one that would be created.
@@ -300,6 +308,16 @@ impl Claim {
             }
         }
     }
+}
+
+async fn has_standby_class(client: &ApiClient, claim: &PersistentVolumeClaim) -> Result<bool> {
+    let name = claim_class_name(claim);
+    if !dns1123_subdomain(name).is_empty() {
+        return Ok(false);
+    }
+    let class: Option<StorageClass> =
+        get(client, &format!("/apis/storage.k8s.io/v1/storageclasses/{name}")).await?;
+    Ok(class.is_some_and(|it| it.provisioner == STANDBY_PROVISIONER))
 }
 
 pub fn new_handle(is_btrfs: bool) -> String {

@@ -52,7 +52,7 @@ pub async fn run(args: Args) -> Result<()> {
         status == Status::Present,
         "node {old_node} is down or lacks the directory of {name}; `kontiki volume restore` uses the last backup instead"
     );
-    let handle = claim.new_handle(&Default::default());
+    let handle = claim.new_handle(&client, None).await?;
     claim.check_attach(&client, &Default::default(), &node, &handle).await?;
     // No pod is stopped unless the destination of backups works.
     backups::listing(&client, name).await?;

@@ -122,8 +122,10 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let node = ready_node(client, node_name).await?;
     // Pods that wait for a missing directory start as soon as it is back.
     let in_place = old.filter(|(node, _)| is_missing && *node == node_name);
-    let handle =
-        in_place.map_or_else(|| claim.new_handle(&backup.claim), |(_, handle)| handle.to_owned());
+    let handle = match in_place {
+        Some((_, handle)) => handle.to_owned(),
+        None => claim.new_handle(client, Some(backup)).await?,
+    };
     if in_place.is_none() {
         claim.check_attach(client, &backup.claim, &node, &handle).await?;
         Consumers::of(client, name).await?.check_replaceable()?;

@@ -155,7 +155,7 @@ impl StrandedClaim {
     ) -> Result<()> {
         let (node, claim) =
             (ready_node(client, target).await?, self.read_unchanged(client, dead).await?);
-        let handle = claim.new_handle(&Default::default());
+        let handle = claim.new_handle(client, backup).await?;
         claim.check_attach(client, &Default::default(), &node, &handle).await?;
         claim.annotate(client, LEAVING_NODE, Some(dead)).await?;
         if let Some(backup) = backup {
