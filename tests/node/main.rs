@@ -39,6 +39,7 @@ mod load;
 mod local_volumes;
 mod node_containers;
 mod previous_agents;
+mod previous_data;
 mod purge;
 mod registry;
 mod restarts;

@@ -13,6 +13,11 @@ use crate::workload::pods;
 pub async fn cluster_with_backups() -> LocalCluster {
     load_busybox();
     let cluster = LocalCluster::up(1, 2);
+    turn_on_backups(&cluster);
+    cluster
+}
+
+pub fn turn_on_backups(cluster: &LocalCluster) {
     let (key, to) = (cluster.scratch().join("key"), cluster.scratch().join("backups"));
     run_checked(Command::new("age-keygen").arg("-o").arg(&key));
     let recipient = run_checked(Command::new("age-keygen").arg("-y").arg(&key));
@@ -20,7 +25,6 @@ pub async fn cluster_with_backups() -> LocalCluster {
     let recipients = format!("backup.recipients={}", recipient.trim());
     let volumes = ["backup.volumes=true", "backup.volumes.interval=1d"];
     cluster.run_ok(&[&["config", "set", &to, &recipients], &volumes[..]].concat());
-    cluster
 }
 
 /// A Deployment whose pod writes `stopped` to the claim `db` when it is asked to stop.

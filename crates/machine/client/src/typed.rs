@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 pub use kontiki_apimachinery::accessors::*;
 use kontiki_apimachinery::field_path::OrEmpty as _;
@@ -44,6 +44,7 @@ macro_rules! impl_decode {
 }
 
 impl_decode!(
+    CSIDriver,
     ConfigMap,
     ContainerPort,
     CronJob,

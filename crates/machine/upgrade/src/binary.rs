@@ -71,7 +71,7 @@ pub struct Build {
 impl Build {
     /// Whether going to this build from `version` is a downgrade. Builds of one version are equal.
     pub fn is_older_than(&self, version: &str) -> bool {
-        precedence(&self.version) < precedence(version)
+        is_older(&self.version, version)
     }
 
     /// Parses the build information after the first valid marker in these bytes.
@@ -82,6 +82,10 @@ impl Build {
             serde_json::from_slice(&rest[..end]).ok()
         })
     }
+}
+
+pub fn is_older(version: &str, other: &str) -> bool {
+    precedence(version) < precedence(other)
 }
 
 /// Orders versions such as `1.2.3-rc.1 (commit)` as semantic versions. One that is invalid comes

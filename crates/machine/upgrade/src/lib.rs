@@ -27,7 +27,7 @@ mod record;
 mod supervisor;
 mod upgrader;
 
-pub use binary::{Binary, Build, Digest};
+pub use binary::{Binary, Build, Digest, is_older};
 pub use connection::serve_requests;
 pub use error::Error;
 pub use launch::{is_rehearsal, launch};

@@ -224,6 +224,14 @@ impl Cluster {
         .await
     }
 
+    /// Visits the objects of a collection, which the cluster need not serve.
+    pub async fn visit(&self, path: &str, visit: impl FnMut(&Value)) -> Result<(), Error> {
+        if self.rest("GET", &format!("{path}?limit=1"), None).await?.is_none() {
+            return Ok(());
+        }
+        self.attempt(LONG_CALL, async |clients| Ok(clients.rest.list(path, visit).await?)).await
+    }
+
     pub async fn call(&self, target: &Target, action: Action) -> Result<ProcessResponse, Error> {
         let limit = match action {
             Action::Receive(_) | Action::Check(_) | Action::Finish(_) => LONG_CALL,

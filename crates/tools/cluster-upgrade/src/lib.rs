@@ -10,6 +10,7 @@ extern crate kontiki_io;
 mod checks;
 mod cluster;
 mod lock;
+mod preparations;
 mod rollout;
 mod stored_settings;
 mod survey;
@@ -154,6 +155,7 @@ async fn upgrade(
         })
         .collect();
     stored_settings::check(cluster, &steps).await?;
+    let n_preparations = preparations::print(cluster, &steps).await;
     let n_voters = health.members.iter().filter(|member| member.voter).count();
     if n_voters < 3 && steps.iter().any(|step| step.target.is_replica()) {
         println!(
@@ -161,7 +163,11 @@ async fn upgrade(
         );
     }
     let Some(lock) = lock else {
-        println!("All checks have passed. {} would be upgraded.", processes(steps.len()));
+        let outcome = match n_preparations {
+            0 => "All checks have passed.",
+            _ => "Nothing blocks the upgrade, but see the steps above.",
+        };
+        println!("{outcome} {} would be upgraded.", processes(steps.len()));
         return Ok(());
     };
     // After a failure the processes keep the binary, so that the next attempt need not send it

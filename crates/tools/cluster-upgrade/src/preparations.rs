@@ -1,0 +1,96 @@
+//! Finds the objects to which the changelog's steps "Before you upgrade" apply.
+//!
+//! They do not block an upgrade, because most only ask for a review, which leaves no trace.
+
+mod detectors;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use kontiki_io::output;
+use kontiki_upgrade::is_older;
+use serde_json::Value;
+
+use self::detectors::{DEVELOPMENT, PREPARATIONS};
+use crate::cluster::Cluster;
+use crate::rollout::Step;
+
+/// How many objects are named for one step.
+const MAX_NAMED: usize = 20;
+
+/// The path of a collection, and whether one of its objects is affected.
+type Detector = (&'static str, fn(&Value) -> Result<bool>);
+
+struct Preparation {
+    /// The bold text of its entry in the changelog.
+    title: &'static str,
+    /// The first version that no longer needs it.
+    since: &'static str,
+    detectors: &'static [Detector],
+}
+
+impl Preparation {
+    fn is_due(&self, running: &str, new: &str) -> bool {
+        is_older(running, self.since) && !is_older(new, DEVELOPMENT)
+    }
+
+    /// An object that cannot be decoded needs a review as well.
+    fn affects(&self, path: &str, object: &Value) -> bool {
+        self.detectors.iter().any(|(it, detect)| *it == path && detect(object).unwrap_or(true))
+    }
+}
+
+#[derive(Default)]
+struct Affected {
+    names: Vec<String>,
+    n_unnamed: usize,
+}
+
+impl Affected {
+    fn add(&mut self, path: &str, object: &Value) {
+        if self.names.len() == MAX_NAMED {
+            self.n_unnamed += 1;
+            return;
+        }
+        let resource = path.rsplit('/').next();
+        let [namespace, name] = ["namespace", "name"].map(|it| object["metadata"][it].as_str());
+        let parts = Vec::from_iter([resource, namespace, name].into_iter().flatten());
+        self.names.push(output::single_line(&parts.join("/")));
+    }
+}
+
+/// Prints the steps that apply, and the collections that could not be read. Returns their number.
+pub async fn print(cluster: &Cluster, steps: &[Step<'_>]) -> usize {
+    let is_due = |it: &&Preparation| {
+        steps.iter().any(|step| it.is_due(&step.before.version, &step.source.binary.build.version))
+    };
+    let due = Vec::from_iter(PREPARATIONS.iter().filter(is_due));
+    if due.is_empty() {
+        return 0;
+    }
+    let (mut found, mut n_unread) = (BTreeMap::<&str, Affected>::new(), 0);
+    for path in BTreeSet::from_iter(due.iter().flat_map(|it| it.detectors).map(|it| it.0)) {
+        let visit = |object: &Value| {
+            for preparation in due.iter().filter(|it| it.affects(path, object)) {
+                found.entry(preparation.title).or_default().add(path, object);
+            }
+        };
+        if let Err(error) = cluster.visit(path, visit).await {
+            output::warn(&format!("cannot tell which steps apply to {path}: {error}"));
+            n_unread += 1;
+        }
+    }
+    if !found.is_empty() {
+        println!("These steps of \"Before you upgrade\" in CHANGELOG.md concern your objects:");
+    }
+    for (title, Affected { names, n_unnamed }) in &found {
+        println!("  {title}\n    {}", names.join("\n    "));
+        if *n_unnamed > 0 {
+            println!("    and {n_unnamed} more");
+        }
+    }
+    println!("The changelog's steps for machines, backups and scripts cannot be checked here.\n");
+    found.len() + n_unread
+}
