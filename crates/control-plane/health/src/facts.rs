@@ -147,7 +147,7 @@ pub struct ClaimBackups {
     pub is_running: bool,
     /// Why the last attempt failed.
     pub error: Option<String>,
-    /// Whether `error` is a failure of the connection to the node.
+    /// Whether `error` is a failure of the connection to the node, or came during its drain.
     pub is_node_failure: bool,
     pub n_damaged: usize,
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use kontiki_apimachinery::accessors::is_cordoned;
 use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::time;
 use kontiki_apimachinery::volumes::{
@@ -14,7 +15,7 @@ use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES};
 use kontiki_state::{Object, Snapshot};
 use kontiki_volume_backup::Claim;
 use kontiki_volume_backup::api::{ANNOTATION_PREFIX, ClaimStatus};
-use kontiki_volume_copies::MOVING_TO;
+use kontiki_volume_copies::{MOVING_TO, standby};
 
 use crate::backup::record::Record;
 
@@ -23,6 +24,8 @@ pub(super) const RECORD_PREFIX: &str = "volume-backup-";
 const SKIP: &str = "backup.kontiki.io/skip";
 /// A backup is overdue after two intervals, as a snapshot is, and this allowance for its duration.
 const OVERDUE_ALLOWANCE: Duration = Duration::from_secs(10 * 60);
+/// How long a pod may take to start after its volume has changed nodes.
+const RESTART_ALLOWANCE_MS: u64 = 60_000;
 
 #[derive(Clone)]
 pub(super) struct LocalClaim {
@@ -84,6 +87,15 @@ impl LocalClaim {
     pub(super) fn is_settled(&self) -> bool {
         DirectoryState::of(&self.volume) != DirectoryState::Pending
             && annotation(&self.volume.metadata, MOVING_TO).is_none()
+            && !standby::Record::of(&self.volume).is_some_and(|it| it.is_moving)
+    }
+
+    /// Whether a drain or a promotion can explain a failure at this time. They stop the pod that
+    /// runs the hooks, and make a standby volume read-only.
+    pub(super) fn was_disrupted_at(&self, unix_ms: u64, node: Option<&Node>) -> bool {
+        let switch = standby::Record::of(&self.volume).and_then(|it| it.last_switch);
+        node.is_some_and(is_cordoned)
+            || switch.is_some_and(|it| unix_ms < it.unix_ms.saturating_add(RESTART_ALLOWANCE_MS))
     }
 
     pub(super) fn created_unix_ms(&self) -> u64 {
@@ -135,6 +147,8 @@ impl LocalClaim {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_apimachinery::volumes::LOCAL_PATH;
+    use kontiki_volume_copies::Location;
     use serde_json::{Value, json};
 
     use super::*;
@@ -162,6 +176,28 @@ mod tests {
         };
         assert!(!is_overdue(None, 3) && is_overdue(None, 4));
         assert!(!is_overdue(Some(5), 7) && is_overdue(Some(5), 8));
+    }
+
+    #[test]
+    fn move_of_a_standby_volume_defers_backups_and_explains_their_failures() {
+        let with = |record: &standby::Record| {
+            let volume = json!({"metadata": {"annotations": {standby::RECORD: json!(record).to_string()}},
+                "spec": {"csi": {"driver": LOCAL_PATH, "volumeHandle": "pvc-a.btrfs", "volumeAttributes": {"node": "node"}}}});
+            LocalClaim {
+                volume: Arc::new(serde_json::from_value(volume).unwrap()),
+                ..claim(json!({}))
+            }
+        };
+        let mut record = standby::Record::new(Location::new("node", "pvc-a.btrfs"));
+        let cordoned = serde_json::from_value(json!({"spec": {"unschedulable": true}})).unwrap();
+        assert!(with(&record).is_settled() && !with(&record).was_disrupted_at(0, None));
+        assert!(with(&record).was_disrupted_at(0, Some(&cordoned)));
+        record.is_moving = true;
+        assert!(!with(&record).is_settled());
+        let cause = standby::SwitchCause::Drain;
+        record.last_switch = Some(standby::Switch { from_node: "a".into(), unix_ms: 9000, cause });
+        let explained = [0, 60_000, 70_000].map(|it| with(&record).was_disrupted_at(it, None));
+        assert_eq!(explained, [true, true, false]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The state of the backups of snapshots and volumes, for the health checks.
 
+use k8s_openapi::api::core::v1::Node;
+use kontiki_base::resources::NODES;
 use kontiki_health::facts::{self, BackupFailure, Backups, ClaimBackups, CompletedBackup};
 
 use super::job::NODE_FAILURE;
@@ -51,6 +53,12 @@ impl VolumeBackups {
         let describe = |claim: &LocalClaim| {
             let record = Record::read_named(&self.consensus, &claim.record_name());
             let is_running = record.holder.is_some();
+            let is_node_failure = record.failure.as_ref().is_some_and(|failure| {
+                let node =
+                    snapshot.find(NODES, "", &claim.node).and_then(|it| it.typed::<Node>().ok());
+                failure.message.starts_with(NODE_FAILURE)
+                    || claim.was_disrupted_at(failure.unix_ms, node.as_deref())
+            });
             let status = claim.status(record, interval, self.clock.unix_ms());
             ClaimBackups {
                 claim: status.claim,
@@ -58,10 +66,7 @@ impl VolumeBackups {
                 age_seconds: status.age_seconds,
                 is_overdue: status.is_overdue,
                 is_running,
-                is_node_failure: status
-                    .error
-                    .as_ref()
-                    .is_some_and(|it| it.starts_with(NODE_FAILURE)),
+                is_node_failure,
                 error: status.error,
                 n_damaged: status.damaged_backups,
             }
