@@ -85,6 +85,10 @@ class Cluster:
     def findings(self):
         return json.loads(self.sh("kubectl get --raw /findings"))["findings"]
 
+    def join(self, machine, role, flags, administrator):
+        printed = self.sh(f"kontiki token create --role {role}", machine=administrator)
+        self.sh(f"{re.search('echo .*kontiki install .*', printed)[0]} {flags}", machine=machine)
+
     def install_machines(self, settings):
         first = SERVERS[0]
         for machine in self.init_pids:
@@ -94,8 +98,7 @@ class Cluster:
         self.sh("sudo kontiki install server --config server.toml", machine=first)
         for role, machines, flags in [("server", SERVERS[1:], "--config server.toml"), ("node", sorted(self.init_pids.keys() & WORKERS), "")]:
             for machine in machines:
-                printed = self.sh(f"kontiki token create --role {role}", machine=first)
-                self.sh(f"{re.search('echo .*kontiki install .*', printed)[0]} {flags}", machine=machine)
+                self.join(machine, role, flags, first)
         self.sh("mkdir .kube; cat >.kube/config", self.sh("kubectl config view --raw --flatten", machine=first))
         self.sh("age-keygen -o backup.key")
         self.sh(f"kontiki config set backup.to=/mnt/backups backup.recipients=$(age-keygen -y backup.key) backup.volumes=true {settings}")

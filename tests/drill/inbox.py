@@ -7,10 +7,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class Inbox:
-    """Keeps all messages, each with the further key `time`."""
+    """Keeps all messages, each with the further key `time`, and the times of the heartbeats."""
 
     def __init__(self, address):
         messages = self.messages = []
+        heartbeats = self.heartbeats = []
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self):
@@ -18,6 +19,11 @@ class Inbox:
                 message["time"] = time.monotonic()
                 print(f"  {time.strftime('%T')} {message['status']}: {message['title']}")
                 messages.append(message)
+                self.send_response(204)
+                self.end_headers()
+
+            def do_GET(self):
+                heartbeats.append(time.monotonic())
                 self.send_response(204)
                 self.end_headers()
 

@@ -8,16 +8,21 @@ VOLUMES = "/var/lib/kontiki/agent/local-volumes"
 SUMS = " union ".join(f"select sum({table[0]}balance) from pgbench_{table}" for table in ["accounts", "tellers", "branches"])
 
 
-def check(cluster, machine, path):
-    sums = cluster.as_root(
+def query_copy(cluster, machine, path, query):
+    """Starts PostgreSQL in a copy of its data directory, which must pass pg_amcheck."""
+    return cluster.as_root(
         machine,
-        f"""mkdir -p /mnt/check; mount --bind {path} /mnt/check; cd /; chown -R anna /mnt/check/pg; rm /mnt/check/pg/postmaster.pid
-        pg() {{ setpriv --reuid anna env PGHOST=127.0.0.1 PGPORT=5999 PGUSER=postgres PGDATA=/mnt/check/pg HOME=/home/anna {BIN}/"$@"; }}
-        pg pg_ctl start --silent --timeout 500 --log /home/anna/check.log -o '-k "" -c fsync=off' || cat /home/anna/check.log >&2
+        f"""mkdir -p /mnt/check; mount --bind {path} /mnt/check; cd /; chown -R anna /mnt/check; rm -f /mnt/check/postmaster.pid
+        pg() {{ setpriv --reuid anna env PGHOST=/home/anna PGUSER=postgres PGDATA=/mnt/check HOME=/home/anna {BIN}/"$@"; }}
+        pg pg_ctl start --silent --timeout 500 --log /home/anna/check.log -o '-h "" -k /home/anna -F' || cat /home/anna/check.log >&2
         pg pg_amcheck --install-missing --heapallindexed postgres >&2
-        pg psql -XAtc '{SUMS}'
+        pg psql -XAtc '{query}'
         pg pg_ctl stop --silent --mode immediate; umount --lazy /mnt/check""",
     )
+
+
+def check(cluster, machine, path):
+    sums = query_copy(cluster, machine, f"{path}/pg", SUMS)
     assert len(sums.split()) == 1, f"the balances differ: {sums}"
     return sums
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Switches the test's machines on and off. Their disks are folders, and so outlast that.
+# Switches the test's machines on and off. Their disks are folders or images, and so outlast that.
 #
 #   power.sh FOLDER prepare            creates the switch and the shared files
 #   power.sh FOLDER on NAME NUMBER     prints the id of the machine's first process
@@ -17,7 +17,7 @@ work=$1
 case $2 in
     prepare) start_switch ;;
     on)
-        mkdir -p "$work/$3.disk"
+        [ -e "$work/$3.disk" ] || mkdir "$work/$3.disk"
         start_machine "$3" "$4" >>"$work/boot.log" 2>&1
         echo "${init_pids[$3]}"
         ;;

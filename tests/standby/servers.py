@@ -14,10 +14,16 @@ class Servers(Cluster):
         super().__init__(folder, {})
         self.power("prepare")
         for machine in NUMBERS:
-            self.init_pids[machine] = self.power("on", machine, NUMBERS[machine])
+            self.power_on(machine)
 
     def power(self, *words):
         return run([Path(__file__).with_name("power.sh"), self.folder, *map(str, words)]).strip()
+
+    def power_on(self, machine):
+        self.init_pids[machine] = self.power("on", machine, NUMBERS[machine])
+
+    def power_off(self, machine):
+        self.power("off", machine, self.init_pids.pop(machine))
 
     def systemctl(self, machine, verb, service):
         self.as_root(machine, f"{self.folder}/machine.sh run sudo systemctl {verb} kontiki@{service}.service")
@@ -28,9 +34,9 @@ class Servers(Cluster):
 
     @contextmanager
     def switched_off(self, machine):
-        self.power("off", machine, self.init_pids.pop(machine))
+        self.power_off(machine)
         yield
-        self.init_pids[machine] = self.power("on", machine, NUMBERS[machine])
+        self.power_on(machine)
         self.as_root(machine, "systemctl daemon-reload")
         for service in ["server", "agent"]:
             self.systemctl(machine, "restart", service)
@@ -38,9 +44,10 @@ class Servers(Cluster):
     @contextmanager
     def dropping(self, *matches):
         rules = "".join(f"{it} drop; " for it in matches)
-        run(["nft", f"table bridge fault {{ chain in {{ type filter hook forward priority 0; {rules} }}; }}"])
+        table = f"table bridge fault{abs(hash(rules))}"
+        run(["nft", f"{table} {{ chain in {{ type filter hook forward priority 0; {rules} }}; }}"])
         yield
-        run(["nft", "delete table bridge fault"])
+        run(["nft", f"delete {table}"])
 
     def isolated(self, machine):
         return self.dropping(f"iifname {machine}", f"oifname {machine}")

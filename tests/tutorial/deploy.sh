@@ -16,17 +16,6 @@ URL=https://shop.example.com/
 SERVERS=(server-{1..4})
 S3=http://$NET.1:9000
 
-# The reader's Docker Engine, and a mirror in place of the public registry. Both run beside the switch, whose rules they leave alone.
-start_engine_and_mirror() {
-    printf '%s\n' 'version: 0.1' "storage: {filesystem: {rootdirectory: $work/mirror}}" 'http: {addr: ":5000"}' >"$work/mirror.yaml"
-    docker-registry serve "$work/mirror.yaml" >"$work/mirror.log" 2>&1 &
-    mkdir "$work/engine"
-    start_engine "$work/engine" --bridge none --iptables=false --ip6tables=false --registry-mirror http://127.0.0.1:5000
-    tests/tutorial/base-images.sh "$work/engine" 127.0.0.1:5000 >/dev/null
-    cp "$(command -v docker)" "$work/docker"
-    as_root client sh -ec "install $work/docker /usr/bin/; chown anna $work/engine/docker.sock; ln -s $work/engine/docker.sock /run/"
-}
-
 move_backups_to_bucket() {
     "$KONTIKI_MOTO_SERVER" --host "$NET.1" --port "${S3##*:}" >"$work/s3.log" 2>&1 &
     eventually_prints "" curl --fail --silent --noproxy '*' --request PUT "$S3/backups"
@@ -127,6 +116,7 @@ start_machines "$1"
 start_machine server-4 14
 trap '[ $? = 0 ] || print_logs "${SERVERS[@]}"' EXIT
 start_engine_and_mirror
+as_root client sh -e "$work/use-engine.sh"
 follow_page docs/start/servers.md "server-1 server-2 server-3 client"
 as_user server-1 "kubectl delete ingress/shop deployment/sample; kontiki config set 'registry-mirrors=docker.io http://$NET.1:5000'"
 move_backups_to_bucket

@@ -2,7 +2,7 @@
 # Makes new namespaces look like a Debian machine with systemd, kubectl and no Docker, on which the user anna may use sudo.
 #
 #   machine.sh boot NAME FOLDER    sets the machine up with the shared files of FOLDER, writes FOLDER/NAME.booted, and keeps running;
-#                                  its own files are in FOLDER/NAME.disk if that exists, and otherwise in memory
+#                                  its own files are in the folder or disk image FOLDER/NAME.disk, or else in memory
 #   machine.sh run COMMAND...      in the machine's namespaces: runs a command as anna
 set -euo pipefail
 
@@ -35,6 +35,7 @@ first_boot() {
 boot() {
     local name=$1 shared=$2
     [ ! -d "$shared/$name.disk" ] || mount --bind "$shared/$name.disk" /var/lib
+    [ ! -f "$shared/$name.disk" ] || mount -o loop "$shared/$name.disk" /var/lib
     # Copied first, because the checkout and kubectl may be in /home.
     cp "$(dirname "$0")/../support/fake-systemd.sh" "$KUBECTL" /var/lib/
     make_files_private

@@ -63,7 +63,7 @@ route add default via $NET.1
 END
 }
 
-# stop_machine NAME: cuts a machine's power. Unless it has a folder as its disk, it starts again without its files.
+# stop_machine NAME: cuts a machine's power. Unless it has a disk, it starts again without its files.
 stop_machine() {
     local hierarchy
     ip link delete "$1"
@@ -108,4 +108,16 @@ start_machines() {
     done
     start_machine client 2
     start_pebble
+}
+
+# The reader's Docker Engine, and a mirror in place of the public registry. Both run beside the switch, whose rules they leave alone.
+# Needs engine.sh. A machine gets the engine by running $work/use-engine.sh.
+start_engine_and_mirror() {
+    printf '%s\n' 'version: 0.1' "storage: {filesystem: {rootdirectory: $work/mirror}}" 'http: {addr: ":5000"}' >"$work/mirror.yaml"
+    docker-registry serve "$work/mirror.yaml" >"$work/mirror.log" 2>&1 &
+    mkdir "$work/engine"
+    start_engine "$work/engine" --bridge none --iptables=false --ip6tables=false --registry-mirror http://127.0.0.1:5000
+    tests/tutorial/base-images.sh "$work/engine" 127.0.0.1:5000 >/dev/null
+    cp "$(command -v docker)" "$work/docker"
+    echo "install $work/docker /usr/bin/; chown anna $work/engine/docker.sock; ln -s $work/engine/docker.sock /run/" >"$work/use-engine.sh"
 }

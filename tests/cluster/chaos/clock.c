@@ -15,11 +15,16 @@
 #include <time.h>
 #include <unistd.h>
 
+// The soak test gives all programs of a machine the same file, whatever their environment.
+#ifndef OFFSET_FILE
+#define OFFSET_FILE getenv("KONTIKI_CHAOS_CLOCK")
+#endif
+
 static const volatile long *wrong_by;
 static int (*real)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void begin(void) {
-    const char *path = getenv("KONTIKI_CHAOS_CLOCK");
+    const char *path = OFFSET_FILE;
     int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
     void *mapped = mmap(NULL, sizeof *wrong_by, PROT_READ, MAP_SHARED, file, 0);
     if (mapped == MAP_FAILED) abort();

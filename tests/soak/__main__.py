@@ -1,0 +1,111 @@
+"""Installs the cluster and runs its rounds. scripts/soak describes the arguments."""
+
+import argparse
+import os
+import sys
+import threading
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from functools import partial
+
+import usage
+from cluster import NET, SERVERS, until
+from events import COMMANDS, Events, schedule
+from hardware import Hardware
+from inbox import Inbox
+from on_call import OnCall
+from shop import ADDRESS, Shop
+
+DAYS_PER_ROUND = 10
+# kubectl keeps the real time, and certificates are backdated by a year.
+MAX_ROUNDS = 36
+
+
+def install(cluster, inbox):
+    cluster.install_machines(f"backup.interval=1m backup.keep=4 event-ttl=30m address-pool={ADDRESS} certificate-issuer=local")
+    cluster.sh(f"kontiki config set notify.to={inbox.url} notify.heartbeat={inbox.url} access-log=true")
+    cluster.sh(f"kontiki config set 'registry-mirrors=docker.io http://{NET}.1:5000'; sudo sh -e {cluster.folder}/use-engine.sh")
+
+
+def repeat(work):
+    while True:
+        work()
+        time.sleep(2)
+
+
+def run_events(cluster, events, line):
+    calls = {it: partial(getattr(events, it.split(":")[0]), *it.split(":")[1:]) for it in line.split("+")}
+    pool, disturbed = ThreadPoolExecutor(), []
+    futures = {pool.submit(call): event for event, call in calls.items()}
+    for future in as_completed(futures):
+        event = futures[future]
+        if isinstance(future.exception(), AssertionError) and len(calls) > 1 and event.split(":")[0] in COMMANDS:
+            print(f"  {event} will be repeated: {str(future.exception()).strip().splitlines()[-1]}")
+            disturbed.append(calls[event])
+        else:
+            future.result()
+    cluster.wait_until_whole()
+    for call in disturbed:
+        call()
+
+
+def soak(cluster, rounds):
+    inbox = Inbox(f"{NET}.1")
+    install(cluster, inbox)
+    shop, on_call, samples = Shop(cluster), OnCall(cluster, inbox), []
+    for work in [cluster.restart_failed_services, on_call.run_remedies]:
+        threading.Thread(target=repeat, args=[work], daemon=True).start()
+    until("the first heartbeat arrives", lambda: inbox.heartbeats)
+    checked = time.monotonic()
+    for number, line in enumerate(rounds):
+        shop.wait_until_healthy()
+        owner = next(it["node"] for it in shop.copies() if it["status"] == "Present")
+        print(f"{time.strftime('%T')} day {number * DAYS_PER_ROUND}: {line}; {cluster.leader()} leads, and {owner} has the database")
+        start, on_call.stated_loss_s = time.monotonic(), 0
+        run_events(cluster, Events(cluster, shop, on_call), line)
+        shop.wait_until_healthy()
+        on_call.wait_until_errors_end()
+        loss = shop.check_rows(on_call.stated_loss_s)
+        shop.check_backups(start)
+        shop.check_certificate()
+        outages, checked = shop.outages(checked), shop.visits[-1].time
+        on_call.check_reported(outages)
+        for machine in SERVERS:
+            cluster.assert_no_panic(machine)
+        samples.append(usage.sample(cluster))
+        used = ", ".join(f"{value} {name}" for name, value in samples[-1].items())
+        print(f"  down for {max(end - begin for begin, end in outages):.0f} s; {loss}; {used}")
+        # The cluster cannot remind anybody of a copied kubeconfig.
+        cluster.sh("kontiki certificates renew")
+        cluster.advance_clocks(DAYS_PER_ROUND)
+    usage.check_level(samples)
+    print(f"{len(rounds)} rounds have passed, with {len(shop.visits)} rows and {len(inbox.messages)} messages")
+
+
+def fail(cluster, error):
+    """Ends the run from any thread, without waiting for the others."""
+    try:
+        traceback.print_exception(error)
+        state = "kubectl get nodes,pods,events -n shop -o wide; kubectl describe pv; kontiki volume list; kontiki doctor"
+        print(cluster.sh(f"set +e; {state}", check=False))
+        for machine in cluster.init_pids.keys() & SERVERS:
+            print(machine, cluster.as_root(machine, "tail -n 30 /run/fake/*.log", check=False))
+    finally:
+        os._exit(1)
+
+
+def main():
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--folder", required=True)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--rounds", type=int, default=MAX_ROUNDS, choices=range(1, MAX_ROUNDS + 1))
+    parser.add_argument("lines", nargs="*")
+    args = parser.parse_args()
+    cluster = Hardware(args.folder)
+    threading.excepthook = lambda it: fail(cluster, it.exc_value)
+    sys.excepthook = lambda _, error, __: fail(cluster, error)
+    soak(cluster, args.lines or schedule(args.seed, args.rounds))
+
+
+main()

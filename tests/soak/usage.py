@@ -1,0 +1,32 @@
+"""What the machine that is never switched off uses, and whether that levels off."""
+
+from statistics import median
+
+from events import LONG_LIVED
+
+MIN_SAMPLES = 12
+MAX_GROWTH = 1.2
+# Each has its command, and the growth that a change of the leader or of the pods' nodes can explain.
+MEASURES = {
+    "MiB of memory": ("for pid in $pids; do cat /proc/$pid/status; done | awk '/^RssAnon/ { kib += $2 } END { print int(kib / 1024) }'", 16),
+    "descriptors": ("for pid in $pids; do ls /proc/$pid/fd; done | wc -l", 16),
+    "MiB on disk": ("du -sxm --exclude local-volumes /var/lib/kontiki | cut -f 1", 64),
+    "MiB of backups": ("du -sm /mnt/backups | cut -f 1", 16),
+}
+FIND_PROCESSES = "pids=$(ps -e -o pid,args | awk '$3 ~ /^(server|agent|traffic)$/ { print $1 }'); [ $(wc -l <<<\"$pids\") -ge 3 ]"
+
+
+def sample(cluster):
+    return {name: int(cluster.as_root(LONG_LIVED, f"{FIND_PROCESSES}; {command}")) for name, (command, _) in MEASURES.items()}
+
+
+def check_level(samples):
+    """Compares the last third of a run with the one before."""
+    if len(samples) < MIN_SAMPLES:
+        print("the run is too short to tell whether its usage levels off")
+        return
+    third = len(samples) // 3
+    for name, (_, slack) in MEASURES.items():
+        before, last = (median(it[name] for it in part) for part in [samples[-2 * third : -third], samples[-third:]])
+        print(f"{name}: {before:.0f}, and then {last:.0f}")
+        assert last <= max(before * MAX_GROWTH, before + slack), f"the {name} keep growing"
