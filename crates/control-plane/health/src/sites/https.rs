@@ -17,6 +17,7 @@ use kontiki_state::{Key, Object, Snapshot};
 use super::faults::{Fault, Findings};
 use super::objects::Sites;
 use crate::Input;
+use crate::facts::machines::counted;
 
 const NOT_ISSUED: &str = "CertificateNotIssued";
 /// The number of an object's events that are searched for the issuer's last error.
@@ -80,7 +81,7 @@ pub(super) fn check(input: &Input<'_>, sites: &Sites, report: &mut Report) {
         add(&owner, parent.key.kind.name(), uses.filter(|it| !is_idle(it)).collect());
     }
     report.findings.extend(findings.finish());
-    let summary = format!("{} certificates", secrets.len());
+    let summary = counted(secrets.len(), "certificate");
     report.add_check(Check::HTTPS, summary).clone_from(&sites.unchecked);
 }
 

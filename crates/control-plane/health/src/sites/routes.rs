@@ -72,7 +72,10 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
         n_checked += 1;
     }
     report.findings.extend(findings.finish());
-    let summary = format!("{n_checked} Ingresses, Gateways, routes and load balancers");
+    let summary = match n_checked {
+        1 => "1 Ingress, Gateway, route or load balancer".to_owned(),
+        _ => format!("{n_checked} Ingresses, Gateways, routes and load balancers"),
+    };
     report.add_check(Check::ROUTES, summary).clone_from(&sites.unchecked);
 }
 
