@@ -15,6 +15,7 @@ mod rollout;
 mod stored_settings;
 mod survey;
 mod transfer;
+mod used_features;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -154,6 +155,7 @@ async fn upgrade(
             _ => None,
         })
         .collect();
+    used_features::check(cluster, &steps).await?;
     stored_settings::check(cluster, &steps).await?;
     let n_preparations = preparations::print(cluster, &steps).await;
     let n_voters = health.members.iter().filter(|member| member.voter).count();

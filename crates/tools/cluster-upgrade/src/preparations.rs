@@ -42,14 +42,15 @@ impl Preparation {
     }
 }
 
+/// The objects that a message is about.
 #[derive(Default)]
-struct Affected {
+pub struct Affected {
     names: Vec<String>,
     n_unnamed: usize,
 }
 
 impl Affected {
-    fn add(&mut self, path: &str, object: &Value) {
+    pub fn add(&mut self, path: &str, object: &Value) {
         if self.names.len() == MAX_NAMED {
             self.n_unnamed += 1;
             return;
@@ -58,6 +59,17 @@ impl Affected {
         let [namespace, name] = ["namespace", "name"].map(|it| object["metadata"][it].as_str());
         let parts = Vec::from_iter([resource, namespace, name].into_iter().flatten());
         self.names.push(output::single_line(&parts.join("/")));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    pub fn print(&self, title: &str) {
+        println!("  {title}\n    {}", self.names.join("\n    "));
+        if self.n_unnamed > 0 {
+            println!("    and {} more", self.n_unnamed);
+        }
     }
 }
 
@@ -85,11 +97,8 @@ pub async fn print(cluster: &Cluster, steps: &[Step<'_>]) -> usize {
     if !found.is_empty() {
         println!("These steps of \"Before you upgrade\" in CHANGELOG.md concern your objects:");
     }
-    for (title, Affected { names, n_unnamed }) in &found {
-        println!("  {title}\n    {}", names.join("\n    "));
-        if *n_unnamed > 0 {
-            println!("    and {n_unnamed} more");
-        }
+    for (title, affected) in &found {
+        affected.print(title);
     }
     println!("The changelog's steps for machines, backups and scripts cannot be checked here.\n");
     found.len() + n_unread

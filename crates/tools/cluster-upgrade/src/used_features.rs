@@ -1,0 +1,121 @@
+//! Keeps a cluster from going back to a release that lacks a feature on which it relies.
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_apimachinery::cluster_settings::{NAME, SECRET_KEYS};
+use kontiki_apimachinery::volumes::is_btrfs_volume;
+use kontiki_cluster_images::ClusterImage;
+use serde_json::Value;
+
+use crate::cluster::{Cluster, RETRY_TIMEOUT, retry};
+use crate::preparations::Affected;
+use crate::rollout::Step;
+
+/// The first version of which every build has all of these features.
+const FIRST_VERSION: &str = "0.3.0";
+const NOTIFY_PREFIX: &str = "notify.";
+const NO_NOTIFICATIONS: &str = "sends no notifications; run `kontiki config unset notify`";
+
+struct Feature {
+    /// The collection whose objects can use it.
+    path: &'static str,
+    is_used_by: fn(&Value) -> bool,
+    /// What the old version does instead, and what to do about it.
+    advice: &'static str,
+}
+
+const FEATURES: [Feature; 4] = [
+    Feature {
+        path: "/api/v1/persistentvolumes",
+        is_used_by: is_btrfs_volume,
+        advice: "cannot mount standby volumes; copy their files to other claims, and delete them",
+    },
+    Feature {
+        path: "/api/v1/pods",
+        is_used_by: runs_cluster_image,
+        advice: "cannot pull the images that the cluster keeps; give these pods other images",
+    },
+    Feature {
+        path: "/api/v1/namespaces/kube-system/secrets",
+        is_used_by: is_notification_secret,
+        advice: NO_NOTIFICATIONS,
+    },
+    Feature {
+        path: "/api/v1/namespaces/kube-system/configmaps",
+        is_used_by: has_notification_settings,
+        advice: NO_NOTIFICATIONS,
+    },
+];
+
+pub async fn check(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
+    let goes_back = |step: &Step| {
+        let new = &step.source.binary.build;
+        new.is_older_than(FIRST_VERSION) && new.is_older_than(&step.before.version)
+    };
+    if !steps.iter().any(goes_back) {
+        return Ok(());
+    }
+    let mut is_blocked = false;
+    for feature in &FEATURES {
+        let users = retry(RETRY_TIMEOUT, async || {
+            let mut users = Affected::default();
+            let visit = |object: &Value| {
+                if (feature.is_used_by)(object) {
+                    users.add(feature.path, object);
+                }
+            };
+            cluster.visit(feature.path, visit).await?;
+            Ok(users)
+        });
+        let users = users.await.with_context(|| format!("cannot read {}", feature.path))?;
+        if !users.is_empty() {
+            users.print(&format!("That version {}:", feature.advice));
+            is_blocked = true;
+        }
+    }
+    ensure!(!is_blocked, "the cluster cannot go back, for the reasons above; nothing was changed");
+    Ok(())
+}
+
+fn runs_cluster_image(pod: &Value) -> bool {
+    let lists = ["initContainers", "containers"].map(|it| pod["spec"][it].as_array());
+    let mut images = lists.into_iter().flatten().flatten().filter_map(|it| it["image"].as_str());
+    images.any(|image| ClusterImage::parse(image).is_some())
+}
+
+fn is_notification_secret(secret: &Value) -> bool {
+    let name = &secret["metadata"]["name"];
+    SECRET_KEYS.iter().any(|it| it.key.starts_with(NOTIFY_PREFIX) && *name == it.secret)
+}
+
+fn has_notification_settings(config_map: &Value) -> bool {
+    let mut keys = config_map["data"].as_object().into_iter().flat_map(|it| it.keys());
+    config_map["metadata"]["name"] == NAME && keys.any(|it| it.starts_with(NOTIFY_PREFIX))
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_apimachinery::volumes::LOCAL_PATH;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_users_of_a_feature_prevent_the_step() {
+        let volume =
+            |handle| json!({"spec": {"csi": {"driver": LOCAL_PATH, "volumeHandle": handle}}});
+        let pod = |host| {
+            let image = format!("{host}/shop/web:{}", "0".repeat(64));
+            json!({"spec": {"initContainers": [{"image": image}], "containers": [{"image": "a"}]}})
+        };
+        let object = |name, key: &str| json!({"metadata": {"name": name}, "data": {key: "true"}});
+        let cases = [
+            (volume("pvc-a.btrfs"), volume("pvc-a")),
+            (pod("kontiki.internal"), pod("registry.test")),
+            (object("kontiki-notify-to", "urls"), object("kontiki-backup-credentials", "a")),
+            (object(NAME, "notify.log-lines"), object(NAME, "access-log")),
+        ];
+        for (feature, (user, other)) in FEATURES.iter().zip(cases) {
+            assert_eq!([&user, &other].map(feature.is_used_by), [true, false], "{}", feature.path);
+        }
+    }
+}
