@@ -18,7 +18,7 @@ Recommends: ca-certificates
 
 %description
 One binary runs a highly available cluster on a laptop or on many machines.
-The package starts nothing: run "kontiki up" or "kontiki install".
+The package starts nothing: run "kontiki start" or "kontiki install".
 Nodes run pods with Docker Engine or with the built-in containerd.
 
 %install
