@@ -75,6 +75,12 @@ volumes: {{ledger: {{name: {}}}}}",
     wiki("debug", &["up", "--wait", "-V"]);
     assert_eq!(in_db("cat /ledger/file; ls /data"), "new\n");
 
+    // No service shows any more whose volume it is.
+    wiki("debug", &["down"]);
+    compose(&cluster, "blog/data-test", &blog, &["down", "--volumes"]);
+    wiki("debug", &["up", "--wait"]);
+    assert_eq!(in_db("cat /ledger/file"), "new\n");
+
     // Replicas have no claim for the path, so they stay while they have files there.
     wiki("debug", &["up", "--wait", "--scale", "db=2"]);
     in_db("touch /data/file");

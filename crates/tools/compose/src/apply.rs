@@ -19,7 +19,7 @@ use kontiki_io::output::{self, Progress};
 use serde_json::{Value, json};
 
 pub use self::remove::down;
-pub(crate) use self::remove::{STOP_MARGIN, delete, delete_all};
+pub(crate) use self::remove::{STOP_MARGIN, claim_names, delete, delete_all};
 use crate::cluster::Cluster;
 use crate::fields::set_annotation;
 use crate::lifecycle::{Request, Target};

@@ -337,7 +337,7 @@ async fn down(
     // With `-p`, the file in this directory may be that of another project.
     if let Some(file) = file.as_ref().filter(|_| !remove_orphans && project.given_name().is_none())
     {
-        crate::origin::spare_foreign(&mut cluster, file).await;
+        crate::origin::spare_foreign(&mut cluster, file, with_volumes).await;
     }
     // One-off containers go first, because they use the services and volumes.
     let n_deleted = run::remove_all(&cluster).await?

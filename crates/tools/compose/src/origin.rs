@@ -1,5 +1,5 @@
-//! Records which files a service came from. Projects in folders of the same name have the same
-//! name, and must not remove each other's services.
+//! Records which files a service or a volume came from. Projects in folders of the same name have
+//! the same name, and must not remove each other's.
 //!
 //! The record is an annotation of the workload, not of its pods, so another checkout replaces no
 //! container.
@@ -8,18 +8,22 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
 
+use kontiki_apimachinery::meta::Meta;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::process::Command;
 
+use crate::apply::claim_names;
 use crate::cluster::{Cluster, Existing};
 use crate::fields::set_annotation;
 use crate::load::{DEFAULT_FILES, Loaded};
-use crate::names::{NAME, distinct, label_of};
+use crate::names::{NAME, distinct, kind_of, label_of, name_of};
 use crate::project::Project;
+use crate::storage::CLAIM;
+use crate::storage::anonymous::is_anonymous;
 use crate::workload::Workload;
 
-/// Annotation of a workload with its [`Origin`].
+/// Annotation of a workload, a claim or the record of a path with its [`Origin`].
 const ORIGIN: &str = "kontiki.io/compose-origin";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,13 +113,18 @@ fn labels(loaded: &Loaded) -> BTreeSet<String> {
     distinct(names, str::to_owned).into_values().collect()
 }
 
-/// Annotates the project's workloads, and finds the services of other files.
+/// Annotates the project's workloads and volumes, and finds the services of other files.
 pub async fn record(project: &mut Project, existing: &Existing, loaded: &Loaded) {
     let origin = Origin::of(loaded).await;
     project.storage.foreign = origin.foreign(existing, &labels(loaded));
+    let text = json!(origin).to_string();
     for service in &mut project.services {
-        set_annotation(&mut service.workload.metadata, ORIGIN, &json!(origin).to_string());
+        set_annotation(&mut service.workload.metadata, ORIGIN, &text);
     }
+    for claim in project.shared.iter_mut().filter(|it| kind_of(it) == CLAIM) {
+        claim["metadata"]["annotations"][ORIGIN] = json!(text);
+    }
+    set_annotation(&mut project.storage.metadata, ORIGIN, &text);
 }
 
 /// Tells the user about the services of other files.
@@ -131,16 +140,41 @@ pub fn report(existing: &Existing, foreign: &BTreeSet<String>) {
     }
 }
 
-/// Makes `down` leave the services of other files alone, with the objects that they need.
-pub async fn spare_foreign(cluster: &mut Cluster, loaded: &Loaded) {
-    let existing = &mut cluster.existing;
-    let foreign = Origin::of(loaded).await.foreign(existing, &labels(loaded));
+/// Makes `down` leave the services and volumes of other files alone, with what they need.
+pub async fn spare_foreign(cluster: &mut Cluster, loaded: &Loaded, with_volumes: bool) {
+    let (existing, origin) = (&mut cluster.existing, Origin::of(loaded).await);
+    let foreign = origin.foreign(existing, &labels(loaded));
     report(existing, &foreign);
     let workloads =
         Vec::from_iter(existing.workloads.iter().filter(|it| foreign.contains(it.label(NAME))));
     existing.own.retain(|object| match label_of(object, NAME) {
         "" => !workloads.iter().any(|it| it.may_need(object)),
         label => !foreign.contains(label),
+    });
+    if with_volumes {
+        spare_foreign_volumes(existing, &origin, &loaded.volumes);
+    }
+}
+
+/// Volumes outlast the services that would show whose they are. One that the file names, or that
+/// its services mount, is its own even if the folder has moved.
+fn spare_foreign_volumes(existing: &mut Existing, origin: &Origin, volumes: &Value) {
+    let volumes = volumes.as_object().into_iter().flatten();
+    let named = Vec::from_iter(volumes.flat_map(|(key, it)| claim_names(key, it, &existing.label)));
+    existing.own.retain(|object| {
+        let (kind, name) = (kind_of(object), name_of(object));
+        let is_own = ![CLAIM, "ConfigMap"].contains(&kind)
+            || is_anonymous(object)
+            || named.iter().any(|it| it == name)
+            || existing.workloads.iter().any(|it| it.may_need(object));
+        let recorded = Meta::new(object).annotation(ORIGIN);
+        let recorded = recorded.and_then(|it| serde_json::from_str::<Origin>(it).ok());
+        let Some(other) = recorded.filter(|it| !is_own && !it.overlaps(origin)) else {
+            return true;
+        };
+        let file = other.files.first().map_or("other files", String::as_str);
+        eprintln!("note: the {kind} {name} stays, because it came from {file}; --remove-orphans deletes it");
+        false
     });
 }
 

@@ -43,12 +43,16 @@ fn external_claims(volumes: &Value, label: &str) -> BTreeSet<String> {
     let mut claims = BTreeSet::new();
     for (key, volume) in volumes.as_object().into_iter().flatten() {
         if volume["external"] == true || volume["external"] == "true" {
-            claims.insert(name(volume["name"].as_str().unwrap_or(key)));
-            claims.insert(name(&format!("{label}-{key}")));
-            claims.insert(unique_name(&format!("{label}/{key}")));
+            claims.extend(claim_names(key, volume, label));
         }
     }
     claims
+}
+
+/// The names that the claim of an entry of `volumes` can have.
+pub fn claim_names(key: &str, volume: &Value, label: &str) -> [String; 3] {
+    let given = volume["name"].as_str().unwrap_or(key);
+    [name(given), name(&format!("{label}-{key}")), unique_name(&format!("{label}/{key}"))]
 }
 
 /// Deletes the objects that the file no longer defines, except for volumes, and the services of
