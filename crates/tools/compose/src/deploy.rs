@@ -25,7 +25,7 @@ use crate::workload::{Kind, Workload};
 
 /// The default of a Deployment's `progressDeadlineSeconds`.
 const PROGRESS_DEADLINE_SECONDS: i32 = 600;
-const HOSTNAME: &str = "kubernetes.io/hostname";
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The restart policy, which decides between a Job and a long-running workload.
 #[derive(Clone, Copy, PartialEq)]

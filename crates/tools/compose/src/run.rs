@@ -172,6 +172,7 @@ async fn prepare(
     let own_images = args.images.leave_pulls_to_nodes(&mut one_off);
     images::provide(&mut one_off, cluster, api, own_images).await?;
     published::prepare(cluster, &mut one_off).await?;
+    storage::pins::prepare(cluster, &mut one_off).await?;
     let service = one_off.services.pop().with_context(|| format!("{name} has no container"))?;
     project.select(&[name.to_owned()], !args.no_deps);
     for own in project.services.extract_if(.., |it| args.no_deps || it.name == name) {
@@ -190,7 +191,6 @@ async fn prepare(
         }
     }
     images::provide(&mut project, cluster, api, args.images).await?;
-    project.missing.append(&mut one_off.missing);
     if args.remove_orphans {
         project.storage.foreign.clear();
     }

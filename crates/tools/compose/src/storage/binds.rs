@@ -202,7 +202,8 @@ impl Resolver<'_> {
             return Some(path);
         }
         let name = bind.name();
-        let end = name.trim_start_matches(['.', '/', '~']);
+        let end =
+            PathBuf::from_iter(name.split('/').filter(|it| !["", ".", "..", "~"].contains(it)));
         let container = self.names.services.get(&bind.service)?;
         existing.workloads.iter().find_map(|workload| {
             let container = workload.containers().iter().find(|it| it.name == *container)?;
@@ -210,7 +211,7 @@ impl Resolver<'_> {
             let mount = mounts.iter().find(|it| it.mount_path == bind.target)?;
             let volumes = workload.pod_spec()?.volumes.or_empty();
             let path = &volumes.iter().find(|it| it.name == mount.name)?.host_path.as_ref()?.path;
-            path.ends_with(end).then(|| PathBuf::from(path))
+            Some(PathBuf::from(path)).filter(|it| it.ends_with(&end))
         })
     }
 
@@ -226,10 +227,12 @@ impl Resolver<'_> {
         let rest = bind.source.strip_prefix(&root.bind.source)?;
         if let Some(path) = &root.node_path {
             mount["source"] = json!(clean_path(&path.join(rest)));
-            if bind.key.is_some() && self.names.existing.site == Site::Servers {
+            let is_elsewhere =
+                self.names.existing.site == Site::Servers || *path != root.bind.source;
+            if bind.key.is_some() && is_elsewhere {
                 self.note(bind, &format!(
-                    "{} stays on the node that has it already, so this machine's files there are not used",
-                    bind.name()
+                    "{} stays on the node that has it already, in {}, so this folder's files are not used",
+                    bind.name(), path.display()
                 ));
             }
             return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! A ConfigMap records the path and its nodes. Like a named volume, it outlasts `down`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
@@ -10,20 +10,24 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node, NodeSelectorRequirement, NodeS
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::node_name;
+use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_client::json::text;
 use kontiki_client::typed::{self, Decode as _};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Existing};
+use crate::deploy::HOSTNAME;
 use crate::fields::set_annotation;
 use crate::names::{kind_of, name_of, unique_name};
 use crate::project::Project;
+use crate::service::Service;
 use crate::workload::{Kind, Workload};
 
 /// Annotation of the ConfigMaps that record a [`NodePath`].
 const RECORD: &str = "kontiki.io/compose-node-path";
 const PATH_KEY: &str = "path";
 const NODES_KEY: &str = "nodes";
+const NAMED_NODES_KEY: &str = "named-nodes";
 
 /// A path at which services keep data on nodes.
 #[derive(Debug)]
@@ -32,28 +36,39 @@ pub struct NodePath {
     path: PathBuf,
     /// Empty until they are known.
     nodes: BTreeSet<String>,
+    /// The node that each service's constraint has last named. Its files are still there when the
+    /// constraint is removed.
+    named_nodes: BTreeMap<String, String>,
 }
 
 impl NodePath {
     /// `source` names the path in the same way in each checkout.
     pub fn new(existing: &Existing, source: &str, path: PathBuf) -> Self {
         let nodes = stored(existing, source, NODES_KEY).unwrap_or_default().split_whitespace();
+        let named = stored(existing, source, NAMED_NODES_KEY).unwrap_or_default();
         Self {
             record_name: record_name(existing, source),
             path,
             nodes: nodes.map(str::to_owned).collect(),
+            named_nodes: serde_json::from_str(named).unwrap_or_default(),
         }
+    }
+
+    fn nodes_of(&self, service: &Service) -> BTreeSet<String> {
+        let named = self.named_nodes.get(&service.name);
+        named.map_or_else(|| self.nodes.clone(), |it| [it.clone()].into())
     }
 
     fn is_mounted_by(&self, workload: &Workload) -> bool {
         workload.host_paths().any(|it| Path::new(it).starts_with(&self.path))
     }
 
-    /// A global service has data on each node. Constraints are the user's own choice of nodes.
+    /// A global service has data on each node. A named node is the user's own choice, but a label
+    /// may be on several.
     fn needs_pin(&self, workload: &Workload) -> bool {
         self.is_mounted_by(workload)
             && !matches!(workload.kind, Kind::DaemonSet(..))
-            && !has_constraint(workload)
+            && named_node(workload).is_none()
     }
 }
 
@@ -82,24 +97,23 @@ fn required_terms(workload: &Workload) -> &[NodeSelectorTerm] {
     required.map_or(&[], |it| &it.node_selector_terms)
 }
 
-fn has_constraint(workload: &Workload) -> bool {
+fn named_node(workload: &Workload) -> Option<&String> {
     let mut all = required_terms(workload).iter().flat_map(|it| it.match_expressions.or_empty());
-    all.any(|it| it.operator == "In" && it.key != "kubernetes.io/os")
+    all.find(|it| it.operator == "In" && it.key == HOSTNAME)?.values.as_ref()?.first()
 }
 
 /// Restricts each service to the nodes that are known to have all of its paths.
 pub fn apply(project: &mut Project) {
     for service in &mut project.services {
-        let workload = &mut service.workload;
-        let paths = project.storage.node_paths.iter();
-        let known = paths.filter(|it| !it.nodes.is_empty() && it.needs_pin(workload));
-        match known.map(|it| it.nodes.clone()).reduce(|left, right| &left & &right) {
+        let paths = project.storage.node_paths.iter().filter(|it| it.needs_pin(&service.workload));
+        let known = paths.map(|it| it.nodes_of(service)).filter(|it| !it.is_empty());
+        match known.reduce(|left, right| &left & &right) {
             None => {}
             Some(nodes) if nodes.is_empty() => project.missing.push(format!(
                 "services.{}.volumes: its paths are on different nodes; move the files to one, and name it in `deploy.placement.constraints`",
                 service.name
             )),
-            Some(nodes) => pin(workload, &nodes),
+            Some(nodes) => pin(&mut service.workload, &nodes),
         }
     }
 }
@@ -128,7 +142,7 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     for path in &mut paths {
         let is_used = project.services.iter().any(|it| path.is_mounted_by(&it.workload));
         if is_used && path.nodes.is_empty() {
-            path.nodes = find_nodes(cluster, path).await?;
+            path.nodes = find_nodes(cluster, project, path).await?;
         }
     }
     project.storage.node_paths = paths;
@@ -136,11 +150,18 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
 }
 
 pub(super) fn record(project: &mut Project) -> Result<()> {
+    for path in &mut project.storage.node_paths {
+        for Service { name, workload, .. } in &project.services {
+            if let Some(node) = named_node(workload).filter(|_| path.is_mounted_by(workload)) {
+                path.named_nodes.insert(name.clone(), node.clone());
+            }
+        }
+    }
+    let joined = |nodes: BTreeSet<String>| Vec::from_iter(nodes).join(" ");
     for path in &project.storage.node_paths {
         let shown = path.path.display().to_string();
-        let nodes = Vec::from_iter(path.nodes.iter().map(String::as_str)).join(" ");
         for service in project.services.iter().filter(|it| path.needs_pin(&it.workload)) {
-            let name = &service.name;
+            let (name, nodes) = (&service.name, joined(path.nodes_of(service)));
             if nodes.is_empty() {
                 bail!(
                     "services.{name}.volumes: {shown} would be empty whenever the service moves to another node. Use a \
@@ -152,16 +173,25 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
         if project.services.iter().any(|it| path.is_mounted_by(&it.workload)) {
             let mut metadata = project.storage.metadata(&path.record_name);
             set_annotation(&mut metadata, RECORD, "true");
-            let data = Some([(PATH_KEY.to_owned(), shown), (NODES_KEY.to_owned(), nodes)].into());
+            let entries = [
+                (PATH_KEY, shown),
+                (NODES_KEY, joined(path.nodes.clone())),
+                (NAMED_NODES_KEY, json!(path.named_nodes).to_string()),
+            ];
+            let data = Some(entries.map(|(key, value)| (key.to_owned(), value)).into());
             project.shared.push(json!(ConfigMap { metadata, data, ..Default::default() }));
         }
     }
     apply(project);
-    project.missing.first().map_or(Ok(()), |reason| bail!("{reason}"))
+    project.check_missing()
 }
 
-/// The nodes of the pods that mount a path, or else the cluster's only node.
-async fn find_nodes(cluster: &Cluster, path: &NodePath) -> Result<BTreeSet<String>> {
+/// The nodes of the pods that mount a path, or else the only node that its services can have.
+async fn find_nodes(
+    cluster: &Cluster,
+    project: &Project,
+    path: &NodePath,
+) -> Result<BTreeSet<String>> {
     let mut nodes = BTreeSet::new();
     let users = cluster.existing.workloads.iter().filter(|it| path.is_mounted_by(it));
     for workload in users {
@@ -170,11 +200,21 @@ async fn find_nodes(cluster: &Cluster, path: &NodePath) -> Result<BTreeSet<Strin
     }
     if nodes.is_empty()
         && let Some(list) = cluster.nodes().await?
-        && let [only] = &Node::decode_items(list)?[..]
     {
-        nodes.insert(typed::name_of(only).to_owned());
+        nodes.extend(only_node(&Node::decode_items(list)?, project, path));
     }
     Ok(nodes)
+}
+
+pub(super) fn only_node(nodes: &[Node], project: &Project, path: &NodePath) -> Option<String> {
+    let suits = |node: &&Node| {
+        let labels = node.metadata.labels.clone().unwrap_or_default();
+        let users = project.services.iter().filter(|it| path.needs_pin(&it.workload));
+        let mut terms = users.map(|it| required_terms(&it.workload));
+        terms.all(|it| it.is_empty() || node_terms_match(it, &labels, typed::name_of(*node)))
+    };
+    let [only] = Vec::from_iter(nodes.iter().filter(suits))[..] else { return None };
+    Some(typed::name_of(only).to_owned())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_client::json::items;
 use kontiki_client::typed::Decode as _;
 use kontiki_runtime::docker::{SystemMount, VolumeMount, VolumeSummary};
@@ -179,6 +179,42 @@ fn a_new_data_directory_of_a_node_needs_a_constraint() {
     assert!(record("").unwrap_err().to_string().contains("node.hostname == NODE"));
     record("deploy: {placement: {constraints: [node.hostname == n1]}}").unwrap();
     record("deploy: {mode: global}").unwrap();
+}
+
+fn constrained(constraint: &str, stored: Vec<Value>) -> Project {
+    let keys =
+        format!("volumes: ['/srv/db:/db'], deploy: {{placement: {{constraints: [{constraint}]}}}}");
+    Checkout::new(&format!("services: {{web: {{image: a, {keys}}}}}"), &[])
+        .convert(Site::Servers, stored)
+}
+
+#[test]
+fn a_label_only_names_the_node_of_a_data_directory_if_no_other_has_it() {
+    let mut project = constrained("node.labels.disk == ssd", Vec::new());
+    let nodes = [("n1", "hdd"), ("n2", "ssd"), ("n3", "ssd")].map(|(name, disk)| {
+        Node::decode(&json!({"metadata": {"name": name, "labels": {"disk": disk}}})).unwrap()
+    });
+    let path = &project.storage.node_paths[0];
+    assert_eq!(pins::only_node(&nodes[..2], &project, path).unwrap(), "n2");
+    assert_eq!(pins::only_node(&nodes, &project, path), None);
+    pins::record(&mut project).unwrap_err();
+}
+
+#[test]
+fn a_service_stays_on_its_named_node_when_the_constraint_is_removed() {
+    let mut moved = constrained("node.hostname == n2", Vec::new());
+    moved.storage.node_paths[0].set_node("n1");
+    pins::record(&mut moved).unwrap();
+    assert_eq!(pinned_node(&constrained("", moved.shared)), "n2");
+}
+
+#[test]
+fn a_renamed_source_is_not_taken_for_the_old_one() {
+    let checkout = Checkout::new(&with_volumes("'./pgdata:/db'"), &[]);
+    let running = objects(&checkout.convert(Site::OnlyServer, Vec::new()));
+    checkout.write("compose.yaml", &with_volumes("'./data:/db'"));
+    let renamed = checkout.convert(Site::OnlyServer, running);
+    assert_eq!(source(&renamed, 0, "/db")["hostPath"]["path"], checkout.path("data"));
 }
 
 #[test]
