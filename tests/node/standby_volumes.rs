@@ -73,8 +73,10 @@ async fn converted_volume_follows_drains_and_survives_its_node() {
     assert_eq!(in_pod(&kubectl, "/bin/busybox cat file").await, (node.clone(), "2".into()));
     assert_ne!(complete_standby(&cluster, "default/db").await["node"], node);
 
-    // The patch saves the wait for the grace period.
     cluster.signal(&node, Signal::SIGKILL).await;
+    let refusal = cluster.run_err(&["volume", "restore", "default/db"]);
+    assert!(refusal.contains("has a standby copy"), "{refusal}");
+    // The patch saves the wait for the grace period.
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
     let retired = eventually("the node is retired", || async {
         run(&format!("patch node {node} --subresource=status -p {unknown}")).await;

@@ -96,17 +96,12 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let name = args.to.as_ref().unwrap_or(source);
     let claim = Claim::read(client, name).await?;
     let old = claim.directory()?;
-    let is_missing = match old {
-        Some((node, handle)) => status_of(client, node, handle).await == Status::Missing,
-        None => false,
+    let status = match old {
+        Some((node, handle)) => status_of(client, node, handle).await,
+        None => Status::Pending,
     };
-    if let Some((node, _)) = old.filter(|_| !is_missing && !args.replace) {
-        bail!(
-            "the claim {name} may have newer files on node {node}; restore to another claim with --to, or pass \
-             --replace, which keeps the old directory"
-        );
-    }
-    let record = claim.volume.as_ref().and_then(Record::of);
+    let is_missing = status == Status::Missing;
+    let record = claim.volume.as_ref().and_then(Record::of).filter(|_| status != Status::Present);
     if let Some(copy) = record.and_then(|it| it.standby).filter(|_| !args.replace)
         && Inventory::read(client, None)
             .await?
@@ -116,6 +111,12 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         bail!(
             "the claim {name} has a standby copy, which may be newer than the backup; promote it with `{}`, or pass --replace",
             copy.adopt_command(&name.to_string())
+        );
+    }
+    if let Some((node, _)) = old.filter(|_| !is_missing && !args.replace) {
+        bail!(
+            "the claim {name} may have newer files on node {node}; restore to another claim with --to, or pass \
+             --replace, which keeps the old directory"
         );
     }
     let node_name = args.node.as_deref().or(old.map(|(node, _)| node)).unwrap_or(&backup.node);
