@@ -161,6 +161,9 @@ async fn failed_hook_is_reported_and_the_after_command_still_runs() {
     assert!(events.contains("BackupFailed") && events.contains(cause), "{events}");
     let doctor = || String::from_utf8(cluster.kontiki(&["doctor"]).stdout).unwrap();
     assert!(doctor().contains(cause), "{}", doctor());
+    let verified = cluster.kontiki(&["backup", "verify"]);
+    let report = String::from_utf8([verified.stdout, verified.stderr].concat()).unwrap();
+    assert!(!verified.status.success() && report.contains("default/db"), "{report}");
     let (_, log) = in_pod(&kubectl, "echo >ready; /bin/busybox cat log").await;
     assert!(log.starts_with("before\nafter"), "{log}");
 

@@ -122,8 +122,11 @@ impl ImageStore {
         if now >= *uploader.scrub_at.get_or_insert(now + SCRUB_PERIOD) {
             uploader.scrub_at = Some(now + SCRUB_PERIOD);
             // The turn follows the wall clock, so that it survives a change of the uploader.
-            let turn = self.clock.unix_ms() / 1000 / SCRUB_PERIOD.as_secs() % records.len() as u64;
-            self.verify_images(&destination, &records[turn as usize..][..1]).await?;
+            let turn = self.clock.unix_ms() / 1000 / SCRUB_PERIOD.as_secs();
+            let wanted = Vec::from_iter(records.iter().filter(|it| it.is_wanted()).cloned());
+            if let Some(index) = (turn as usize).checked_rem(wanted.len()) {
+                self.verify_images(&destination, &wanted[index..][..1]).await?;
+            }
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ impl VolumeBackups {
         Ok(self.last_id(local, files).is_some() && !files.exists().await?)
     }
 
-    /// The claims that have a repository or have been backed up, as `namespace/name`.
+    /// The claims that have a repository or should have one, as `namespace/name`.
     pub(super) async fn repositories(&self) -> Result<BTreeSet<String>> {
         let mut claims = BTreeSet::new();
         if self.policy().is_err() && self.statuses()?.is_empty() {
@@ -52,7 +52,8 @@ impl VolumeBackups {
                 .extend(folders.iter().filter_map(|it| Some(it.strip_prefix(&prefix)?.to_owned())));
         }
         for local in LocalClaim::all(&self.consensus.store().snapshot()) {
-            if Record::read_named(&self.consensus, &local.record_name()).last.is_some() {
+            let record = Record::read_named(&self.consensus, &local.record_name());
+            if record.last.is_some() || record.failure.is_some() && local.is_scheduled() {
                 claims.insert(format!("{}/{}", local.namespace(), local.name()));
             }
         }
