@@ -8,7 +8,7 @@ use crate::{Check, Finding};
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
     pub checked_unix_ms: u64,
-    /// What each check has looked at. A check that is absent has not run.
+    /// What each check has looked at. [`Report::is_complete`] tells what an absent one means.
     pub checks: Vec<Coverage>,
     pub findings: Vec<Finding>,
     /// The findings that did not fit into the list.
@@ -43,5 +43,16 @@ impl Report {
     pub fn add_check(&mut self, check: Check, summary: impl Into<String>) -> &mut Vec<String> {
         let coverage = Coverage { check, summary: summary.into(), unchecked: Vec::new() };
         &mut self.checks.push_mut(coverage).unchecked
+    }
+
+    /// Whether a check has run and looked at everything. Some checks of storage are left out while
+    /// they have nothing to look at, and then count with that of the volumes.
+    pub fn is_complete(&self, check: &str) -> bool {
+        let mut own = self.checks.iter().filter(|it| it.check.as_str() == check).peekable();
+        if own.peek().is_some() {
+            return own.all(|it| it.unchecked.is_empty());
+        }
+        let optional = [Check::IMAGES, Check::STANDBYS, Check::VOLUME_BACKUPS];
+        optional.iter().any(|it| it.as_str() == check) && self.is_complete(Check::VOLUMES.as_str())
     }
 }

@@ -228,11 +228,8 @@ impl Tracker {
             let namespace = object.split('/').collect::<Vec<_>>();
             let namespace = if let [_, namespace, _] = namespace[..] { namespace } else { "" };
             let mut omissions = report.omitted.iter();
-            if omissions.any(|it| it.check.as_str() == check && it.namespace == namespace) {
-                return false;
-            }
-            let mut own = report.checks.iter().filter(|it| it.check.as_str() == check).peekable();
-            own.peek().is_some() && own.all(|it| it.unchecked.is_empty())
+            report.is_complete(check)
+                && !omissions.any(|it| it.check.as_str() == check && it.namespace == namespace)
         };
         self.explained_ms.retain(|_, last_ms| now_ms < *last_ms + RECOVERY_MS);
         let Record { open, summarized, .. } = &self.record;

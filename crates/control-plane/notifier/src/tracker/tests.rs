@@ -318,3 +318,16 @@ fn message_does_not_list_the_checks_that_its_cause_prevents() {
     let affected = leader.messages("a").remove(0).affected;
     assert_eq!(Vec::from_iter(affected.iter().map(Finding::id)), [effects[1].id()]);
 }
+
+#[test]
+fn finding_is_over_when_its_check_has_nothing_left_to_look_at() {
+    for check in [Check::IMAGES, Check::STANDBYS, Check::VOLUME_BACKUPS] {
+        let (mut leader, mut empty) = (Leader::new(), Report::default());
+        leader.observe(70, &report(&[Finding { check, ..workload("shop", "web", 0) }]));
+        leader.observe(600, &empty);
+        assert_eq!(leader.tracker.open_messages().len(), 1);
+        empty.add_check(Check::VOLUMES, "");
+        leader.observe(60, &empty);
+        assert!(leader.tracker.open_messages().is_empty());
+    }
+}
