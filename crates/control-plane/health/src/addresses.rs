@@ -36,7 +36,9 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         nodes.iter().filter_map(lost_route).for_each(|finding| found.add(finding, None));
     }
     for refusal in &pool.refusals {
-        found.add(no_address(refusal), Some(&refusal.cause));
+        // One namespace's old or silenced finding must not hide the same mistake in another.
+        let shared_cause = format!("{}: {}", refusal.object.namespace, refusal.cause);
+        found.add(no_address(refusal), Some(&shared_cause));
     }
     let summary = if cluster_settings(input.snapshot).address_pool.is_empty() {
         "no address pool".to_owned()

@@ -16,11 +16,11 @@ mod summary;
 mod tests;
 mod trouble;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use kontiki_base::resources::{CRON_JOBS, HORIZONTAL_POD_AUTOSCALERS, JOBS, PODS};
-use kontiki_findings::{Check, Finding, Report};
+use kontiki_findings::{Check, Finding, Omission, Report};
 use kontiki_state::Object;
 
 pub(crate) use self::owners::owner_of;
@@ -75,11 +75,14 @@ fn examine(
 ) {
     let mut unchecked = Vec::new();
     if suspects.len() > MAX_EXAMINED {
-        let n_skipped = suspects.len() - MAX_EXAMINED;
-        unchecked.push(format!(
-            "only {MAX_EXAMINED} objects that may be in trouble were examined, and {n_skipped} were not; fix or delete some"
-        ));
-        suspects = take_in_turns(suspects);
+        suspects = in_turns(suspects);
+        // Counted by namespace, so that the findings of the others can still end.
+        let mut counts = BTreeMap::new();
+        for skipped in suspects.drain(MAX_EXAMINED..) {
+            *counts.entry(skipped.key.namespace.to_string()).or_insert(0) += 1;
+        }
+        let omission = |(namespace, count)| Omission { check: check.clone(), namespace, count };
+        report.omitted.extend(counts.into_iter().map(omission));
     }
     for suspect in &suspects {
         match finding(round, suspect, &report.findings) {
@@ -104,9 +107,8 @@ fn finding(
     }
 }
 
-/// Takes [`MAX_EXAMINED`] objects from the namespaces in turn, so that the many failures of one do
-/// not hide those of the others.
-fn take_in_turns(objects: Vec<Arc<Object>>) -> Vec<Arc<Object>> {
+/// Lets the namespaces take turns, so that the many failures of one do not hide the others'.
+fn in_turns(objects: Vec<Arc<Object>>) -> Vec<Arc<Object>> {
     let mut counts = HashMap::<Arc<str>, usize>::new();
     let mut turns = Vec::from_iter(objects.into_iter().map(|object| {
         let count = counts.entry(Arc::clone(&object.key.namespace)).or_default();
@@ -114,5 +116,5 @@ fn take_in_turns(objects: Vec<Arc<Object>>) -> Vec<Arc<Object>> {
         (*count, object)
     }));
     turns.sort_by_key(|(turn, _)| *turn);
-    turns.into_iter().take(MAX_EXAMINED).map(|(_, object)| object).collect()
+    turns.into_iter().map(|(_, object)| object).collect()
 }

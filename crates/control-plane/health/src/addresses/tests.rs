@@ -128,18 +128,26 @@ fn gateways_are_named_for_their_addresses_and_for_unusable_ones() {
 }
 
 #[test]
-fn used_up_pool_is_one_cause() {
+fn used_up_pool_is_one_cause_in_each_namespace() {
     let refusal = |name: &str, cause: &str, is_served: bool| Refusal {
         object: ObjectRef::new("services", "Service", "shop", name),
         cause: cause.to_owned(),
         is_served,
     };
-    let all = [refusal("a", "full", false), refusal("b", "full", false), refusal("c", "odd", true)];
+    let mut other = refusal("a", "full", false);
+    other.object.namespace = "zoo".into();
+    let all = [
+        refusal("a", "full", false),
+        refusal("b", "full", false),
+        refusal("c", "odd", true),
+        other,
+    ];
     let report = run([config_map(ALLOCATIONS, REFUSALS_FIELD, &json!(all))]);
     let expected = [
         "service/shop/a NoAddress",
         "service/shop/b NoAddress by service/shop/a",
         "service/shop/c NoAddress",
+        "service/zoo/a NoAddress",
     ];
     assert_eq!(summary(&report), expected);
     assert_eq!(report.findings[0].cause, "Service shop/a has no address: full.");

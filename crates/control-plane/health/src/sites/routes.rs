@@ -62,7 +62,8 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
     for (object, view) in sites.other_ingresses.iter().filter(|(_, view)| !view.has_address) {
         let problem = ingress::class_problem(view.class.as_deref(), &SnapshotResolver(snapshot));
         let fault = problem.and_then(|it| refusal(object, it));
-        let fault = fault.map(|it| it.shared(format!("class {:?}", view.class)));
+        let fault = fault
+            .map(|it| it.shared(format!("class {:?} in {}", view.class, object.key.namespace)));
         findings.add(object, "Ingress", &view.hosts, Vec::from_iter(fault));
     }
     let services = snapshot.list(SERVICES, None, None);

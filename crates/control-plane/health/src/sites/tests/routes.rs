@@ -162,3 +162,13 @@ fn host_of_two_namespaces_is_one_warning() {
     ];
     assert_eq!(check(objects.concat()), expected);
 }
+
+#[test]
+fn unknown_class_is_reported_to_each_namespace() {
+    let mut sites = vec![ingress("dev/site", "dev.test"), site()];
+    sites.iter_mut().for_each(|it| it["spec"]["ingressClassName"] = "typo".into());
+    assert_eq!(
+        check(sites),
+        ["dev", "shop"].map(|it| format!("ingress/{it}/site RouteNotAccepted Error"))
+    );
+}

@@ -268,10 +268,9 @@ fn coverage_counts_all_pods_and_names_what_was_not_examined() {
     let report = check(&snapshot(flood.chain([other])), NOW_MS);
     assert_eq!(report.findings.len(), MAX_EXAMINED);
     assert!(report.findings.iter().any(|it| it.object.namespace == "zoo"));
-    assert!(
-        report.checks[2].check == Check::PODS
-            && report.checks[2].unchecked[0].contains("1 were not")
-    );
+    let omitted = report.omitted.iter().map(|it| (&it.check, &*it.namespace, it.count));
+    assert_eq!(Vec::from_iter(omitted), [(&Check::PODS, "shop", 1)]);
+    assert!(report.is_complete("pods"));
 
     let broken = object("apps/v1", "Deployment", "shop/web", json!({"spec": {"replicas": "x"}}));
     let report = check(&snapshot([broken]), NOW_MS);
