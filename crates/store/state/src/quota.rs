@@ -205,7 +205,11 @@ impl Snapshot {
         part: fn(Usage) -> usize,
     ) -> bool {
         let exceeds = |usage: Usage, percent: usize| part(usage) > room_bytes / 100 * percent;
-        let mut grown = ops.iter().map(|op| self.usage_of(&op.key().namespace).plus(growth));
+        // A write in a namespace also checks its Namespace, and may claim addresses or ports.
+        let is_namespaced = ops.iter().any(|op| op.writes() && !op.key().namespace.is_empty());
+        let namespaces = ops.iter().map(|op| &op.key().namespace);
+        let owners = namespaces.filter(|it| !is_namespaced || !it.is_empty());
+        let mut grown = owners.map(|it| self.usage_of(it).plus(growth));
         !grown.any(|usage| exceeds(usage, NAMESPACE_SHARE_PERCENT))
             && self.usage_by_namespace.values().any(|it| exceeds(*it, LARGE_NAMESPACE_PERCENT))
     }

@@ -1,6 +1,6 @@
 //! Tests of what the quota counts, and of which writes it accepts at which size.
 
-use kontiki_base::resources::{CONFIG_MAPS, EVENTS, NODES, ResourceId};
+use kontiki_base::resources::{CONFIG_MAPS, EVENTS, NAMESPACES, NODES, ResourceId};
 
 use super::Writer::{System, User};
 use super::*;
@@ -179,4 +179,16 @@ fn store_that_many_namespaces_fill_together_is_full_for_all() {
         apply(&store, create_in(namespace, CONFIG_MAPS, "half", LIMIT_BYTES / 2));
     }
     assert!(!fits(&store, User, create_in("green", CONFIG_MAPS, "new", 1000)));
+}
+
+#[test]
+fn objects_without_a_namespace_do_not_use_up_the_share_of_one() {
+    let store = limited();
+    apply(&store, create_in("", NODES, "large", 20_000));
+    apply(&store, create_in("red", CONFIG_MAPS, "flood", LIMIT_BYTES));
+    let (key, pre) = (Key::new(NAMESPACES, "", "blue"), Precondition::NONE);
+    let ops =
+        [Op::Check { key, pre, not_deleting: true }, create_in("blue", CONFIG_MAPS, "new", 1000)];
+    assert!(store.quota().reserve(&store.snapshot(), &ops, User).is_ok());
+    assert!(!fits(&store, User, create_in("", NODES, "new", 1000)));
 }
