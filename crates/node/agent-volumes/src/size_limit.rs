@@ -120,6 +120,10 @@ pub async fn check(volumes: &VolumeManager, pod: &Pod, volume: &Volume) -> Resul
     };
     let usage = local.usage(volumes).await.ok_or(Error::NotMeasured)?;
     if is_oversized(&local, usage) {
+        // Its files may have been deleted since.
+        if volumes.local_path.meter.is_outdated(&local.path) {
+            return Err(Error::NotMeasured);
+        }
         return Err(Error::ExceedsSize { claim, size_bytes: local.size_bytes, usage });
     }
     // The replacement of an evicted pod gets a new ephemeral volume, and would fill that one next.

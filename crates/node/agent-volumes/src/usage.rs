@@ -19,6 +19,7 @@ use super::tree::{self, TreeUsage};
 const MAX_FILES: u64 = 10_000_000;
 /// How long a caller waits for a measurement before it gets the previous one.
 const WAIT: Duration = Duration::from_secs(2);
+const MAX_BRIEF_REUSE: Duration = Duration::from_secs(60);
 
 /// How long a result is reused. A multiple of the time that it took bounds the load on the disk.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +32,7 @@ pub enum Reuse {
 impl Reuse {
     fn after(self, took: Duration) -> Duration {
         match self {
-            Self::Briefly => (took * 9).min(Duration::from_secs(60)),
+            Self::Briefly => (took * 9).min(MAX_BRIEF_REUSE),
             Self::Long => (took * 99).min(Duration::from_secs(6 * 3600)),
         }
     }
@@ -77,8 +78,32 @@ impl UsageMeter {
         updates.borrow().last
     }
 
+    /// Whether the last result is much older than it would be if it were reused only briefly.
+    pub fn is_outdated(&self, dir: &Path) -> bool {
+        let finished = self.directories.lock().get(dir).and_then(|it| it.borrow().finished);
+        finished.is_none_or(|(at, took)| at.elapsed() > 2 * (MAX_BRIEF_REUSE + took))
+    }
+
     /// Drops the result of a deleted directory.
     pub fn forget(&self, dir: &Path) {
         self.directories.lock().remove(dir);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn result_that_the_health_checks_reuse_becomes_outdated() {
+        let (meter, dir) = (UsageMeter::default(), Path::new("volume"));
+        let finished = Some((Instant::now(), Duration::from_secs(30)));
+        let measurement = watch::Sender::new(Measurement { finished, ..Default::default() });
+        meter.directories.lock().insert(dir.into(), measurement);
+        for is_outdated in [false, true] {
+            tokio::time::advance(Duration::from_secs(100)).await;
+            meter.measure("shop", dir, Reuse::Long).await;
+            assert_eq!(meter.is_outdated(dir), is_outdated);
+        }
     }
 }

@@ -74,7 +74,7 @@ impl EvictionManager {
             let memory = self.pressure.memory(self.node.thresholds);
             // The effect of an eviction can only be measured after it has finished.
             if memory.is_low() && !pods.is_evicting() {
-                self.evict_for_memory(pods, memory).await;
+                self.evict_for_memory(pods).await;
             }
         }
     }
@@ -88,9 +88,9 @@ impl EvictionManager {
             if pods.is_evicting() {
                 continue;
             }
-            let storage = storage(&self.node, &self.pressure);
-            if storage.is_low() && !self.pressure.memory(self.node.thresholds).is_low() {
-                self.evict_for_disk(pods, storage).await;
+            let read_level = || storage(&self.node, &self.pressure);
+            if read_level().is_low() && !self.pressure.memory(self.node.thresholds).is_low() {
+                self.evict_for_disk(pods, read_level).await;
             }
         }
     }
@@ -135,7 +135,7 @@ impl EvictionManager {
         }
     }
 
-    async fn evict_for_memory(&self, pods: &PodManager, level: ResourceLevel) {
+    async fn evict_for_memory(&self, pods: &PodManager) {
         self.record_threshold("memory");
         // A container that a time-out left out would seem to use no memory.
         let Ok(usage) = stats::measure(&self.node, &*self.runtime, Duration::MAX).await else {
@@ -145,13 +145,18 @@ impl EvictionManager {
             let own = usage.containers.iter().filter(|it| it.pod_uid == uid);
             own.map(|it| it.used.working_set_bytes).sum()
         };
-        let active = pods.active().into_iter();
+        let (active, level) =
+            (pods.active().into_iter(), self.pressure.memory(self.node.thresholds));
         let all = active.map(|pod| Candidate::new(used(pod.uid()), pod)).collect();
         self.evict_first(pods, rank::rank(all, level.resource), level);
     }
 
-    pub(super) async fn evict_for_disk(&self, pods: &PodManager, level: ResourceLevel) {
-        self.record_threshold(level.resource);
+    pub(super) async fn evict_for_disk(
+        &self,
+        pods: &PodManager,
+        read_level: impl Fn() -> ResourceLevel,
+    ) {
+        self.record_threshold(read_level().resource);
         // An oversized claim may be deleted while pods are measured, which ends the pressure.
         let was_explained = size_limit::explains_pressure(&self.volumes).await;
         self.evict_for_claims(pods).await;
@@ -173,7 +178,9 @@ impl EvictionManager {
         if pods.is_evicting() {
             return;
         }
-        if was_explained || size_limit::explains_pressure(&self.volumes).await {
+        let is_explained = was_explained || size_limit::explains_pressure(&self.volumes).await;
+        let level = read_level();
+        if is_explained {
             all.retain(|it| it.used >= NEGLIGIBLE_BYTES.max(it.request(level.resource)));
         }
         self.evict_first(pods, rank::rank(all, level.resource), level);
@@ -197,6 +204,10 @@ impl EvictionManager {
     }
 
     fn evict_first(&self, pods: &PodManager, all: Vec<Candidate>, level: ResourceLevel) {
+        // The pressure may have ended while the pods were measured.
+        if !level.is_low() {
+            return;
+        }
         let resource = level.resource;
         let signal = eviction_signal(resource);
         for candidate in all {

@@ -71,7 +71,7 @@ async fn pod_that_cannot_be_measured_is_evicted_before_those_of_another_namespac
     node.fake.set_disk_bytes(1 << 19);
     let manager = node.agent.eviction_manager();
     let level = ResourceLevel { resource: "ephemeral-storage", free: 0, threshold: 1 };
-    timeout(MINUTE, manager.evict_for_disk(&node.pods, level)).await.unwrap();
+    timeout(MINUTE, manager.evict_for_disk(&node.pods, || level)).await.unwrap();
     assert_eq!(["a0", "b"].map(|uid| node.pods.is_evicted(uid)), [true, false]);
 }
 
@@ -112,4 +112,16 @@ async fn flood_of_runtime_events_hides_no_exit_in_another_namespace() {
     sleep(Duration::from_secs(2)).await;
     assert!(!node.agent.workers.admitter.is_admitted("b"), "its end has been noticed");
     forwarding.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn pressure_that_ends_during_a_slow_measurement_evicts_no_pod() {
+    let (node, start) = (Node::start(1).await, tokio::time::Instant::now());
+    let level = || ResourceLevel {
+        resource: "ephemeral-storage",
+        free: start.elapsed().as_secs(),
+        threshold: 10,
+    };
+    node.agent.eviction_manager().evict_for_disk(&node.pods, level).await;
+    assert_eq!(["a0", "b"].map(|uid| node.pods.is_evicted(uid)), [false, false]);
 }
