@@ -29,6 +29,18 @@ pub(super) struct Journal {
     boot_id: String,
 }
 
+/// Removes the record of a pull that is cancelled, as that of one that fails. After a reboot, it
+/// would hide an image that somebody has built or loaded under that name.
+struct Cancellation<'a>(&'a Journal, &'a str);
+
+impl Drop for Cancellation<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.clear(self.1) {
+            tracing::warn!(%error, reference = self.1, "failed to record the end of a pull");
+        }
+    }
+}
+
 impl Docker {
     /// Makes pulls and loads durable, and keeps the records for that in `dir`. The engine must be
     /// on this machine.
@@ -83,7 +95,9 @@ impl Journal {
         let entry = Entry { boot_id: self.boot_id.clone(), previous_id: previous_id.clone() };
         let (dir, path) = (self.dir.clone(), self.path(reference));
         blocking(move || write(&dir, &path, &entry)).await?;
+        let cancellation = Cancellation(self, reference);
         let fetched = fetch().await;
+        std::mem::forget(cancellation);
         if fetched.as_ref().is_ok_and(|image| previous_id.as_ref() != Some(&image.id)) {
             sync_store(engine).await?;
         }
@@ -153,14 +167,24 @@ mod tests {
         let pull = || engine.pull("app:1", None);
         let old = pull().await.unwrap();
         engine.publish("app:1");
-        let power_cut = tokio::sync::Notify::new();
+        let begun = tokio::sync::Notify::new();
         let endless = || {
-            power_cut.notify_one();
+            begun.notify_one();
             std::future::pending().boxed()
         };
-        tokio::select! {
-            ended = first.fetch(&engine, "app:1", endless) => panic!("{ended:?}"),
-            () = power_cut.notified() => {}
+        for is_cancelled in [true, false] {
+            let mut fetching = Box::pin(first.fetch(&engine, "app:1", &endless));
+            tokio::select! {
+                ended = &mut fetching => panic!("{ended:?}"),
+                () = begun.notified() => {}
+            }
+            // A power cut runs no destructor.
+            if is_cancelled {
+                drop(fetching)
+            } else {
+                std::mem::forget(fetching)
+            }
+            assert_eq!(second.interrupted("app:1").is_none(), is_cancelled);
         }
         let new = pull().await.unwrap();
         assert!(second.is_suspect("app:1", &new) && !second.is_suspect("app:1", &old));
