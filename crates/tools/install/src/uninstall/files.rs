@@ -30,6 +30,7 @@ const AGENT_FILES: &[&str] = &[
     "access-log",
     "checkpoints",
     "cluster-id",
+    "cluster-images",
     "cni",
     "containerd.d",
     "cri",
