@@ -80,6 +80,14 @@ impl VolumeBackups {
             bail!(emptied(&files.location()));
         }
         let listing = self.list(namespace, name).await?;
+        // A failed attempt may have left an empty repository.
+        if let Some(local) = local.as_ref().filter(|it| it.is_scheduled())
+            && listing.backups.is_empty()
+            && listing.unreadable.is_empty()
+            && let Some(failure) = Record::read_named(&self.consensus, &local.record_name()).failure
+        {
+            bail!("the claim has no backups, and the last attempt has failed: {}", failure.message);
+        }
         ensure!(files.exists().await?, "{} has no backups", files.location());
         let earlier_nodes = listing.backups.iter().rev().map(|it| it.node.clone());
         let preferred = local.iter().map(|it| it.node.clone()).chain(earlier_nodes).collect();
