@@ -51,8 +51,10 @@ fn omit_findings(report: &mut Report, is_known: impl Fn(&Finding) -> bool) {
         is_kept[idx] = false;
         *counts.entry((&findings[idx].check, &findings[idx].object.namespace)).or_insert(0) += 1;
     }
-    report.omitted.extend(counts.into_iter().map(|((check, namespace), count)| {
-        Omission { check: check.clone(), namespace: namespace.clone(), count }
+    report.omitted.extend(counts.into_iter().map(|((check, namespace), count)| Omission {
+        check: check.clone(),
+        namespace: namespace.clone(),
+        count,
     }));
     let all = std::mem::take(&mut report.findings).into_iter().zip(is_kept);
     report.findings.extend(all.filter_map(|(finding, is_kept)| is_kept.then_some(finding)));
