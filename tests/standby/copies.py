@@ -14,7 +14,8 @@ def query_copy(cluster, machine, path, query):
         machine,
         f"""mkdir -p /mnt/check; mount --bind {path} /mnt/check; cd /; chown -R anna /mnt/check; rm -f /mnt/check/postmaster.pid
         pg() {{ setpriv --reuid anna env PGHOST=/home/anna PGUSER=postgres PGDATA=/mnt/check HOME=/home/anna {BIN}/"$@"; }}
-        pg pg_ctl start --silent --timeout 500 --log /home/anna/check.log -o '-h "" -k /home/anna -F' || cat /home/anna/check.log >&2
+        trap 'tail -n 30 /home/anna/check.log >&2; df -h /mnt/check >&2' EXIT
+        pg pg_ctl start --silent --timeout 500 --log /home/anna/check.log -o '-h "" -k /home/anna -F'
         pg pg_amcheck --install-missing --heapallindexed postgres >&2
         pg psql -XAtc '{query}'
         pg pg_ctl stop --silent --mode immediate; umount --lazy /mnt/check""",
@@ -43,7 +44,9 @@ def check_standby(cluster, database, seen):
 
 
 def check_backup(cluster, database):
-    cluster.apply("check", {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "db"}, "spec": database.spec})
+    # The first backup of each restored claim would double the time of a round.
+    metadata = {"name": "db", "annotations": {"backup.kontiki.io/skip": "true"}}
+    cluster.apply("check", {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": database.spec})
     cluster.sh(f"kontiki volume backup {database.claim}; kontiki volume restore {database.claim} --to check/db")
     copy = next(it for it in database.copies() if it["claim"] == "check/db")
     sums = check(cluster, copy["node"], f"{VOLUMES}/{copy['name']}")
