@@ -44,7 +44,7 @@ def check_standby(cluster, database, seen):
 
 
 def check_backup(cluster, database):
-    # The first backup of each restored claim would double the time of a round.
+    # A restored claim would get a full backup of its own, which nothing reads.
     metadata = {"name": "db", "annotations": {"backup.kontiki.io/skip": "true"}}
     cluster.apply("check", {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": database.spec})
     cluster.sh(f"kontiki volume backup {database.claim}; kontiki volume restore {database.claim} --to check/db")
