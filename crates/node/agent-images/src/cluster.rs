@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use kontiki_agent_core::machine;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_base::keyed_semaphore::KeyedSemaphore;
@@ -113,6 +114,21 @@ impl ImageManager {
             return Err(Error::InUse("a container".into()));
         }
         records.set(image, None).await.map_err(Error::Record)
+    }
+
+    /// Removes this node's tags that have no record. Replicas never learn of those images, whose
+    /// load was interrupted.
+    pub(crate) async fn remove_unrecorded(&self) -> kontiki_runtime::Result<()> {
+        for tag in self.runtime.images().await?.into_iter().flat_map(|it| it.tags) {
+            if let Some(image) = self.cluster.tags.parse(&tag)
+                && let Some(_change) = self.cluster.changes.acquire(image.clone()).now_or_never()
+                && self.cluster.records.get(&image).is_none()
+                && !self.pods_by_image().contains_key(&image.to_string())
+            {
+                self.runtime.remove_image(&tag).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The local image for a pod's reference, whose namespace has been checked.

@@ -66,6 +66,9 @@ impl ImageCollector {
         if !is_low && used_percent() < HIGH_PERCENT {
             return;
         }
+        if let Err(error) = images.remove_unrecorded().await {
+            tracing::warn!(%error, "failed to remove the images of interrupted transfers");
+        }
         let pods = images.cache.desired_pods();
         let mounted: Vec<&str> =
             pods.values().flat_map(|pod| image_volume_references(pod)).collect();

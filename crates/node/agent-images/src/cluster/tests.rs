@@ -253,6 +253,24 @@ async fn only_a_replica_removes_an_image_and_only_if_it_is_unused() {
     assert_eq!(node.held().await, []);
 }
 
+#[tokio::test]
+async fn collection_removes_an_image_whose_transfer_has_ended_without_a_record() {
+    let node = Node::new();
+    let kept = node.hold("shop", &build(&["kept"])).await;
+    let interrupted = node.hold("shop", &build(&["interrupted"])).await;
+    let state = &node.images.cluster;
+    state.records.set(&interrupted, None).await.unwrap();
+    let survives = async || {
+        crate::gc::ImageCollector::default().collect(&node.images, true).await;
+        node.engine.image(&state.tags.tag(&interrupted)).await.unwrap().is_some()
+    };
+    let transfer = state.changes.acquire(interrupted.clone()).await;
+    assert!(survives().await);
+    drop(transfer);
+    assert!(!survives().await);
+    assert_eq!(node.held().await, [kept]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn missing_image_is_requested_once_and_from_no_registry() {
     let (node, built) = (Node::new(), build(&["base"]));
