@@ -45,6 +45,15 @@ impl Report {
         &mut self.checks.push_mut(coverage).unchecked
     }
 
+    /// Whether the absence of the finding with this id shows that it has ended.
+    pub fn would_list(&self, id: &str) -> bool {
+        let (check, object) = id.split_once(':').unwrap_or((id, ""));
+        let parts = Vec::from_iter(object.split('/'));
+        let namespace = if let [_, namespace, _] = parts[..] { namespace } else { "" };
+        self.is_complete(check)
+            && !self.omitted.iter().any(|it| it.check.as_str() == check && it.namespace == namespace)
+    }
+
     /// Whether a check has run and looked at everything. Some checks of storage are left out while
     /// they have nothing to look at, and then count with that of the volumes.
     pub fn is_complete(&self, check: &str) -> bool {

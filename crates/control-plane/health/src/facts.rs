@@ -148,7 +148,7 @@ pub struct ClaimBackups {
     /// Why the last attempt failed.
     pub error: Option<String>,
     /// Whether `error` is a failure of the connection to the node, or came during its drain.
-    pub is_node_failure: bool,
+    pub is_interrupted: bool,
     pub n_damaged: usize,
 }
 

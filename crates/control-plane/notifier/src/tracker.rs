@@ -223,14 +223,6 @@ impl Tracker {
     /// Ends the findings that have stayed away for long enough.
     fn end_absent(&mut self, report: &Report, ids: &[String], now_ms: u64) {
         let present: HashSet<&str> = ids.iter().map(String::as_str).collect();
-        let is_complete = |id: &str| {
-            let (check, object) = id.split_once(':').unwrap_or((id, ""));
-            let namespace = object.split('/').collect::<Vec<_>>();
-            let namespace = if let [_, namespace, _] = namespace[..] { namespace } else { "" };
-            let mut omissions = report.omitted.iter();
-            report.is_complete(check)
-                && !omissions.any(|it| it.check.as_str() == check && it.namespace == namespace)
-        };
         self.explained_ms.retain(|_, last_ms| now_ms < *last_ms + RECOVERY_MS);
         let Record { open, summarized, .. } = &self.record;
         let known: BTreeSet<&String> =
@@ -242,7 +234,7 @@ impl Tracker {
                 if earlier.contains_key(id) && open.contains_key(id) {
                     returned.push(id.clone());
                 }
-            } else if is_complete(id) {
+            } else if report.would_list(id) {
                 let since_ms = earlier.get(id).copied().unwrap_or(now_ms);
                 let n_flaps = self.flaps.get(id).map_or(0, |it| it.count);
                 if now_ms >= since_ms + (QUIET_MS << n_flaps) {

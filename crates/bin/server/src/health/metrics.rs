@@ -22,7 +22,9 @@ pub(super) fn add(text: &mut Exposition, report: Option<&Report>, cpu_time: Dura
     text.add(
         ["kontiki_health_check_incomplete", "gauge", "1 if a check could not be made in full."],
         checks.map(|it| {
-            (labels(&[("check", it.check.as_str())]), u8::from(!it.unchecked.is_empty()))
+            let is_incomplete = !it.unchecked.is_empty()
+                || report.omitted.iter().any(|omission| omission.check == it.check);
+            (labels(&[("check", it.check.as_str())]), u8::from(is_incomplete))
         }),
     );
     text.add(
@@ -84,6 +86,9 @@ mod tests {
         ];
         let mut report = Report { checked_unix_ms: 100_000, findings, ..Report::default() };
         report.add_check(Check::DISK, "").push("a node does not answer".into());
+        report.add_check(Check::NODES, "");
+        report.add_check(Check::PODS, "");
+        report.omitted.push(kontiki_findings::Omission { check: Check::PODS, namespace: "a".into(), count: 2 });
         let mut text = Exposition::default();
         add(&mut text, Some(&report), Duration::from_millis(1500));
         let samples = Vec::from_iter(text.0.lines().filter(|line| !line.starts_with('#')));
@@ -91,7 +96,9 @@ mod tests {
             "kontiki_health_cpu_seconds_total 1.5",
             "kontiki_health_last_round_seconds 100",
             r#"kontiki_health_check_incomplete{check="disk"} 1"#,
-            "kontiki_health_omitted_findings 0",
+            r#"kontiki_health_check_incomplete{check="nodes"} 0"#,
+            r#"kontiki_health_check_incomplete{check="pods"} 1"#,
+            "kontiki_health_omitted_findings 2",
             r#"kontiki_finding{check="nodes",reason="Down",severity="error",kind="Node",name="a\"\\\n"} 1"#,
         ];
         assert_eq!(samples, expected);

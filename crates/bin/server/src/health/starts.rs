@@ -113,8 +113,7 @@ impl Starts {
 }
 
 fn max_gap_ms(report: &Report, id: &str) -> u64 {
-    let check = id.split_once(':').map_or(id, |(check, _)| check);
-    if report.is_complete(check) { MAX_GAP_MS } else { MAX_UNCHECKED_GAP_MS }
+    if report.would_list(id) { MAX_GAP_MS } else { MAX_UNCHECKED_GAP_MS }
 }
 
 fn read_record(consensus: &Consensus) -> BTreeMap<String, u64> {

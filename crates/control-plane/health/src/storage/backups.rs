@@ -93,7 +93,7 @@ pub(super) fn is_off(facts: &Facts) -> bool {
 
 /// Whether the backup of a claim has failed because of the destination.
 pub(super) fn fails_at_destination(claim: &ClaimBackups, backups: &Backups) -> bool {
-    let Some(error) = claim.error.as_ref().filter(|_| !claim.is_node_failure) else {
+    let Some(error) = claim.error.as_ref().filter(|_| !claim.is_interrupted) else {
         return false;
     };
     let destination = backups.destination.as_deref().map(|it| it.trim_end_matches('/'));

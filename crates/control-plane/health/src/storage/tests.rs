@@ -109,7 +109,7 @@ fn outdated_copy_is_one_finding_that_names_the_current_one() {
 fn volume_and_backups_of_a_dead_node_are_its_effects() {
     let mut cluster = Cluster::new();
     cluster.put(PERSISTENT_VOLUMES, "pv", volume("m1"));
-    let lost = ClaimBackups { is_node_failure: true, ..failing("shop/db", "cannot use node m1") };
+    let lost = ClaimBackups { is_interrupted: true, ..failing("shop/db", "cannot use node m1") };
     cluster.facts.backups.volumes = VolumeBackups::On(vec![lost]);
     assert!(cluster.only_cause().hold_seconds > 50, "the node is not marked yet");
 

@@ -93,7 +93,7 @@ fn attribute(
         return Finding { caused_by: Some(ObjectRef::cluster()), ..finding };
     }
     let has_own_cause =
-        claim.error.as_ref().map_or(claim.n_damaged > 0, |_| !claim.is_node_failure);
+        claim.error.as_ref().map_or(claim.n_damaged > 0, |_| !claim.is_interrupted);
     if has_own_cause {
         return finding;
     }

@@ -53,7 +53,7 @@ impl VolumeBackups {
         let describe = |claim: &LocalClaim| {
             let record = Record::read_named(&self.consensus, &claim.record_name());
             let is_running = record.holder.is_some();
-            let is_node_failure = record.failure.as_ref().is_some_and(|failure| {
+            let is_interrupted = record.failure.as_ref().is_some_and(|failure| {
                 let node =
                     snapshot.find(NODES, "", &claim.node).and_then(|it| it.typed::<Node>().ok());
                 failure.message.starts_with(NODE_FAILURE)
@@ -66,7 +66,7 @@ impl VolumeBackups {
                 age_seconds: status.age_seconds,
                 is_overdue: status.is_overdue,
                 is_running,
-                is_node_failure,
+                is_interrupted,
                 error: status.error,
                 n_damaged: status.damaged_backups,
             }
