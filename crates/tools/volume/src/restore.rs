@@ -108,9 +108,13 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
             .find(&copy)
             .is_some_and(|it| it.age_seconds.is_some())
     {
+        // A node that does not answer may still run the pods, and `adopt` would add a second writer.
+        let remedy = match old.filter(|_| status == Status::Unknown) {
+            Some((node, _)) => format!("wait for node {node}, or, if that machine is off for good, promote the copy with `kontiki retire {node}`"),
+            None => format!("promote it with `{}`", copy.adopt_command(&name.to_string())),
+        };
         bail!(
-            "the claim {name} has a standby copy, which may be newer than the backup; promote it with `{}`, or pass --replace",
-            copy.adopt_command(&name.to_string())
+            "the claim {name} has a standby copy, which may be newer than the backup; {remedy}. Pass --replace to restore the backup anyway"
         );
     }
     if let Some((node, _)) = old.filter(|_| !is_missing && !args.replace) {
