@@ -25,7 +25,7 @@ use crate::workload::{Kind, Workload};
 
 /// The default of a Deployment's `progressDeadlineSeconds`.
 const PROGRESS_DEADLINE_SECONDS: i32 = 600;
-pub const HOSTNAME: &str = "kubernetes.io/hostname";
+const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The restart policy, which decides between a Job and a long-running workload.
 #[derive(Clone, Copy, PartialEq)]
@@ -108,12 +108,7 @@ impl Deploy {
 
     /// Whether a constraint names the one node on which it may run.
     pub fn is_on_named_node(&self) -> bool {
-        let affinity = self.affinity.as_ref().and_then(|it| it.node_affinity.as_ref());
-        let required =
-            affinity.and_then(|it| it.required_during_scheduling_ignored_during_execution.as_ref());
-        let terms = required.into_iter().flat_map(|it| &it.node_selector_terms);
-        let mut constraints = terms.flat_map(|it| it.match_expressions.or_empty());
-        constraints.any(|it| it.key == HOSTNAME && it.operator == "In")
+        named_node(required_terms(self.affinity.as_ref())).is_some()
     }
 
     /// Makes the workload one that can replace its pods gradually, as a service with a domain
@@ -255,6 +250,19 @@ fn restart(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Option
             service.path("restart")
         ),
     }))
+}
+
+pub fn required_terms(affinity: Option<&Affinity>) -> &[NodeSelectorTerm] {
+    let affinity = affinity.and_then(|it| it.node_affinity.as_ref());
+    let required =
+        affinity.and_then(|it| it.required_during_scheduling_ignored_during_execution.as_ref());
+    required.map_or(&[], |it| &it.node_selector_terms)
+}
+
+/// The node that a constraint `node.hostname ==` names.
+pub fn named_node(terms: &[NodeSelectorTerm]) -> Option<&String> {
+    let mut all = terms.iter().flat_map(|it| it.match_expressions.or_empty());
+    all.find(|it| it.operator == "In" && it.key == HOSTNAME)?.values.as_ref()?.first()
 }
 
 /// `node.hostname == x` and `node.labels.y != z` as node affinity.

@@ -19,7 +19,7 @@ use crate::fields::set_annotation;
 use crate::load::{DEFAULT_FILES, Loaded};
 use crate::names::{NAME, distinct, kind_of, label_of, name_of};
 use crate::project::Project;
-use crate::storage::CLAIM;
+use crate::storage::{CLAIM, pins};
 use crate::storage::anonymous::is_anonymous;
 use crate::workload::Workload;
 
@@ -163,7 +163,7 @@ fn spare_foreign_volumes(existing: &mut Existing, origin: &Origin, volumes: &Val
     let named = Vec::from_iter(volumes.flat_map(|(key, it)| claim_names(key, it, &existing.label)));
     existing.own.retain(|object| {
         let (kind, name) = (kind_of(object), name_of(object));
-        let is_own = ![CLAIM, "ConfigMap"].contains(&kind)
+        let is_own = !(kind == CLAIM || pins::is_record(object))
             || is_anonymous(object)
             || named.iter().any(|it| it == name)
             || existing.workloads.iter().any(|it| it.may_need(object));

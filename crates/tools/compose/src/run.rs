@@ -172,7 +172,13 @@ async fn prepare(
     let own_images = args.images.leave_pulls_to_nodes(&mut one_off);
     images::provide(&mut one_off, cluster, api, own_images).await?;
     published::prepare(cluster, &mut one_off).await?;
-    storage::pins::prepare(cluster, &mut one_off).await?;
+    let own = project.services.iter().find(|it| it.runs(name));
+    if own.is_some_and(|it| matches!(it.workload.kind, crate::workload::Kind::DaemonSet(..))) {
+        // Each node has a global service's data.
+        one_off.check_missing()?;
+    } else {
+        storage::pins::prepare(cluster, &mut one_off).await?;
+    }
     let service = one_off.services.pop().with_context(|| format!("{name} has no container"))?;
     project.select(&[name.to_owned()], !args.no_deps);
     for own in project.services.extract_if(.., |it| args.no_deps || it.name == name) {

@@ -5,9 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, NodeSelectorRequirement, NodeSelectorTerm};
-use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::node_name;
 use kontiki_apimachinery::scheduling::node_terms_match;
@@ -16,9 +15,9 @@ use kontiki_client::typed::{self, Decode as _};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Existing};
-use crate::deploy::HOSTNAME;
+use crate::deploy;
 use crate::fields::set_annotation;
-use crate::names::{kind_of, name_of, unique_name};
+use crate::names::{NAME, kind_of, name_of, unique_name};
 use crate::project::Project;
 use crate::service::Service;
 use crate::workload::{Kind, Workload};
@@ -70,6 +69,33 @@ impl NodePath {
             && !matches!(workload.kind, Kind::DaemonSet(..))
             && named_node(workload).is_none()
     }
+
+    /// Fails if a service's constraints exclude the nodes of its data. `running` has the nodes of
+    /// its pods, which earlier versions let a label move without changing the record.
+    pub(super) fn check_constraints(
+        &mut self,
+        service: &Service,
+        nodes: &[Node],
+        running: &BTreeSet<String>,
+    ) -> Result<()> {
+        let terms = [NodeSelectorTerm { match_expressions: constraints(&service.workload), match_fields: None }];
+        let allows = |name: &String| nodes.iter().any(|it| typed::name_of(it) == name && satisfies(it, &terms));
+        if let [node] = Vec::from_iter(running)[..]
+            && !self.nodes_of(service).contains(node)
+        {
+            self.named_nodes.insert(service.name.clone(), node.clone());
+        }
+        let recorded = Vec::from_iter(self.nodes_of(service));
+        ensure!(
+            recorded.is_empty() || recorded.iter().any(allows),
+            "services.{}.deploy.placement.constraints: they exclude {}, which has the service's data in {}. To move the \
+             service, copy the files, and name the new node with `node.hostname == NODE`",
+            service.name,
+            recorded.join(" and "),
+            self.path.display()
+        );
+        Ok(())
+    }
 }
 
 pub fn is_record(object: &Value) -> bool {
@@ -91,15 +117,21 @@ fn stored<'a>(existing: &'a Existing, source: &str, key: &str) -> Option<&'a str
 }
 
 fn required_terms(workload: &Workload) -> &[NodeSelectorTerm] {
-    let affinity = workload.pod_spec().and_then(|it| it.affinity.as_ref()?.node_affinity.as_ref());
-    let required =
-        affinity.and_then(|it| it.required_during_scheduling_ignored_during_execution.as_ref());
-    required.map_or(&[], |it| &it.node_selector_terms)
+    deploy::required_terms(workload.pod_spec().and_then(|it| it.affinity.as_ref()))
 }
 
 fn named_node(workload: &Workload) -> Option<&String> {
-    let mut all = required_terms(workload).iter().flat_map(|it| it.match_expressions.or_empty());
-    all.find(|it| it.operator == "In" && it.key == HOSTNAME)?.values.as_ref()?.first()
+    deploy::named_node(required_terms(workload))
+}
+
+/// The service's own constraints, without a pin.
+fn constraints(workload: &Workload) -> Option<Vec<NodeSelectorRequirement>> {
+    required_terms(workload).first()?.match_expressions.clone()
+}
+
+fn satisfies(node: &Node, terms: &[NodeSelectorTerm]) -> bool {
+    let labels = node.metadata.labels.clone().unwrap_or_default();
+    terms.is_empty() || node_terms_match(terms, &labels, typed::name_of(node))
 }
 
 /// Restricts each service to the nodes that are known to have all of its paths.
@@ -119,7 +151,7 @@ pub fn apply(project: &mut Project) {
 }
 
 fn pin(workload: &mut Workload, nodes: &BTreeSet<String>) {
-    let constraints = required_terms(workload).first().and_then(|it| it.match_expressions.clone());
+    let constraints = constraints(workload);
     // A requirement for a field can only have one value.
     let terms = nodes.iter().map(|node| NodeSelectorTerm {
         match_expressions: constraints.clone(),
@@ -143,6 +175,16 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
         let is_used = project.services.iter().any(|it| path.is_mounted_by(&it.workload));
         if is_used && path.nodes.is_empty() {
             path.nodes = find_nodes(cluster, project, path).await?;
+        }
+        for service in &project.services {
+            if path.needs_pin(&service.workload)
+                && constraints(&service.workload).is_some()
+                && let Some(list) = cluster.nodes().await?
+            {
+                let is_own = |it: &Workload| it.label(NAME) == service.workload.label(NAME);
+                let running = nodes_of_pods(cluster, path, is_own).await?;
+                path.check_constraints(service, &Node::decode_items(list)?, &running)?;
+            }
         }
     }
     project.storage.node_paths = paths;
@@ -192,12 +234,7 @@ async fn find_nodes(
     project: &Project,
     path: &NodePath,
 ) -> Result<BTreeSet<String>> {
-    let mut nodes = BTreeSet::new();
-    let users = cluster.existing.workloads.iter().filter(|it| path.is_mounted_by(it));
-    for workload in users {
-        let pods = cluster.pods(workload).await?;
-        nodes.extend(pods.iter().filter_map(node_name).map(str::to_owned));
-    }
+    let mut nodes = nodes_of_pods(cluster, path, |_| true).await?;
     if nodes.is_empty()
         && let Some(list) = cluster.nodes().await?
     {
@@ -206,12 +243,25 @@ async fn find_nodes(
     Ok(nodes)
 }
 
+async fn nodes_of_pods(
+    cluster: &Cluster,
+    path: &NodePath,
+    is_selected: impl Fn(&Workload) -> bool,
+) -> Result<BTreeSet<String>> {
+    let mut nodes = BTreeSet::new();
+    for workload in &cluster.existing.workloads {
+        if path.is_mounted_by(workload) && is_selected(workload) {
+            let pods = cluster.pods(workload).await?;
+            nodes.extend(pods.iter().filter_map(node_name).map(str::to_owned));
+        }
+    }
+    Ok(nodes)
+}
+
 pub(super) fn only_node(nodes: &[Node], project: &Project, path: &NodePath) -> Option<String> {
     let suits = |node: &&Node| {
-        let labels = node.metadata.labels.clone().unwrap_or_default();
-        let users = project.services.iter().filter(|it| path.needs_pin(&it.workload));
-        let mut terms = users.map(|it| required_terms(&it.workload));
-        terms.all(|it| it.is_empty() || node_terms_match(it, &labels, typed::name_of(*node)))
+        let mut users = project.services.iter().filter(|it| path.needs_pin(&it.workload));
+        users.all(|it| satisfies(node, required_terms(&it.workload)))
     };
     let [only] = Vec::from_iter(nodes.iter().filter(suits))[..] else { return None };
     Some(typed::name_of(only).to_owned())

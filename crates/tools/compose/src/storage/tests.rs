@@ -209,6 +209,23 @@ fn a_service_stays_on_its_named_node_when_the_constraint_is_removed() {
 }
 
 #[test]
+fn a_label_cannot_move_a_service_from_its_data_unless_it_has_done_so_already() {
+    let nodes = [("n1", "hdd"), ("n2", "ssd")].map(|(name, disk)| {
+        Node::decode(&json!({"metadata": {"name": name, "labels": {"disk": disk}}})).unwrap()
+    });
+    let up = |disk: &str, running: &str| {
+        let mut project = constrained(&format!("node.labels.disk == {disk}"), Vec::new());
+        let path = &mut project.storage.node_paths[0];
+        path.set_node("n1");
+        path.check_constraints(&project.services[0], &nodes, &[running.to_owned()].into())?;
+        pins::record(&mut project).map(|()| project)
+    };
+    assert_eq!(pinned_node(&up("hdd", "n1").unwrap()), "n1");
+    assert_eq!(pinned_node(&up("ssd", "n2").unwrap()), "n2");
+    assert!(up("ssd", "n1").is_err_and(|it| it.to_string().contains("they exclude n1")));
+}
+
+#[test]
 fn a_renamed_source_is_not_taken_for_the_old_one() {
     let checkout = Checkout::new(&with_volumes("'./pgdata:/db'"), &[]);
     let running = objects(&checkout.convert(Site::OnlyServer, Vec::new()));
