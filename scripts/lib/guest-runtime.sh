@@ -97,16 +97,26 @@ expect_counter_goes_on() {
     expect "$1, the container is the same" "$2 Running" field pods/counter '.status | "\(.containerStatuses[0].containerID) \(.phase)"'
 }
 
-# This leaves the guest without Docker.
-builtin_before_reboot() {
-    local container pid
-    remove_docker
+# install_with_sample [OPTION...]
+install_with_sample() {
     apt-get --quiet --quiet --yes install ./kontiki.deb >/dev/null
-    env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS" | tee install.log
+    env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS" "$@" | tee install.log
     await "the sample answers behind an Ingress" '*"version":"v1"*' request_sample 2
     start_kubectl_proxy
     await_replica
     expect "the node runs containerd" 'containerd://*' runtime_of_node
+}
+
+check_package() {
+    install_with_sample --runtime builtin
+    expect "the node reports its architecture" "$(dpkg --print-architecture)" field nodes/node-1 .status.nodeInfo.architecture
+}
+
+# This leaves the guest without Docker.
+builtin_before_reboot() {
+    local container pid
+    remove_docker
+    install_with_sample
     expect "add-ons find its socket" '/run/kontiki/containerd/*/containerd.sock' \
         find /run/kontiki/containerd -maxdepth 2 -samefile /run/containerd/containerd.sock
     pid=$(containerd_pid)
