@@ -66,4 +66,8 @@ configs: {{version: {{content: {version}}}}}"
 
     up_ok("two");
     pod_of("two").await;
+
+    cluster.run_ok(&["compose", "-p", "shop", "down"]);
+    cluster.run_ok(&["undo", "deployment/web"]);
+    pod_of("two").await;
 }

@@ -139,10 +139,16 @@ impl Release {
                     report(&format!("{} keeps its minReadySeconds: {error:#}", subject.title));
                 }
             }
-            return tokio::select! {
+            let checked = tokio::select! {
                 checked = self.check_unchanged(named, report) => checked,
-                () = interrupted.notified() => bail!("interrupted after the rollout had succeeded"),
+                () = interrupted.notified() => Err(anyhow!("interrupted after the rollout had succeeded")),
             };
+            if checked.is_err()
+                && let Some(command) = self.undo_command(&[], &self.journal.id())
+            {
+                report(&format!("To take this back: {command}"));
+            }
+            return checked;
         };
         let reason = format!("{failure}");
         if !matches!(failure, Failure::Interrupted) {
@@ -253,7 +259,10 @@ impl Release {
         watcher.set_subjects(subjects.clone());
         loop {
             match watcher.poll().await {
-                Ok(true) => return Ok(()),
+                Ok(true) => {
+                    watcher.notes().iter().for_each(|it| report(it));
+                    return Ok(());
+                }
                 Ok(false) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(failure) => {
                     let lines = watcher.explain(subjects, failure.path()).await;
@@ -311,12 +320,16 @@ impl Release {
 
     /// The end of a message, with the command that finishes the rollback.
     fn hint(&self, id: &ApplyId) -> String {
-        let words = ["kontiki", "undo", "--failed", "--apply", &id.to_string()].map(String::from);
-        let words = words.iter().chain(&self.cluster_flags).map(String::as_str);
-        match shlex::try_join(words) {
-            Ok(command) if !id.is_empty() => format!("; to finish it, run: {command}"),
-            _ => String::new(),
-        }
+        let command = self.undo_command(&["--failed"], id);
+        command.map(|it| format!("; to finish it, run: {it}")).unwrap_or_default()
+    }
+
+    /// `None` if nothing was written.
+    fn undo_command(&self, flags: &[&str], id: &ApplyId) -> Option<String> {
+        let id_text = id.to_string();
+        let mut words = [&["kontiki", "undo"], flags, &["--apply", &id_text]].concat();
+        words.extend(self.cluster_flags.iter().map(String::as_str));
+        shlex::try_join(words).ok().filter(|_| !id.is_empty())
     }
 }
 
@@ -339,7 +352,10 @@ fn describe(change: &Changed, outcome: &RollbackOutcome) -> (String, bool) {
         RollbackOutcome::Deleted(_) if is_job => ("deleted; its effects stay".to_owned(), false),
         RollbackOutcome::Deleted(_) => ("deleted".to_owned(), false),
         RollbackOutcome::AlreadyUndone => ("unchanged".to_owned(), false),
-        RollbackOutcome::Kept(reason) => (format!("kept: {reason}"), change.is_restorable()),
+        RollbackOutcome::Kept(reason) => (
+            format!("kept: {reason}"),
+            change.is_restorable() || change.last().is_some_and(is_workload),
+        ),
         RollbackOutcome::Conflict(reason) => (format!("left alone: {reason}"), true),
         RollbackOutcome::Failed(reason) => (format!("failed: {reason}"), true),
     }

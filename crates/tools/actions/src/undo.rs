@@ -14,6 +14,7 @@ mod service;
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail};
+use futures::TryFutureExt as _;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Reason;
 use kontiki_client::error::{reason_of, with_reason};
@@ -70,10 +71,14 @@ pub async fn undo(
     let (outcome, written, deletion) = match (current.change, restored.change) {
         (ChangeType::Deleted, _) => {
             let collection = object_ref.resource.path(&object_ref.namespace, "");
-            let recreated = recreate::recreate(objects, &collection, &restored.object, is_dry_run)
-                .await
-                .map_err(|it| with_hint(it, object_ref))?;
-            notes = recreated.notes;
+            let recreate = |is_dry_run| {
+                recreate::recreate(objects, &collection, &restored.object, is_dry_run)
+                    .map_err(|it| with_hint(it, object_ref))
+            };
+            check_image(&restored.object, restored, history)?;
+            notes = restore_files(objects, restored, recreate(true), is_dry_run).await?;
+            let recreated = recreate(is_dry_run).await?;
+            notes.extend(recreated.notes);
             // The name may have been deleted several times, and the contents belong to the restored
             // object.
             let later = history.versions.iter().filter(|it| it.revision >= from);
@@ -91,7 +96,8 @@ pub async fn undo(
             let object = reverted(current, content);
             check_image(&object, restored, history)?;
             if object.pointer(TEMPLATE) != current.object.pointer(TEMPLATE) {
-                notes = restore_files(objects, &path, &object, restored, is_dry_run).await?;
+                let trial = write(objects, "PUT", &path, &object, true);
+                notes = restore_files(objects, restored, trial, is_dry_run).await?;
             }
             let written = write(objects, "PUT", &path, &object, is_dry_run).await?;
             ("restored", written, None)
@@ -134,18 +140,17 @@ fn check_image(object: &Value, restored: &Version, history: &History) -> Result<
 }
 
 /// Restores the configs and secrets that belong to a version of a Compose service, and names them.
-/// `object` is what is going to be written to `path`.
-async fn restore_files(
+/// `trial` is a dry run of the workload's write.
+async fn restore_files<T>(
     objects: &ObjectClient,
-    path: &str,
-    object: &Value,
     restored: &Version,
+    trial: impl Future<Output = Result<T>>,
     is_dry_run: bool,
 ) -> Result<Vec<String>> {
     let files = service::changed_files(objects, restored).await?;
     if !files.is_empty() {
         // The files have to be written first, but must stay if the workload is refused.
-        write(objects, "PUT", path, object, true).await?;
+        trial.await?;
     }
     let mut notes = Vec::new();
     for file in &files {

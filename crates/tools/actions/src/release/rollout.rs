@@ -8,7 +8,7 @@ use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
-use kontiki_client::typed::{Decode as _, is_pod_ready};
+use kontiki_client::typed::{Decode as _, is_pod_ready, name_of};
 use serde_json::Value;
 
 use crate::undo::marks::LONG_RUNNING;
@@ -138,10 +138,22 @@ impl Rollout {
         self.pods.iter().filter(move |it| is_known && !self.revision.has(it))
     }
 
+    /// Whether a pod of a StatefulSet keeps its template, even if it is deleted.
+    pub fn is_below_partition(&self, pod: &Pod) -> bool {
+        let start = self.spec.ordinals.as_ref().and_then(|it| it.start).unwrap_or(0);
+        let end =
+            self.spec.update_strategy.rolling_update.partition + u64::from(start.unsigned_abs());
+        let ordinal = name_of(pod).rsplit_once('-').and_then(|(_, it)| it.parse::<u64>().ok());
+        ordinal.is_some_and(|it| it < end)
+    }
+
     /// Why the controller does not roll the workload out.
     pub fn pause(&self) -> Option<&'static str> {
         if self.spec.paused || self.spec.suspend {
             return Some("it is paused or suspended");
+        }
+        if self.status.desired_number_scheduled == Some(0) && self.is_complete() {
+            return Some("it matches no node, and so has no pods");
         }
         (self.spec.update_strategy.type_ == "OnDelete").then_some("its strategy is OnDelete")
     }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::retry::Headers;
 use super::*;
-use crate::undo::marks::HELD;
+use crate::undo::marks::{HELD, NODE_PATH};
 
 const WEB: &str = "/apis/apps/v1/namespaces/shop/statefulsets/web";
 const CONFIG: &str = "/api/v1/namespaces/shop/configmaps/web";
@@ -67,9 +67,10 @@ impl Store {
                 (503, json!({}))
             }
             ("GET", "/api") => list(vec![discovery("", &["ConfigMap", "PersistentVolumeClaim"])]),
-            ("GET", "/apis") => {
-                list(vec![discovery("apps", &["StatefulSet"]), discovery("batch", &["Job"])])
-            }
+            ("GET", "/apis") => list(vec![
+                discovery("apps", &["DaemonSet", "StatefulSet"]),
+                discovery("batch", &["Job"]),
+            ]),
             ("GET", _) if path.ends_with("/log") => (200, json!("no database\n")),
             ("GET", _) if path.ends_with("/pods") && query.contains("web") => {
                 list(Vec::from_iter(self.web().map(|(_, pod)| pod)))
@@ -112,7 +113,7 @@ impl Store {
         let (is_ready, n_restarts, state) = match image.as_str() {
             "crashing" => (true, age / 3, running),
             "stumbling" => (true, age.min(3), running),
-            "unready" => (false, 0, running),
+            "unready" | "stuck" => (false, 0, running),
             "exiting" if age >= 4 => (false, 0, waiting("Exited")),
             "missing" => (false, 0, waiting("ImagePullBackOff")),
             _ => (true, 0, running),
@@ -122,8 +123,9 @@ impl Store {
         let status = json!({"name": "app", "containerID": "a", "ready": is_ready, "state": state,
             "restartCount": n_restarts});
         let ready = json!({"type": "Ready", "status": if is_ready { "True" } else { "False" }});
+        let revision = if image == "stuck" { "outdated" } else { &image };
         let pod = json!({"metadata": {"name": "web-0", "namespace": "shop", "uid": image,
-                "labels": {"controller-revision-hash": image},
+                "labels": {"controller-revision-hash": revision},
                 "ownerReferences": [{"uid": set["metadata"]["uid"]}]},
             "spec": {"nodeName": "one", "containers": [{"name": "app", "image": image}]},
             "status": {"phase": "Running", "conditions": [ready], "containerStatuses": [status]}});
@@ -255,10 +257,46 @@ async fn rollback_brings_back_pruned_objects_but_no_migration_and_keeps_data() {
 
 #[tokio::test(start_paused = true)]
 async fn first_release_is_removed_without_its_data() {
-    let new = [claim(), web("crashing")];
+    let mut record = config("path", "/srv");
+    record["metadata"]["annotations"] = json!({NODE_PATH: "true"});
+    let new = [claim(), record, web("crashing")];
     let outcome = release(&[], async |objects, _, _| apply_all(objects, &new).await).await;
     outcome.assert_says("there is nothing to go back to");
-    assert_eq!(outcome.writes()[2..], ["DELETE statefulsets/web"]);
+    assert_eq!(outcome.writes()[3..], ["DELETE statefulsets/web"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn workload_that_stays_for_its_data_keeps_what_it_needs() {
+    let mut new = [config("before", "1"), web("crashing"), config("after", "1")];
+    new[1]["spec"]["persistentVolumeClaimRetentionPolicy"] = json!({"whenDeleted": "Delete"});
+    let outcome = release(&[], async |objects, _, _| apply_all(objects, &new).await).await;
+    outcome.assert_says("the rollback is incomplete, and lacks statefulsets/web");
+    assert_eq!(outcome.writes().len(), new.len(), "{}", outcome.text);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_deletes_a_stuck_pod_unless_a_partition_holds_it_back() {
+    for partition in [0, 1] {
+        let (mut earlier, new) = (web("stuck"), [web("crashing")]);
+        earlier["spec"]["updateStrategy"] = json!({"rollingUpdate": {"partition": partition}});
+        let outcome =
+            release(&[earlier], async |objects, _, _| apply_all(objects, &new).await).await;
+        assert_eq!(outcome.writes().contains(&"DELETE pods/web-0".to_owned()), partition == 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn workloads_that_cannot_be_checked_are_named() {
+    let mut earlier = web("good");
+    earlier["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
+    let new = [web("better"), migration("Failed")];
+    let outcome = release(&[earlier], async |objects, _, _| apply_all(objects, &new).await).await;
+    outcome.assert_says("statefulsets/web was not checked: its strategy is OnDelete");
+
+    let new = [json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "log"},
+        "spec": {"selector": {"matchLabels": {"app": "log"}}}, "status": {"desiredNumberScheduled": 0}})];
+    let outcome = release(&[], async |objects, _, _| apply_all(objects, &new).await).await;
+    outcome.assert_says("daemonsets/log was not checked: it matches no node");
 }
 
 #[tokio::test(start_paused = true)]

@@ -364,7 +364,9 @@ async fn replace_pods(
 ) -> Result<bool> {
     let is_stale = |pod: &&Pod| subject.stale_pods.contains(pod.metadata.uid.or_empty());
     // A StatefulSet waits for a broken pod to become ready, even if it has an outdated template.
-    let stuck = rollout.outdated_pods().filter(|_| rollout.kind() == "StatefulSet");
+    let stuck = rollout
+        .outdated_pods()
+        .filter(|it| rollout.kind() == "StatefulSet" && !rollout.is_below_partition(it));
     let broken =
         rollout.current_pods().filter(is_stale).chain(stuck).filter(|it| !is_pod_ready(it));
     let may_disrupt = rollout.is_complete() && !rollout.has_terminating_pods;

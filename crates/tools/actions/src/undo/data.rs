@@ -17,6 +17,7 @@ use kontiki_client::typed::{Decode as _, name_of};
 use kontiki_routes::issuance::{ISSUER_ANNOTATION, stand_in_name};
 use serde_json::Value;
 
+use super::marks::NODE_PATH;
 use super::recreate::is_kind;
 use crate::apply::target::escape;
 use crate::workload::Spec;
@@ -70,6 +71,9 @@ impl<'a> DataGuard<'a> {
         let kind = text(&object["kind"]);
         if holds_data(object) {
             return Some("it may hold data".to_owned());
+        }
+        if Meta::new(object).annotation(NODE_PATH).is_some() {
+            return Some("it records where a service's data is".to_owned());
         }
         if ClaimDeletion::of(&Spec::of(object)).when_deleted {
             return Some("deleting it deletes its claims".to_owned());

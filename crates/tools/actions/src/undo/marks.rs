@@ -20,9 +20,13 @@ pub const LONG_RUNNING: &str = "kontiki.io/long-running";
 /// On the pods of a Compose service: the [`content_version`] of each of its configs and secrets. A
 /// mounted file never changes, so a new version needs new pods.
 pub const FILE_VERSIONS: &str = "kontiki.io/compose-files";
-/// On the pods of a Compose service: the ids of images that they name by a tag.
-const BUILT_IMAGE: &str = "kontiki.io/built-image";
-const PULLED_IMAGE: &str = "kontiki.io/pulled-image";
+/// On the pods of a Compose service: the ids of images that they name by a tag, so that a new
+/// image causes a rollout.
+pub const BUILT_IMAGE: &str = "kontiki.io/built-image";
+/// On a Compose service's workload and pods: the id of the image that was last pulled for them.
+pub const PULLED_IMAGE: &str = "kontiki.io/pulled-image";
+/// On a ConfigMap that records the path and the nodes of a Compose service's data.
+pub const NODE_PATH: &str = "kontiki.io/compose-node-path";
 
 /// The Compose project that an object belongs to.
 pub(crate) fn project_of(object: &Value) -> Option<&str> {

@@ -1,6 +1,7 @@
 //! Takes back a failed release. Unlike an apply, a release may delete objects and write one several
 //! times, and its pods keep serving during the rollback, so the order of the steps matters.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -153,13 +154,15 @@ pub(crate) struct ReleaseUndoer<'a> {
     changes: &'a [Changed],
     /// How long the pods of a deleted workload may take to stop.
     timeout: Duration,
+    /// By namespace, the title of a workload that stays as the release has left it.
+    kept_workloads: BTreeMap<String, String>,
 }
 
 impl<'a> ReleaseUndoer<'a> {
     pub fn new(objects: &'a ObjectClient, changes: &'a [Changed], timeout: Duration) -> Self {
         let (options, guard) = (RollbackOptions::default(), DataGuard::new(objects));
         let undoer = Undoer { objects, options, is_dry_run: false, is_release: true, guard };
-        Self { undoer, changes, timeout }
+        Self { undoer, changes, timeout, kept_workloads: BTreeMap::new() }
     }
 
     /// Restores what pods read when they start. This comes first, so that the pods of the restored
@@ -174,10 +177,11 @@ impl<'a> ReleaseUndoer<'a> {
     pub async fn restore_workloads(&mut self, mut report: impl FnMut(&Changed, RollbackStep)) {
         let rest = self.changes.iter().filter(|it| !is_configuration(it));
         let (updated, rest): (Vec<_>, Vec<_>) = rest.partition(|it| it.is_update());
-        let (created, deleted): (Vec<_>, Vec<_>) =
+        let (mut created, deleted): (Vec<_>, Vec<_>) =
             rest.into_iter().partition(|it| it.original().is_none());
         // Objects go before their namespace and their definition, and may hold ports and volumes
-        // that the deleted ones need.
+        // that the deleted ones need. Workloads go first, because one that stays needs the others.
+        created.sort_by_key(|it| is_workload(it.any()));
         for change in updated.into_iter().chain(created.into_iter().rev()).chain(deleted) {
             report(change, self.undo(change).await);
         }
@@ -195,12 +199,21 @@ impl<'a> ReleaseUndoer<'a> {
             }
         };
         let namespace = Meta::new(change.any()).namespace().to_owned();
+        if matches!(outcome, RollbackOutcome::Kept(_)) && change.last().is_some_and(is_workload) {
+            self.kept_workloads.insert(namespace.clone(), change.title.clone());
+        }
         RollbackStep { namespace, object: change.title.clone(), outcome }
     }
 
     async fn attempt(&mut self, change: &Changed) -> Result<RollbackOutcome> {
         if change.original().is_some_and(holds_data) {
             return Ok(RollbackOutcome::Kept("volumes are not rolled back".to_owned()));
+        }
+        if change.original().is_none()
+            && let Some(created) = change.last().filter(|it| !is_workload(it))
+            && let Some(workload) = self.kept_workloads.get(Meta::new(created).namespace())
+        {
+            return Ok(RollbackOutcome::Kept(format!("{workload} may need it")));
         }
         let (path, current) = (&change.path, self.undoer.objects.get(&change.path).await?);
         let is_written =
