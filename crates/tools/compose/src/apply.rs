@@ -39,8 +39,6 @@ const SPEC_HASH: &str = "kontiki.io/compose-hash";
 pub struct UpOptions {
     /// Whether to wait until every service is healthy or has completed.
     pub wait: bool,
-    /// Whether unchanged services get new containers too.
-    pub recreate: bool,
     /// Whether services that are no longer in the file keep running.
     pub keep_orphans: bool,
     /// The limit for each wait.
@@ -86,7 +84,7 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
         let pods = cluster.pods(&workload).await?;
         let follows = have_lifecycle && !service.record.restarts_with.is_disjoint(&replaced);
         let request = if follows { Request::Restart { grace_s: None } } else { Request::Start };
-        if apply_workload(cluster, workload, &pods, request, options).await? {
+        if apply_workload(cluster, workload, &pods, request, service.is_recreated, options).await? {
             replaced.extend(service.record.services.values().cloned());
         }
         earlier_pods.push(pods);
@@ -157,20 +155,21 @@ async fn apply_workload(
     mut workload: Workload,
     pods: &[Pod],
     request: Request,
+    recreate: bool,
     options: &UpOptions,
 ) -> Result<bool> {
     let hash = spec_hash(&workload);
     let stored = cluster.get_workload(&workload).await?;
     let is_changed = stored
         .as_ref()
-        .is_some_and(|it| options.recreate || it.annotation(SPEC_HASH) != Some(hash.as_str()));
+        .is_some_and(|it| recreate || it.annotation(SPEC_HASH) != Some(hash.as_str()));
     set_annotation(&mut workload.metadata, SPEC_HASH, &hash);
     let kept = stored.filter(|it| !is_changed && !it.is_finished());
     match &kept {
         Some(stored) => addresses::keep_preferred_nodes(&mut workload, stored),
         None => addresses::prefer_nodes(&mut workload, pods),
     }
-    let written = Workload::decode(&write_workload(cluster, &workload, options).await?)?;
+    let written = Workload::decode(&write_workload(cluster, &workload, recreate, options).await?)?;
     // The hash does not show what others have changed in the stored template.
     let has_drifted = kept.as_ref().is_some_and(|it| it.template() != written.template());
     if kept.is_some() && !has_drifted {
@@ -236,6 +235,7 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
 async fn write_workload(
     cluster: &Cluster,
     workload: &Workload,
+    recreate: bool,
     options: &UpOptions,
 ) -> Result<Value> {
     let (objects, object) = (&cluster.objects, workload.to_json());
@@ -244,7 +244,7 @@ async fn write_workload(
     };
     let found = Workload::decode(&stored)?;
     let is_deleted = found.metadata.deletion_timestamp.is_some();
-    if is_deleted || workload.is_job() && (options.recreate || must_run_again(&found, workload)) {
+    if is_deleted || workload.is_job() && (recreate || must_run_again(&found, workload)) {
         replace(cluster, &object, options.timeout).await?;
         return objects.apply(&object, &cluster.namespace).await;
     }
@@ -255,7 +255,7 @@ async fn write_workload(
         objects.send("PATCH", &cluster.path(&object)?, Some(&patch)).await?.check()?;
     }
     let applied = objects.apply(&object, &cluster.namespace).await?;
-    if options.recreate && found.template() == Workload::decode(&applied)?.template() {
+    if recreate && found.template() == Workload::decode(&applied)?.template() {
         roll(cluster, &applied).await?;
     }
     Ok(applied)

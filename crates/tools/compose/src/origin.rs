@@ -19,8 +19,8 @@ use crate::fields::set_annotation;
 use crate::load::{DEFAULT_FILES, Loaded};
 use crate::names::{NAME, distinct, kind_of, label_of, name_of};
 use crate::project::Project;
-use crate::storage::{CLAIM, pins};
 use crate::storage::anonymous::is_anonymous;
+use crate::storage::{CLAIM, pins};
 use crate::workload::Workload;
 
 /// Annotation of a workload, a claim or the record of a path with its [`Origin`].

@@ -58,6 +58,14 @@ impl Project {
         Ok(documents.collect::<Result<Vec<_>, _>>()?.join("---\n"))
     }
 
+    /// Gives the named services, or all, new containers. As with Compose, their dependencies keep
+    /// theirs.
+    pub fn recreate(&mut self, names: &[String]) {
+        for service in &mut self.services {
+            service.is_recreated = names.is_empty() || names.iter().any(|it| service.runs(it));
+        }
+    }
+
     /// Leaves out all services but the named ones and, if asked, those that they depend on. No
     /// names mean all services.
     pub fn select(&mut self, names: &[String], with_dependencies: bool) {

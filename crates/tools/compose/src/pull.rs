@@ -9,6 +9,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_actions::undo::marks::PULLED_IMAGE;
 use kontiki_apimachinery::meta::annotation;
 use kontiki_client::api::ApiClient;
 use kontiki_client::json::text;
@@ -24,8 +25,6 @@ use crate::load::Loaded;
 use crate::project::Project;
 use crate::workload::Workload;
 
-/// Annotation of workloads and their pods with the id of the image that was last pulled for them.
-const PULLED_IMAGE: &str = "kontiki.io/pulled-image";
 /// Annotation of workloads whose image was pulled, but has not reached all nodes.
 const INCOMPLETE_PULL: &str = "kontiki.io/incomplete-pull";
 

@@ -32,6 +32,7 @@ use crate::names::{is_same, kind_of};
 use crate::project::Project;
 use crate::service::{Service, is_headless};
 use crate::signals::{INTERRUPTED, Signals};
+use crate::workload::Kind;
 use crate::{Warnings, images, progress, published, storage, up};
 
 #[derive(Debug, clap::Args)]
@@ -173,7 +174,7 @@ async fn prepare(
     images::provide(&mut one_off, cluster, api, own_images).await?;
     published::prepare(cluster, &mut one_off).await?;
     let own = project.services.iter().find(|it| it.runs(name));
-    if own.is_some_and(|it| matches!(it.workload.kind, crate::workload::Kind::DaemonSet(..))) {
+    if own.is_some_and(|it| matches!(it.workload.kind, Kind::DaemonSet(..))) {
         // Each node has a global service's data.
         one_off.check_missing()?;
     } else {
@@ -202,8 +203,7 @@ async fn prepare(
     }
     storage::prepare(cluster, api, &mut project, &Default::default()).await?;
     let timeout = args.timeout();
-    let options =
-        UpOptions { wait: false, recreate: false, keep_orphans: !args.remove_orphans, timeout };
+    let options = UpOptions { wait: false, keep_orphans: !args.remove_orphans, timeout };
     apply::up(cluster, &mut project, &options).await?;
     let mut progress = Progress::default();
     for dependency in &service.after {

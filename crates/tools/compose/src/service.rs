@@ -53,6 +53,8 @@ pub struct Service {
     pub after: Vec<Dependency>,
     /// Whether another service waits for it to complete.
     pub is_awaited: bool,
+    /// Whether it gets new containers even if it has not changed.
+    pub is_recreated: bool,
     pub builds: Vec<Build>,
     pub workload: Workload,
     /// The headless Service, and those of published ports.
@@ -201,6 +203,7 @@ impl Converter<'_> {
             after: record.after.clone(),
             record,
             is_awaited,
+            is_recreated: false,
             builds,
             workload: settings.into_workload(pod, metadata(""), labels),
             services,

@@ -55,8 +55,6 @@ pub struct Request<'a> {
     pub args: StorageArgs,
     /// The services that the command names. None means all.
     pub services: &'a [String],
-    /// Whether unchanged services get new containers too.
-    pub recreates: bool,
     /// The limit for a node's pull of an image.
     pub timeout: Duration,
 }
@@ -64,7 +62,7 @@ pub struct Request<'a> {
 impl Default for Request<'_> {
     fn default() -> Self {
         let timeout = Duration::from_secs(WAIT_SECONDS);
-        Self { args: StorageArgs::default(), services: &[], recreates: false, timeout }
+        Self { args: StorageArgs::default(), services: &[], timeout }
     }
 }
 

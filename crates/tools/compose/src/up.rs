@@ -88,16 +88,13 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<C
     }
     let (api, timeout) = (target.api().await?, Duration::from_secs(args.timeout));
     domains::prepare(&cluster, &mut project).await?;
-    let recreates = args.force_recreate || args.storage.renew_anon_volumes;
-    let request = storage::Request {
-        args: args.storage.clone(),
-        services: &args.services,
-        recreates,
-        timeout,
-    };
+    if args.force_recreate || args.storage.renew_anon_volumes {
+        project.recreate(&args.services);
+    }
+    let request =
+        storage::Request { args: args.storage.clone(), services: &args.services, timeout };
     let options = UpOptions {
         wait: args.wait,
-        recreate: recreates,
         keep_orphans: ignores_orphans && !args.remove_orphans,
         timeout,
     };

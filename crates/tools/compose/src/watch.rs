@@ -176,7 +176,7 @@ impl<'a> Watcher<'a> {
         let api = self.target.api().await?;
         images::provide(&mut project, &cluster, &api, ImageArgs::default()).await?;
         crate::storage::prepare(&cluster, &api, &mut project, &Default::default()).await?;
-        apply::up(&cluster, &mut project, &up_options(false)).await
+        apply::up(&cluster, &mut project, &up_options()).await
     }
 
     async fn rebuild(&self, api: &ApiClient, service: &str) -> Result<()> {
@@ -188,9 +188,9 @@ impl<'a> Watcher<'a> {
             build.is_quiet = self.is_quiet;
         }
         images::provide(&mut project, &cluster, api, ImageArgs::REBUILD).await?;
-        let request = crate::storage::Request { recreates: true, ..Default::default() };
-        crate::storage::prepare(&cluster, api, &mut project, &request).await?;
-        apply::up(&cluster, &mut project, &up_options(true)).await
+        project.recreate(&[]);
+        crate::storage::prepare(&cluster, api, &mut project, &Default::default()).await?;
+        apply::up(&cluster, &mut project, &up_options()).await
     }
 
     async fn restart(&self, service: &str, has_synced: bool) -> Result<()> {
@@ -210,9 +210,9 @@ impl<'a> Watcher<'a> {
     }
 }
 
-fn up_options(recreate: bool) -> UpOptions {
+fn up_options() -> UpOptions {
     let timeout = Duration::from_secs(up::WAIT_SECONDS);
-    UpOptions { wait: false, recreate, keep_orphans: true, timeout }
+    UpOptions { wait: false, keep_orphans: true, timeout }
 }
 
 async fn running_replicas(cluster: &Cluster, service: &str) -> Result<Vec<Replica>> {

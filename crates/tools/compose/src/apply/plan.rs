@@ -74,7 +74,7 @@ pub async fn plan(
     changes.extend(shared);
     for service in &project.services {
         let workload = adapt(service, &versions, &nodes)?;
-        changes.push(plan_workload(cluster, workload, options.recreate).await?);
+        changes.push(plan_workload(cluster, workload, service.is_recreated).await?);
     }
     Ok(changes)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_actions::undo::marks::BUILT_IMAGE;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::annotation;
 use kontiki_cluster_images::ClusterImage;
@@ -17,9 +18,6 @@ use crate::workload::Workload;
 /// Annotation of pods with the file's name for the image of each container whose image was
 /// uploaded, as JSON.
 const IMAGE_NAMES: &str = "kontiki.io/compose-images";
-/// Annotation of pods with the ids of the images that were copied to every node under their names,
-/// so that a new image causes a rollout.
-const COPIED_IDS: &str = "kontiki.io/built-image";
 const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 
 /// The cluster's version of a converted workload.
@@ -98,9 +96,9 @@ pub(super) fn set_copied_ids(workload: &mut Workload, stored: Option<&Workload>,
     };
     let pod = stored.filter(is_unchanged).and_then(|it| it.template().metadata.as_ref());
     if !ids.is_empty() {
-        set_annotation(workload.pod_metadata_mut(), COPIED_IDS, &ids.join(","));
-    } else if let Some(earlier) = pod.and_then(|it| annotation(it, COPIED_IDS)) {
-        set_annotation(workload.pod_metadata_mut(), COPIED_IDS, earlier);
+        set_annotation(workload.pod_metadata_mut(), BUILT_IMAGE, &ids.join(","));
+    } else if let Some(earlier) = pod.and_then(|it| annotation(it, BUILT_IMAGE)) {
+        set_annotation(workload.pod_metadata_mut(), BUILT_IMAGE, earlier);
     }
 }
 

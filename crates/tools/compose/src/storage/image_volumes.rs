@@ -85,7 +85,9 @@ pub async fn prepare(
     }
     mount(project, &cluster.existing, &found)?;
     for (idx, refusal) in refusals {
-        if request.recreates || has_changed(cluster, project, &project.services[idx]).await? {
+        if project.services[idx].is_recreated
+            || has_changed(cluster, project, &project.services[idx]).await?
+        {
             return Err(refusal);
         }
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, NodeSelectorRequirement, NodeSelectorTerm};
+use kontiki_actions::undo::marks::NODE_PATH;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::node_name;
 use kontiki_apimachinery::scheduling::node_terms_match;
@@ -22,8 +23,6 @@ use crate::project::Project;
 use crate::service::Service;
 use crate::workload::{Kind, Workload};
 
-/// Annotation of the ConfigMaps that record a [`NodePath`].
-const RECORD: &str = "kontiki.io/compose-node-path";
 const PATH_KEY: &str = "path";
 const NODES_KEY: &str = "nodes";
 const NAMED_NODES_KEY: &str = "named-nodes";
@@ -78,8 +77,13 @@ impl NodePath {
         nodes: &[Node],
         running: &BTreeSet<String>,
     ) -> Result<()> {
-        let terms = [NodeSelectorTerm { match_expressions: constraints(&service.workload), match_fields: None }];
-        let allows = |name: &String| nodes.iter().any(|it| typed::name_of(it) == name && satisfies(it, &terms));
+        let terms = [NodeSelectorTerm {
+            match_expressions: constraints(&service.workload),
+            match_fields: None,
+        }];
+        let allows = |name: &String| {
+            nodes.iter().any(|it| typed::name_of(it) == name && satisfies(it, &terms))
+        };
         if let [node] = Vec::from_iter(running)[..]
             && !self.nodes_of(service).contains(node)
         {
@@ -99,7 +103,7 @@ impl NodePath {
 }
 
 pub fn is_record(object: &Value) -> bool {
-    Meta::new(object).annotation(RECORD).is_some()
+    Meta::new(object).annotation(NODE_PATH).is_some()
 }
 
 pub fn recorded_path(existing: &Existing, source: &str) -> Option<PathBuf> {
@@ -214,7 +218,7 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
         }
         if project.services.iter().any(|it| path.is_mounted_by(&it.workload)) {
             let mut metadata = project.storage.metadata(&path.record_name);
-            set_annotation(&mut metadata, RECORD, "true");
+            set_annotation(&mut metadata, NODE_PATH, "true");
             let entries = [
                 (PATH_KEY, shown),
                 (NODES_KEY, joined(path.nodes.clone())),

@@ -226,6 +226,17 @@ fn a_label_cannot_move_a_service_from_its_data_unless_it_has_done_so_already() {
 }
 
 #[test]
+fn dependencies_of_a_named_service_keep_their_containers() {
+    let compose = "services: {db: {image: a}, web: {image: a, depends_on: [db]}}";
+    for (named, expected) in [(vec!["web".to_owned()], [false, true]), (Vec::new(), [true; 2])] {
+        let mut project = Checkout::new(compose, &[]).convert(Site::Local, Vec::new());
+        project.select(&named, true);
+        project.recreate(&named);
+        assert_eq!(Vec::from_iter(project.services.iter().map(|it| it.is_recreated)), expected);
+    }
+}
+
+#[test]
 fn a_renamed_source_is_not_taken_for_the_old_one() {
     let checkout = Checkout::new(&with_volumes("'./pgdata:/db'"), &[]);
     let running = objects(&checkout.convert(Site::OnlyServer, Vec::new()));
