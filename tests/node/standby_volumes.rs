@@ -75,7 +75,10 @@ async fn converted_volume_follows_drains_and_survives_its_node() {
 
     cluster.signal(&node, Signal::SIGKILL).await;
     let refusal = cluster.run_err(&["volume", "restore", "default/db"]);
-    assert!(refusal.contains(&format!("promote the copy with `kontiki retire {node}`")), "{refusal}");
+    assert!(
+        refusal.contains(&format!("promote the copy with `kontiki retire {node}`")),
+        "{refusal}"
+    );
     // The patch saves the wait for the grace period.
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
     let retired = eventually("the node is retired", || async {

@@ -51,7 +51,10 @@ impl Report {
         let parts = Vec::from_iter(object.split('/'));
         let namespace = if let [_, namespace, _] = parts[..] { namespace } else { "" };
         self.is_complete(check)
-            && !self.omitted.iter().any(|it| it.check.as_str() == check && it.namespace == namespace)
+            && !self
+                .omitted
+                .iter()
+                .any(|it| it.check.as_str() == check && it.namespace == namespace)
     }
 
     /// Whether a check has run and looked at everything. Some checks of storage are left out while

@@ -126,6 +126,20 @@ async fn variant_with_compressed_layers_is_chosen_from_an_index() {
 }
 
 #[tokio::test]
+async fn one_of_two_images_is_only_chosen_by_its_id() {
+    let (images, mut archive) =
+        (["web", "db"].map(|it| TestImage::new("amd64", &[it])), Vec::new());
+    let manifests = images
+        .each_ref()
+        .map(|it| add_manifest(&mut archive, &it.config, &[it.layers[0].to_vec()]));
+    archive.extend(file("index.json", json!({"manifests": manifests}).to_string().as_bytes()));
+    let any = read(&archive, Selector::Architectures(vec!["amd64".into()])).await;
+    assert!(any.is_err_and(|it| it.to_string().contains("several images")));
+    assert_transfers(&read(&archive, Selector::Id(images[1].id())).await.unwrap(), &images[1])
+        .await;
+}
+
+#[tokio::test]
 async fn archive_is_the_same_however_the_transfer_is_split() {
     let large = Bytes::from(Vec::from_iter((0..3 * CHUNK_BYTES + 7).map(|it| (it % 251) as u8)));
     let image = TestImage::with_layers("amd64", vec![image().layers[0].clone(), large]);

@@ -26,7 +26,9 @@ pub async fn check(report: &mut Report, config: &ClientConfig) {
         Ok((status, free, _)) => check_replicas(report, &status, &free),
         Err(error) => report.skip("replicas", &error),
     }
-    report.skip("findings", &error.context("nodes, applications and backups were not checked"));
+    // A monitor that runs `doctor --strict` must not take the leader's silence for health.
+    let message = format!("nodes, applications and backups were not checked: {error:#}");
+    report.warn("findings", message, "look at `kontiki status`, and at the leader's log");
 }
 
 /// Whether it is worth asking the leader.

@@ -110,7 +110,9 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     {
         // A node that does not answer may still run the pods, and `adopt` would add a second writer.
         let remedy = match old.filter(|_| status == Status::Unknown) {
-            Some((node, _)) => format!("wait for node {node}, or, if that machine is off for good, promote the copy with `kontiki retire {node}`"),
+            Some((node, _)) => format!(
+                "wait for node {node}, or, if that machine is off for good, promote the copy with `kontiki retire {node}`"
+            ),
             None => format!("promote it with `{}`", copy.adopt_command(&name.to_string())),
         };
         bail!(

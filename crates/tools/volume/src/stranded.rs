@@ -66,11 +66,13 @@ fn newest_standby(
         .max_by_key(|(_, unix_ms)| *unix_ms)
 }
 
-/// The claims of the node `dead`. With `target`, all go to that node.
+/// The claims of the node `dead`. With `target`, all but promoted standbys go to that node.
+/// The standbys of the claims in `empty` are not promoted.
 pub async fn find(
     client: &ApiClient,
     dead: &str,
     target: Option<&str>,
+    empty: &[ClaimName],
 ) -> Result<Vec<StrandedClaim>> {
     if let Some(target) = target {
         ready_node(client, target).await?;
@@ -113,6 +115,7 @@ pub async fn find(
         let (backup, volume) =
             (listing.and_then(|it| newest(&it).cloned()), volumes.get(claim_volume_name(claim)));
         let standby = newest_standby(&inventory, &name, volume)
+            .filter(|_| !empty.contains(&name))
             .filter(|(_, unix_ms)| !backup.as_ref().is_ok_and(|it| it.unix_ms > *unix_ms));
         if let Some((copy, _)) = &standby {
             placement.place(&name, &copy.node);

@@ -41,7 +41,7 @@ enum Action {
         #[arg(long, conflicts_with = "nodes")]
         stored: bool,
         /// Namespace for --stored [default: the context's]
-        #[arg(short, long, requires = "stored")]
+        #[arg(short, long, requires = "stored", conflicts_with = "nodes")]
         namespace: Option<String>,
         #[command(flatten)]
         args: inventory::Args,

@@ -67,7 +67,7 @@ pub async fn run(args: Args) -> Result<()> {
         machine: Machine::find_dead(&config, &client, name).await?,
         revoked_ms: node_revoked_ms(&args.kubeconfig, name).await?,
         pods: pods_on(&client, name).await?,
-        claims: stranded::find(&client, name, args.node.as_deref()).await?,
+        claims: stranded::find(&client, name, args.node.as_deref(), &args.empty).await?,
         name,
         empty: &args.empty,
     };

@@ -88,7 +88,11 @@ mod tests {
         report.add_check(Check::DISK, "").push("a node does not answer".into());
         report.add_check(Check::NODES, "");
         report.add_check(Check::PODS, "");
-        report.omitted.push(kontiki_findings::Omission { check: Check::PODS, namespace: "a".into(), count: 2 });
+        report.omitted.push(kontiki_findings::Omission {
+            check: Check::PODS,
+            namespace: "a".into(),
+            count: 2,
+        });
         let mut text = Exposition::default();
         add(&mut text, Some(&report), Duration::from_millis(1500));
         let samples = Vec::from_iter(text.0.lines().filter(|line| !line.starts_with('#')));

@@ -92,8 +92,7 @@ fn attribute(
     if is_off(input.facts) || fails_at_destination(claim, &input.facts.backups) {
         return Finding { caused_by: Some(ObjectRef::cluster()), ..finding };
     }
-    let has_own_cause =
-        claim.error.as_ref().map_or(claim.n_damaged > 0, |_| !claim.is_interrupted);
+    let has_own_cause = claim.error.as_ref().map_or(claim.n_damaged > 0, |_| !claim.is_interrupted);
     if has_own_cause {
         return finding;
     }

@@ -34,6 +34,7 @@ struct Document {
 pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> {
     let entries = Entries::read(file)?;
     let mut best: Option<(usize, SavedImage)> = None;
+    let mut is_ambiguous = false;
     for manifest in entries.manifests()? {
         let Some(image) = entries.image(&manifest)? else { continue };
         let rank = match selector {
@@ -44,9 +45,15 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
                 found.filter(|_| image.description.os == "linux").unwrap_or(usize::MAX)
             }
         };
-        if best.as_ref().is_none_or(|(best_rank, _)| rank < *best_rank) {
-            best = Some((rank, image));
+        match &best {
+            Some((best_rank, chosen)) if *best_rank <= rank => {
+                is_ambiguous |= chosen.id != image.id && platform(chosen) == platform(&image);
+            }
+            _ => (best, is_ambiguous) = (Some((rank, image)), false),
         }
+    }
+    if is_ambiguous {
+        return Err(Error::Invalid("its archive has several images; save only one".into()));
     }
     best.map(|(_, image)| image).ok_or_else(|| {
         Error::NoImage(match selector {
@@ -54,6 +61,16 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
             Selector::Architectures(_) => "for any platform".into(),
         })
     })
+}
+
+/// One image may have several variants for an architecture, such as `amd64/v2`.
+fn platform(image: &SavedImage) -> (&str, &str, Option<String>) {
+    #[derive(Deserialize)]
+    struct Config {
+        variant: Option<String>,
+    }
+    let variant = serde_json::from_slice::<Config>(&image.config).ok().and_then(|it| it.variant);
+    (&image.description.os, &image.description.architecture, variant)
 }
 
 enum Entry {
