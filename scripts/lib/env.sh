@@ -24,6 +24,8 @@ need_packages() {
 
 # shellcheck source=scripts/lib/rocksdb.sh
 . "$ROOT/scripts/lib/rocksdb.sh"
+# shellcheck source=scripts/lib/target-dir.sh
+. "$ROOT/scripts/lib/target-dir.sh"
 
 # All that cargo needs to build for this machine.
 need_build_tools() {
@@ -42,16 +44,6 @@ need_compilers() {
     export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUSTFLAGS=$flags CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS=$flags
     # If RUSTFLAGS is set, cargo ignores those two variables.
     [[ ! -v RUSTFLAGS || $RUSTFLAGS == *system_tests* ]] || export RUSTFLAGS="$RUSTFLAGS --cfg system_tests"
-}
-
-# Clones share the target directory, and cargo only compares times: it would take what another clone has built later for a build
-# of this one, with that clone's code and paths.
-claim_target_dir() {
-    local last=$CARGO_TARGET_DIR/last-clone
-    [ "$(cat "$last" 2>/dev/null)" != "$ROOT" ] || return 0
-    find "$ROOT/crates" "$ROOT/tests" -name '*.rs' -exec touch {} +
-    mkdir -p "$CARGO_TARGET_DIR"
-    echo "$ROOT" >"$last"
 }
 
 # Prints the path of the binary that was built last, optimized or not.

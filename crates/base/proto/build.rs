@@ -4,8 +4,10 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
+const SOURCES: &str = "../../../proto";
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../../proto");
+    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join(SOURCES);
     let files: Vec<PathBuf> = [
         "api/v1/object",
         "api/v1/gateway",
@@ -24,7 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     .iter()
     .map(|file| root.join(format!("kontiki/{file}.proto")))
     .collect();
-    println!("cargo::rerun-if-changed={}", root.display());
+    println!("cargo::rerun-if-changed={SOURCES}");
     let descriptors = protox::compile(&files, [&root])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("kontiki.bin"), descriptors.encode_to_vec())?;

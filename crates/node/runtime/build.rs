@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn main() {
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets it"));
-    compile(&root.join("helpers/pause.rs"), "pause");
-    compile(&root.join("helpers/init.rs"), "init");
-    compile(&root.join("../sample/src/main.rs"), "sample");
+    compile(Path::new("helpers/pause.rs"), "pause");
+    compile(Path::new("helpers/init.rs"), "init");
+    compile(Path::new("../sample/src/main.rs"), "sample");
 }
 
 /// rustc finds the modules beside `source` itself. Any change in that directory triggers a rebuild.

@@ -49,8 +49,9 @@ fn add_folder(folder: &str, table: &mut String) -> io::Result<()> {
             let message = format!("assets/{path} has no content type; add one to build.rs");
             return Err(io::Error::other(message));
         };
-        let file = format!("concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/assets/\", {path:?})");
-        let _ = writeln!(table, "({path:?}, {content_type:?}, include_bytes!({file})),");
+        // `include_bytes!` would need an absolute path, and no other clone could use the build.
+        let content = fs::read(entry.path())?;
+        let _ = writeln!(table, "({path:?}, {content_type:?}, b\"{}\"),", content.escape_ascii());
     }
     Ok(())
 }

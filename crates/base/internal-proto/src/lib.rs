@@ -6,9 +6,6 @@
 //!
 //! [`v1`] translates from and to the first version, for the processes of earlier releases.
 
-// `kontiki-proto` keeps its codec private.
-#[path = "../../proto/src/codec.rs"]
-mod codec;
 pub mod session;
 pub mod v1;
 

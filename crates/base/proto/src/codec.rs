@@ -14,7 +14,7 @@ const TOGETHER_BYTES: usize = 32 << 10;
 
 /// Encodes `T` and decodes `U`.
 #[derive(Default)]
-pub(crate) struct SmallBuffers<T, U>(PhantomData<(T, U)>);
+pub struct SmallBuffers<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Codec for SmallBuffers<T, U>
 where

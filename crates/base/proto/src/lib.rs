@@ -5,7 +5,9 @@
 
 #![allow(missing_docs, clippy::all, clippy::unwrap_used)]
 
-mod codec;
+// The codec is for `kontiki-internal-proto`, and not part of the public API.
+#[doc(hidden)]
+pub mod codec;
 
 /// `kontiki.api.v1`: objects, and what gateways ask.
 pub mod api {
