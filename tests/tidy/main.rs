@@ -8,6 +8,7 @@ mod layers;
 mod monitoring;
 mod workspace_hack;
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -190,13 +191,12 @@ fn metric_names_appear_only_in_the_catalog() {
 fn invariants_name_tests_that_exist() {
     let page = fs::read_to_string(root().join("docs/design/invariants.md")).unwrap();
     let all: String = project_sources().into_iter().map(|(_, text)| text).collect();
+    let functions: HashSet<&str> =
+        all.split("fn ").filter_map(|rest| Some(rest.split_once('(')?.0)).collect();
     let mut n_named = 0;
     for name in page.split("test:`").skip(1).filter_map(|rest| rest.split('`').next()) {
         n_named += 1;
-        assert!(
-            all.contains(&format!("fn {name}(")),
-            "an invariant names {name}, but there is no such test"
-        );
+        assert!(functions.contains(name), "an invariant names {name}, but there is no such test");
     }
     assert!(n_named >= 5, "only {n_named} invariants name their test");
 }
