@@ -101,7 +101,8 @@ pub fn start(
 ) -> Result<()> {
     // openraft warns about every attempt to reach a peer that is down; `kontiki_consensus` logs the
     // changes instead.
-    const QUIET: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=error";
+    const QUIET: &str =
+        "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=error,rustic_core=warn";
     // Trace spans are turned off here, or their fields would be prefixed to the log lines within
     // them.
     let filter = format!("{},{QUIET},{}=off", expand_aliases(filter), kontiki_base::trace::TARGET);
