@@ -293,10 +293,10 @@ async fn workloads_that_cannot_be_checked_are_named() {
     let outcome = release(&[earlier], async |objects, _, _| apply_all(objects, &new).await).await;
     outcome.assert_says("statefulsets/web was not checked: its strategy is OnDelete");
 
-    let new = [json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "log"},
-        "spec": {"selector": {"matchLabels": {"app": "log"}}}, "status": {"desiredNumberScheduled": 0}})];
+    let new = [json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "agent"},
+        "spec": {"selector": {"matchLabels": {"app": "agent"}}}, "status": {"desiredNumberScheduled": 0}})];
     let outcome = release(&[], async |objects, _, _| apply_all(objects, &new).await).await;
-    outcome.assert_says("daemonsets/log was not checked: it matches no node");
+    outcome.assert_says("daemonsets/agent was not checked: it matches no node");
 }
 
 #[tokio::test(start_paused = true)]
