@@ -108,7 +108,7 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
             .find(&copy)
             .is_some_and(|it| it.age_seconds.is_some())
     {
-        // A node that does not answer may still run the pods, and `adopt` would add a second writer.
+        // A silent node may still run the pods, and `adopt` would add a second writer.
         let remedy = match old.filter(|_| status == Status::Unknown) {
             Some((node, _)) => format!(
                 "wait for node {node}, or, if that machine is off for good, promote the copy with `kontiki retire {node}`"
