@@ -7,10 +7,6 @@ metadata:
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
 provisioner: k8s.io/minikube-hostpath
 ---
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: kubeadm-config, namespace: kube-system}
----
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: minikube-rbac}
