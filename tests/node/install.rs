@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 
 use kontiki_tests::{FakeHost, eventually};
 
-use crate::purge::host_state;
+use crate::purge::{assert_host_is_as, host_state};
 use crate::workload::get;
 
 /// The user who calls sudo.
@@ -15,8 +15,8 @@ const USER: u32 = 65534;
 #[tokio::test]
 async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     let host = FakeHost::default();
-    let state = || (host_state(), host.files(), host.run("docker ps -aq"));
-    let before = state();
+    let state = || (host.files(), host.run("docker ps -aq"));
+    let (before, host_before) = (state(), host_state());
     let flags = FakeHost::replica_flags("both");
     chown(host.path("home"), Some(USER), Some(USER)).unwrap();
     let sudo = format!("SUDO_UID={USER} SUDO_GID={USER} sudo");
@@ -35,10 +35,11 @@ async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
         printed.contains("evicted (") && printed.contains("removed from the cluster"),
         "{printed}"
     );
-    assert_eq!(host.run("docker ps -aq"), before.2);
+    assert_eq!(host.run("docker ps -aq"), before.1);
     host.run("sudo kontiki install agent --node-name again");
 
     host.run(&format!("{sudo} kontiki uninstall --yes --keep-program"));
+    assert_host_is_as(&host_before);
     assert_eq!(state(), before);
     let calls = fs::read_to_string(host.path("run/fake/calls")).unwrap();
     let stops: Vec<&str> = calls.lines().filter(|it| it.starts_with("stop")).collect();

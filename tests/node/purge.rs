@@ -34,6 +34,21 @@ pub fn host_state() -> Vec<String> {
     lines
 }
 
+/// Fails if the host has gained or lost a line of [`host_state`].
+#[track_caller]
+pub fn assert_host_is_as(before: &[String]) {
+    let (mut added, mut removed) = (host_state(), Vec::new());
+    for line in before {
+        match added.iter().position(|it| it == line) {
+            Some(index) => drop(added.remove(index)),
+            None => removed.push(line),
+        }
+    }
+    // An agent also removes the shared mount and the log links that a killed agent has left.
+    removed.retain(|it| !it.contains(" /var/lib/kubelet ") && !it.starts_with("/var/log/"));
+    assert!(added.is_empty() && removed.is_empty(), "added: {added:?}, removed: {removed:?}");
+}
+
 /// The keys of the traffic processes' saved states.
 fn state_keys() -> String {
     let find = "find /run /dev/shm -maxdepth 1 -name 'kontiki-traffic-*' | sort";
@@ -60,7 +75,8 @@ async fn purge_leaves_no_trace() {
     }
     processes.extend(running.values().map(|(_, pid)| Pid::from_raw(pid.cast_signed())));
     cluster.run_ok(&["down", "--purge"]);
-    assert_eq!((host_state(), state_keys()), (before, keys_before));
+    assert_host_is_as(&before);
+    assert_eq!(state_keys(), keys_before);
     let listener = std::net::TcpListener::bind(localhost);
     assert!(listener.is_ok(), "the NodePort is still open: {listener:?}");
     // A zombie process has an empty command line.
