@@ -31,8 +31,11 @@ pub const NETWORK: Namespaces =
 pub const ALL: Namespaces = Namespaces {
     unshare: &["--net", "--mount", "--mount-proc", "--pid", "--fork", "--kill-child"],
     enter: &["--net", "--mount", "--pid"],
+    // The names of pods' network namespaces must not outlive the machine.
     // No `exec`: PID 1 must reap orphans, which the shell does.
-    first: "echo; while :; do sleep 1000; done",
+    first: "
+        mount --mkdir -t tmpfs -o mode=755 tmpfs /run/netns || exit
+        echo; while :; do sleep 1000; done",
 };
 
 /// Like `ALL`, but in the network of another machine. It has a `/run` of its own, so that nothing
