@@ -14,7 +14,8 @@ from pathlib import Path
 INTERVAL_S = 0.05
 TIMEOUT_S = 10
 # During a rollout, the old and the new version answer in turns. An absence of this many answers ends a version's period.
-ABSENT_ANSWERS = 200
+# A slow machine gives only about one answer per second.
+ABSENT_ANSWERS = 40
 
 
 def periods(versions):
