@@ -1,16 +1,27 @@
 //! An upgrade of a cluster in which an earlier release has running pods, volumes and backups.
 
+use std::fs;
 use std::process::Command;
 
 use kontiki_tests::{LocalCluster, kontiki_binary, previous_binary, run_checked};
 use serde_json::json;
 
 use crate::busybox::load_busybox;
-use crate::volume_backups::{deploy, in_pod, turn_on_backups, volume};
+use crate::volume_backups::{deploy, in_pod, prepare_destination, turn_on_backups, volume};
 use crate::workload::containers;
 
 const DRIVER: &str =
     "{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: a.test}, spec: {}}";
+
+/// Earlier releases have no `kontiki config`.
+async fn turn_on_backups_in_file(cluster: &LocalCluster) {
+    let (to, recipient) = prepare_destination(cluster);
+    let table =
+        format!("\n[backup]\nto = {to:?}\nrecipients = [{recipient:?}]\nvolumes.interval = '1d'\n");
+    let config = cluster.layout.config("server-1");
+    fs::write(&config, fs::read_to_string(&config).unwrap() + &table).unwrap();
+    cluster.restart_server(1).await;
+}
 
 /// If `KONTIKI_PREVIOUS` is unset, the build under test plays both parts.
 #[tokio::test(flavor = "multi_thread")]
@@ -25,10 +36,12 @@ async fn pods_volumes_and_backups_outlast_an_upgrade() {
     let (has_backups, has_upgrade) = (knows(&["volume", "backup"]), knows(&["upgrade"]));
     let kubectl = cluster.kubectl();
     let back_up = async |cluster: &LocalCluster| {
-        turn_on_backups(cluster);
         volume(cluster, "backup default/db");
         in_pod(&kubectl, "echo later >extra").await;
     };
+    if has_backups {
+        turn_on_backups_in_file(&cluster).await;
+    }
     deploy(&kubectl, json!({})).await;
     in_pod(&kubectl, "echo row >file").await;
     if has_backups {
@@ -53,6 +66,7 @@ async fn pods_volumes_and_backups_outlast_an_upgrade() {
 
     cluster.run_ok(&["snapshot", "status", &snapshot]);
     if !has_backups {
+        turn_on_backups(&cluster);
         back_up(&cluster).await;
     }
     volume(&cluster, "restore default/db --replace");

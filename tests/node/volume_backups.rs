@@ -17,12 +17,17 @@ pub async fn cluster_with_backups() -> LocalCluster {
     cluster
 }
 
-pub fn turn_on_backups(cluster: &LocalCluster) {
+/// Creates a key. Returns the directory for the backups, and the key's recipient.
+pub fn prepare_destination(cluster: &LocalCluster) -> (String, String) {
     let (key, to) = (cluster.scratch().join("key"), cluster.scratch().join("backups"));
     run_checked(Command::new("age-keygen").arg("-o").arg(&key));
     let recipient = run_checked(Command::new("age-keygen").arg("-y").arg(&key));
-    let to = format!("backup.to={}", to.display());
-    let recipients = format!("backup.recipients={}", recipient.trim());
+    (to.display().to_string(), recipient.trim().to_owned())
+}
+
+pub fn turn_on_backups(cluster: &LocalCluster) {
+    let (to, recipient) = prepare_destination(cluster);
+    let (to, recipients) = (format!("backup.to={to}"), format!("backup.recipients={recipient}"));
     let volumes = ["backup.volumes=true", "backup.volumes.interval=1d"];
     cluster.run_ok(&[&["config", "set", &to, &recipients], &volumes[..]].concat());
 }
