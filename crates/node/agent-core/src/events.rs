@@ -1,7 +1,7 @@
 //! Records Events about pods and the node.
 //!
-//! An event that repeats within ten minutes is only sent when its count reaches a power of two, so
-//! that a crash loop does not fill the store.
+//! An event that repeats within ten minutes is only sent when its count reaches a power of two, and
+//! every five minutes, so that a crash loop does not fill the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +19,12 @@ use crate::outbox::Outbox;
 const MAX_TRACKED: usize = 1024;
 /// After this time, a repeated event is recorded as a new one.
 const FORGET_MS: u64 = 600_000;
+/// An event that keeps repeating is sent this often, as by a kubelet. It would otherwise expire
+/// while its cause lasts.
+const RESEND_MS: u64 = 300_000;
+/// Events with this reason are always sent, because only their time tells which run of a container
+/// a probe has ended.
+const KILLING: &str = "Killing";
 /// The longest message of an event. It has room for the output of a probe.
 const MESSAGE_BYTES: usize = 12 << 10;
 
@@ -45,6 +51,7 @@ pub struct EventRecorder {
 struct EventCount {
     first_ms: u64,
     last_ms: u64,
+    sent_ms: u64,
     count: u64,
 }
 
@@ -148,14 +155,20 @@ impl EventRecorder {
         if all.len() >= MAX_TRACKED {
             all.clear();
         }
-        let fresh = EventCount { first_ms: now_ms, last_ms: now_ms, count: 0 };
+        let fresh = EventCount { first_ms: now_ms, last_ms: now_ms, sent_ms: now_ms, count: 0 };
+        let is_killing = key.1 == KILLING;
         let seen = all.entry(key).or_insert(fresh);
         if now_ms.saturating_sub(seen.last_ms) >= FORGET_MS {
             *seen = fresh;
         }
         seen.count += 1;
         seen.last_ms = now_ms;
-        seen.count.is_power_of_two().then_some(*seen)
+        let is_due = now_ms.abs_diff(seen.sent_ms) >= RESEND_MS;
+        if !(is_killing || is_due || seen.count.is_power_of_two()) {
+            return None;
+        }
+        seen.sent_ms = now_ms;
+        Some(*seen)
     }
 }
 
@@ -183,18 +196,33 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn repeated_events_are_sent_at_doubling_counts() {
+    /// The counts that are sent when an event occurs `n` times, once per interval.
+    fn sent_counts(reason: &str, n: usize, interval_s: u64) -> Vec<Value> {
         let outbox = Arc::new(Outbox::default());
         let clock = ManualClock::new(1_000_000);
-        let recorder = EventRecorder::new("n".into(), clock, Arc::clone(&outbox));
-        for _ in 0..9 {
-            recorder.warning(&Pod::default(), None, "BackOff", "again");
+        let recorder = EventRecorder::new("n".into(), clock.clone(), Arc::clone(&outbox));
+        for _ in 0..n {
+            recorder.warning(&Pod::default(), None, reason, "again");
+            clock.advance(std::time::Duration::from_secs(interval_s));
         }
         let sent = outbox.take().unwrap().events_json;
         let parse = |json: &Bytes| serde_json::from_slice::<Value>(json).unwrap();
-        let counts: Vec<_> = sent.iter().map(|it| parse(it)["count"].take()).collect();
-        assert_eq!(counts, [1, 2, 4, 8]);
+        sent.iter().map(|it| parse(it)["count"].take()).collect()
+    }
+
+    #[test]
+    fn repeated_events_are_sent_at_doubling_counts() {
+        assert_eq!(sent_counts("BackOff", 9, 0), [1, 2, 4, 8]);
+    }
+
+    #[test]
+    fn lasting_event_is_sent_every_five_minutes() {
+        assert_eq!(sent_counts("Unhealthy", 30, 60), [1, 2, 4, 8, 13, 16, 21, 26]);
+    }
+
+    #[test]
+    fn every_kill_is_sent() {
+        assert_eq!(sent_counts("Killing", 5, 10), [1, 2, 3, 4, 5]);
     }
 
     #[test]
