@@ -113,6 +113,9 @@ root = "{KUBELET}/containerd"
 grpc.address = "{SOCKET}"
 [plugins.'io.containerd.nri.v1.nri']
 disable = true
+[plugins.'io.containerd.cri.v1.images']
+# As in the built-in runtime. The transfer service words its errors differently.
+use_local_image_pull = true
 [plugins.'io.containerd.cri.v1.images'.pinned_images]
 sandbox = "{images.REPOSITORY}:pause"
 [plugins.'io.containerd.cri.v1.runtime']

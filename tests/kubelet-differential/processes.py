@@ -78,6 +78,9 @@ def mounts(process: Path, host_paths: list[str]) -> Facts:
         # namespaces.sh keeps the nodes' files in a tmpfs of this size.
         if size == [f"size={16 * 1024 * 1024}k"]:
             kind, size = "disk", []
+        # Only newer versions of runc give a size to the read-only tmpfs that masks a directory.
+        if size == ["size=4k"] and target.startswith(("/proc/", "/sys/")):
+            size = []
         yield f"mount {target}", " ".join([kind, options, *size, *(flag.partition(":")[0] for flag in propagation)])
 
 
