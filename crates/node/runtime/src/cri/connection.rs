@@ -23,6 +23,10 @@ use crate::{Error, Result};
 const NAMESPACE: &str = "k8s.io";
 /// The largest message that containerd sends by default.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// How much of a response is buffered while nobody reads it, as with a layer whose receiver waits.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// All calls share the connection, so its window must not be used up by such responses.
+const CONNECTION_WINDOW_BYTES: u32 = 1024 * STREAM_WINDOW_BYTES;
 
 /// Connects on first use, and again whenever the connection is lost. Clones share the connection.
 #[derive(Clone)]
@@ -85,7 +89,10 @@ fn connect_lazily(socket: PathBuf) -> Channel {
             })
         }
     });
-    Endpoint::from_static("http://containerd").connect_with_connector_lazy(connector)
+    Endpoint::from_static("http://containerd")
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .connect_with_connector_lazy(connector)
 }
 
 impl Cri {
