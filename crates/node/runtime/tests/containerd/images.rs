@@ -1,6 +1,7 @@
 //! Loading, saving, removing and unpacking images on a real containerd.
 
 mod archive;
+mod interruptions;
 mod power_cuts;
 mod pulls;
 mod registry;

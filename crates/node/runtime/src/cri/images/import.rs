@@ -69,6 +69,9 @@ impl Cri {
             std::future::pending().await
         };
         tokio::select! {
+            // The transfer fails too after a read error, but does not know the cause.
+            biased;
+            error = read_error => Err(Error::Refused(format!("failed to read the archive: {error}"))),
             done = futures::future::try_join(transfer, saved_names(progress)) => match done {
                 Ok(((), names)) => Ok(names),
                 Err(error @ Error::Unreachable(_)) => Err(error),
@@ -79,7 +82,6 @@ impl Cri {
                 Err(error) => Err(Error::Refused(format!("failed to load the archive: {error}"))),
             },
             never = drain => never,
-            error = read_error => Err(Error::Refused(format!("failed to read the archive: {error}"))),
         }
     }
 
@@ -215,25 +217,27 @@ fn image_store(id: &str) -> pb::ImageStore {
     }
 }
 
-/// The archive as messages. After an error, which goes to `failed`, the stream stays open, because
-/// containerd would take its end for the end of the archive.
+/// The archive as messages. An error goes to `failed`, and becomes a last message that containerd
+/// cannot decode, which aborts the import. containerd would take a plain end for the end of the
+/// archive. While the stream is open, it keeps the current layer locked against other imports.
 fn data_messages(
     archive: Archive,
     failed: oneshot::Sender<std::io::Error>,
 ) -> BoxStream<'static, pb::Any> {
-    let start = (archive, bytes::Bytes::new(), failed);
-    stream::unfold(start, |(mut archive, mut rest, failed)| async move {
+    let start = Some((archive, bytes::Bytes::new(), failed));
+    stream::unfold(start, |state| async move {
+        let (mut archive, mut rest, failed) = state?;
         while rest.is_empty() {
             match archive.next().await? {
                 Ok(chunk) => rest = chunk,
                 Err(error) => {
                     let _ = failed.send(error);
-                    return std::future::pending().await;
+                    return Some((pb::Any::new("kontiki.invalid.Abort", &()), None));
                 }
             }
         }
         let data = pb::Data { data: rest.split_to(rest.len().min(CHUNK_BYTES)) };
-        Some((pb::Any::new("containerd.types.transfer.Data", &data), (archive, rest, failed)))
+        Some((pb::Any::new("containerd.types.transfer.Data", &data), Some((archive, rest, failed))))
     })
     .boxed()
 }
