@@ -114,8 +114,9 @@ grpc.address = "{SOCKET}"
 [plugins.'io.containerd.nri.v1.nri']
 disable = true
 [plugins.'io.containerd.cri.v1.images']
-# As in the built-in runtime. The transfer service words its errors differently.
+# As in the built-in runtime. Both settings change the error of a failed pull.
 use_local_image_pull = true
+registry.config_path = "{KUBELET}/registries"
 [plugins.'io.containerd.cri.v1.images'.pinned_images]
 sandbox = "{images.REPOSITORY}:pause"
 [plugins.'io.containerd.cri.v1.runtime']
