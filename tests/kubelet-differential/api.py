@@ -80,5 +80,9 @@ class Api:
         return self.send("GET", path)
 
 
+def has_condition(pod_or_node: Json, name: str) -> bool:
+    return any(it["type"] == name and it["status"] == "True" for it in pod_or_node["status"].get("conditions", ()))
+
+
 def is_ready(pod_or_node: Json) -> bool:
-    return any(it["type"] == "Ready" and it["status"] == "True" for it in pod_or_node["status"].get("conditions", ()))
+    return has_condition(pod_or_node, "Ready")

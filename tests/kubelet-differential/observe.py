@@ -5,7 +5,7 @@ import re
 import time
 
 import processes
-from api import Api, Failure, Json, is_ready, wait_for
+from api import Api, Failure, Json, has_condition, is_ready, wait_for
 from cluster import Node
 from kubernetes.utils import parse_quantity
 from processes import Facts
@@ -58,10 +58,6 @@ def statuses(pod: Json) -> list[Json]:
     return pod["status"].get("initContainerStatuses", []) + pod["status"].get("containerStatuses", [])
 
 
-def has_sandbox(pod: Json) -> bool:
-    return any(it["type"] == "PodReadyToStartContainers" and it["status"] == "True" for it in pod["status"].get("conditions", []))
-
-
 class Observer:
     def __init__(self, api: Api, case: Case, node: Node) -> None:
         self.api, self.case, self.node = api, case, node
@@ -76,7 +72,7 @@ class Observer:
             case "ready":
                 return is_ready(pod)
             case "ended":
-                is_running = has_sandbox(pod) or any("running" in it["state"] for it in statuses(pod))
+                is_running = has_condition(pod, "PodReadyToStartContainers") or any("running" in it["state"] for it in statuses(pod))
                 return pod["status"]["phase"] in ("Succeeded", "Failed") and not is_running
             case "waiting":
                 return any(it["state"].get("waiting", {}).get("reason") == argument for it in statuses(pod))
