@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 
 use kontiki_tests::{FakeHost, eventually};
 
-use crate::purge::{assert_host_is_as, host_state};
+use crate::purge::{assert_host_unchanged, host_state};
 use crate::workload::get;
 
 /// The user who calls sudo.
@@ -39,7 +39,7 @@ async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     host.run("sudo kontiki install agent --node-name again");
 
     host.run(&format!("{sudo} kontiki uninstall --yes --keep-program"));
-    assert_host_is_as(&host_before);
+    assert_host_unchanged(&host_before);
     assert_eq!(state(), before);
     let calls = fs::read_to_string(host.path("run/fake/calls")).unwrap();
     let stops: Vec<&str> = calls.lines().filter(|it| it.starts_with("stop")).collect();

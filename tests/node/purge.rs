@@ -25,7 +25,8 @@ pub fn host_state() -> Vec<String> {
     lines.extend(run("ip", &["route"]).lines().map(|route| format!("route {}", route.trim_end())));
     lines.extend(run("iptables-save", &[]).lines().filter(|l| l.starts_with("-A")).map(Into::into));
     lines.extend(run("ip", &["netns", "list"]).lines().map(|name| format!("netns {name}")));
-    let logs = ["/var/log/containers", "/var/log/pods", "-type", "l"];
+    // %Y is the type of a link's target, or N if that is missing.
+    let logs = ["/var/log/containers", "/var/log/pods", "-type", "l", "-printf", "log %Y %p\n"];
     lines.extend(run("find", &logs).lines().map(Into::into));
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
     let is_ours = |mount: &&str| mount.contains("kontiki") || mount.contains("kubelet");
@@ -36,7 +37,7 @@ pub fn host_state() -> Vec<String> {
 
 /// Fails if the host has gained or lost a line of [`host_state`].
 #[track_caller]
-pub fn assert_host_is_as(before: &[String]) {
+pub fn assert_host_unchanged(before: &[String]) {
     let (mut added, mut removed) = (host_state(), Vec::new());
     for line in before {
         match added.iter().position(|it| it == line) {
@@ -44,8 +45,8 @@ pub fn assert_host_is_as(before: &[String]) {
             None => removed.push(line),
         }
     }
-    // An agent also removes the shared mount and the log links that a killed agent has left.
-    removed.retain(|it| !it.contains(" /var/lib/kubelet ") && !it.starts_with("/var/log/"));
+    // An agent also removes the shared mount and the dangling links that a killed agent has left.
+    removed.retain(|it| !it.contains(" /var/lib/kubelet ") && !it.starts_with("log N "));
     assert!(added.is_empty() && removed.is_empty(), "added: {added:?}, removed: {removed:?}");
 }
 
@@ -75,7 +76,7 @@ async fn purge_leaves_no_trace() {
     }
     processes.extend(running.values().map(|(_, pid)| Pid::from_raw(pid.cast_signed())));
     cluster.run_ok(&["down", "--purge"]);
-    assert_host_is_as(&before);
+    assert_host_unchanged(&before);
     assert_eq!(state_keys(), keys_before);
     let listener = std::net::TcpListener::bind(localhost);
     assert!(listener.is_ok(), "the NodePort is still open: {listener:?}");
