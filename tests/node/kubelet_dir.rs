@@ -127,8 +127,7 @@ async fn backup_tool_reads_and_restores_the_volumes_of_earlier_and_later_pods() 
 #[tokio::test(flavor = "multi_thread")]
 async fn volumes_of_running_pods_appear_after_an_upgrade_and_survive_a_rollback() {
     load_busybox();
-    let previous = previous_binary().filter(|_| kontiki_tests::runtime::is_docker());
-    let old = previous.unwrap_or_else(kontiki_binary);
+    let old = previous_binary().unwrap_or_else(kontiki_binary);
     let mut cluster = LocalCluster::up_with_binary(old.clone(), 1, 1);
     let kubectl = cluster.kubectl();
     let app = App::start(&kubectl, "app").await;

@@ -76,8 +76,7 @@ impl LocalCluster {
     }
 
     fn run_up(&self, servers: u32, nodes: u32, extra_args: &[&str]) {
-        // Earlier releases only have Docker.
-        let runtime = runtime::flag().filter(|_| nodes > 0 && self.binary == kontiki_binary());
+        let runtime = runtime::flag().filter(|_| nodes > 0);
         let runtime_args: Vec<&str> = runtime.iter().flat_map(|it| ["--runtime", it]).collect();
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
         let args = ["up", "--detach", "--port", "0", "--servers", &servers, "--nodes", &nodes];
