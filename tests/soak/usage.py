@@ -9,6 +9,7 @@ MAX_GROWTH = 1.2
 # Each has its command, and the growth that a change of the leader or of the pods' nodes can explain.
 MEASURES = {
     "MiB of memory": ("for pid in $pids; do cat /proc/$pid/status; done | awk '/^RssAnon/ { kib += $2 } END { print int(kib / 1024) }'", 16),
+    # RocksDB also keeps up to 16 files of the state open before it merges them.
     "descriptors": ("for pid in $pids; do ls /proc/$pid/fd; done | wc -l", 16),
     "MiB on disk": ("du -sxm --exclude local-volumes /var/lib/kontiki | cut -f 1", 64),
     "MiB of backups": ("du -sm /mnt/backups | cut -f 1", 16),
