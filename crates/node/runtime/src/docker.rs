@@ -49,6 +49,7 @@ pub use self::volumes::{VolumeMount, VolumeSummary};
 use crate::defaults::Defaults;
 use crate::images::store::ImageStore;
 use crate::process_tree::KillOrder;
+use crate::sandbox::START_TIMEOUT;
 use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
@@ -240,7 +241,7 @@ impl Runtime for Docker {
 
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
         async move {
-            let client = self.client(CALL_TIMEOUT).await?;
+            let client = self.client(START_TIMEOUT).await?;
             Ok(client.start_container(id, None).await?)
         }
         .boxed()

@@ -66,6 +66,7 @@ pub type Archive = BoxStream<'static, std::io::Result<Bytes>>;
 pub trait Runtime: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
     /// Creates and starts a sandbox, and returns its id. One that fails to start is removed.
+    /// After [`Error::Unreachable`], it may still start.
     fn run_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BoxFuture<'a, Result<String>>;
     /// Ends a sandbox, and disconnects it if the runtime has connected it; one that has ended or is
     /// absent is not an error.

@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::images::PAUSE_IMAGE;
 use crate::{Capabilities, ContainerResources, ContainerSpec, Namespace, Result, Runtime, labels};
 
 /// The least that the kernel accepts.
 const PAUSE_CPU_SHARES: i64 = 2;
+/// As long as the kubelet waits for a sandbox. With the least CPU weight, a start is far slower
+/// than other calls on a busy machine, and a runtime cancels it when the caller gives up.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SandboxSpec {

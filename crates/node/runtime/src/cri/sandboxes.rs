@@ -17,6 +17,7 @@ use super::messages::{
 };
 use super::records::{self, Identity, SandboxRecord};
 use super::{CALL_TIMEOUT, Cri, if_found, name_conflict, security};
+use crate::sandbox::START_TIMEOUT;
 use crate::{Error, IdRange, Namespace, Result, SandboxNetwork, SandboxSpec};
 
 /// The slice in which Docker runs containers that have no parent.
@@ -67,7 +68,7 @@ impl Cri {
         self.ensure_pause().await?;
         let request =
             RunPodSandboxRequest { config: Some(config), runtime_handler: spec.handler.clone() };
-        match self.unary(RUN_POD_SANDBOX, request, CALL_TIMEOUT).await.map_err(name_conflict) {
+        match self.unary(RUN_POD_SANDBOX, request, START_TIMEOUT).await.map_err(name_conflict) {
             Ok(Id { id }) => {
                 self.sandboxes.insert(&id, Arc::new(sandbox));
                 Ok(id)
