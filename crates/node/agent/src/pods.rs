@@ -324,6 +324,7 @@ impl PodManager {
         for container in self.deps.runtime.list(selector).await? {
             if let Some(uid) = container.labels.get(labels::POD_UID)
                 && uid != FILL_POD_UID
+                && !self.deps.sandbox_check.is_checking(uid)
             {
                 self.remove_orphan(uid, &container.labels);
             }

@@ -15,6 +15,7 @@ use kontiki_agent_core::node::NodeInfo;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::{Error as RuntimeError, Runtime, SandboxSpec, check_sandbox};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -39,11 +40,18 @@ pub enum Outcome {
 pub struct SandboxCheck {
     pub outcome: watch::Sender<Outcome>,
     requested: Notify,
+    /// The pod uid of the sandbox that is being checked.
+    current_uid: Mutex<Option<String>>,
 }
 
 impl SandboxCheck {
     pub fn request(&self) {
         self.requested.notify_one();
+    }
+
+    /// Whether this is the pod of the running check, which must not be removed as an orphan.
+    pub fn is_checking(&self, pod_uid: &str) -> bool {
+        self.current_uid.lock().as_deref() == Some(pod_uid)
     }
 
     /// Why the node is not ready. Waits for the first check, so that a restart of the agent does
@@ -104,19 +112,21 @@ async fn check_until_passed(deps: &SandboxCheckDeps, grace: Duration) {
     }
 }
 
-/// The sandbox has the node's labels, so it is removed as an orphan if the agent dies meanwhile.
+/// The sandbox has the node's labels, so it is removed as an orphan if the check leaves it behind.
 async fn check(deps: &SandboxCheckDeps) -> Result<(), RuntimeError> {
     let uid = format!("{:016x}", deps.node.random.bits());
     let mut spec = SandboxSpec::for_check(deps.runtime.capabilities(), &uid);
     spec.labels.extend(deps.node.label_selector().into_iter().map(|(k, v)| (k.to_owned(), v)));
     let metadata = ObjectMeta { uid: Some(uid.clone()), ..ObjectMeta::default() };
     let pod = Arc::new(Pod { metadata, spec: Some(PodSpec::default()), status: None });
+    *deps.sandbox_check.current_uid.lock() = Some(uid.clone());
     let result = match deps.cgroups.parent(&pod).await {
         Ok(cgroup_parent) => {
             check_sandbox(deps.runtime.as_ref(), &SandboxSpec { cgroup_parent, ..spec }).await
         }
         Err(error) => Err(error.into_runtime_error()),
     };
+    *deps.sandbox_check.current_uid.lock() = None;
     deps.cgroups.release(&uid);
     result
 }

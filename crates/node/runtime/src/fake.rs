@@ -88,6 +88,7 @@ struct State {
     pulls_hang: bool,
     pulls_fail: bool,
     starts_fail: bool,
+    start_delay: Option<Duration>,
     recursive_read_only: BTreeSet<String>,
     user_namespaces: BTreeSet<String>,
     strict_groups: bool,
@@ -211,6 +212,10 @@ impl Fake {
 
     pub fn set_starts_fail(&self, fail: bool) {
         self.0.state.lock().starts_fail = fail;
+    }
+
+    pub fn set_start_delay(&self, delay: Duration) {
+        self.0.state.lock().start_delay = Some(delay);
     }
 
     pub fn set_recursive_read_only(&self, runtimes: &[&str]) {
@@ -429,6 +434,10 @@ impl Runtime for Fake {
         // the first poll.
         let started = async move {
             self.0.latency.step().await;
+            let delay = self.0.state.lock().start_delay;
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
             self.start_now(id)
         };
         started.boxed()

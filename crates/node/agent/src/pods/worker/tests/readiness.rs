@@ -1,6 +1,7 @@
 //! The node is ready only while it can start sandboxes.
 
 use super::*;
+use crate::pods::PodManager;
 use crate::sandbox_check;
 
 async fn problem_after(rig: &mut Rig, time: Duration) -> Option<String> {
@@ -17,6 +18,19 @@ async fn new_node_is_not_ready_until_it_has_started_a_sandbox() {
     assert!(problem.ends_with("cannot start a sandbox: no container can be started"), "{problem}");
     rig.fake.set_starts_fail(false);
     assert_eq!(problem_after(&mut rig, 15 * SECOND).await, None);
+    assert_eq!(rig.fake.names(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sandbox_of_a_slow_check_is_not_removed_as_an_orphan() {
+    let mut rig = Rig::plain().await;
+    rig.worker.abort();
+    rig.fake.set_start_delay(90 * SECOND);
+    let pods = PodManager::new(Arc::clone(&rig.agent.workers));
+    let _check = sandbox_check::start(rig.agent.sandbox_check_deps());
+    rig.advance(30 * SECOND).await;
+    pods.sweep().await.unwrap();
+    assert_eq!(problem_after(&mut rig, 70 * SECOND).await, None);
     assert_eq!(rig.fake.names(), [""; 0]);
 }
 
