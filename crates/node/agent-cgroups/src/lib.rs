@@ -261,7 +261,8 @@ impl Cgroups {
         if !matches!(&state.check, Check::Waiting(name) if *name == container.name) {
             return;
         }
-        if tree.is_populated(&group) {
+        // The sandbox may have ended without the engine having noticed yet.
+        if tree.is_populated(&group) || tree.has_used_cpu(&group) {
             state.check = Check::Passed;
         } else {
             state.check = Check::Failed;

@@ -347,11 +347,28 @@ async fn sandbox_outside_of_its_cgroup_shows_that_the_engine_has_others() {
     let node = machine.node("a", "cgroupfs").await;
     let pod = burstable("b");
     node.place(&pod).await;
+    machine.write("cpuacct/kubepods/burstable/podb/cpuacct.usage", "0\n");
     node.observe_sandbox(&pod);
     node.cgroups.use_driver("cgroupfs".to_owned()).await;
     assert_eq!(node.place(&pod).await, "");
     let events = node.take_events();
     assert!(matches!(&events[..], [it] if it.contains("other cgroups")), "{events:?}");
+}
+
+#[tokio::test]
+async fn sandbox_that_has_just_ended_does_not_disable_cgroups() {
+    for (machine, file, usage) in [
+        (Machine::v1(), "cpuacct/kubepods/burstable/podb/cpuacct.usage", "9000\n"),
+        (Machine::v2(), "kubepods/burstable/podb/cpu.stat", "usage_usec 9\n"),
+    ] {
+        let node = machine.node("a", "cgroupfs").await;
+        let pod = burstable("b");
+        node.place(&pod).await;
+        machine.write(file, usage);
+        node.observe_sandbox(&pod);
+        assert_eq!(node.place(&pod).await, "/kubepods/burstable/podb");
+        assert_eq!(node.take_events(), [""; 0]);
+    }
 }
 
 #[tokio::test]

@@ -267,6 +267,10 @@ impl Tree {
         self.hierarchy.is_populated(&self.path(group))
     }
 
+    pub fn has_used_cpu(&self, group: &Group) -> bool {
+        usage::cpu_ns(&self.hierarchy, &self.path(group)).is_some_and(|ns| ns > 0)
+    }
+
     pub fn group_oom_kills(&self, pod: &Group) {
         self.hierarchy.group_oom_kills(&self.path(pod));
     }

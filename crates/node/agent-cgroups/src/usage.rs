@@ -37,18 +37,12 @@ pub(super) fn container_path(memberships: &str, id: &str) -> Option<PathBuf> {
 fn stats(hierarchy: &Hierarchy, path: &Path) -> Option<Stats> {
     let cpu = read(&hierarchy.dir("cpu", path).join("cpu.stat"))?;
     let count = |name: &str| counter(&cpu, name).unwrap_or(0);
-    let (cpu_ns, throttled_ns) = match hierarchy.version {
-        Version::V1 => (
-            read_number(&hierarchy.dir("cpuacct", path).join("cpuacct.usage"))?,
-            count("throttled_time"),
-        ),
-        Version::V2 => (
-            counter(&cpu, "usage_usec")?.saturating_mul(1000),
-            count("throttled_usec").saturating_mul(1000),
-        ),
+    let throttled_ns = match hierarchy.version {
+        Version::V1 => count("throttled_time"),
+        Version::V2 => count("throttled_usec").saturating_mul(1000),
     };
     Some(Stats {
-        cpu_ns,
+        cpu_ns: cpu_ns(hierarchy, path)?,
         throttling: Throttling {
             periods: count("nr_periods"),
             throttled_periods: count("nr_throttled"),
@@ -56,6 +50,17 @@ fn stats(hierarchy: &Hierarchy, path: &Path) -> Option<Stats> {
         },
         ..memory(hierarchy, path)?
     })
+}
+
+/// The CPU time of a cgroup and those below it, including that of processes that have ended.
+pub(super) fn cpu_ns(hierarchy: &Hierarchy, path: &Path) -> Option<u64> {
+    match hierarchy.version {
+        Version::V1 => read_number(&hierarchy.dir("cpuacct", path).join("cpuacct.usage")),
+        Version::V2 => {
+            let cpu = read(&hierarchy.dir("cpu", path).join("cpu.stat"))?;
+            Some(counter(&cpu, "usage_usec")?.saturating_mul(1000))
+        }
+    }
 }
 
 /// The memory usage of a cgroup, including those below it.
