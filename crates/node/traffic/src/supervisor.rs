@@ -39,6 +39,9 @@ use crate::protocol::{Hello, IngressStatus, Message, Status, VERSION};
 use crate::socket::Socket;
 use crate::state::Update;
 
+/// How long a new process has for its first answer. While a machine boots, that can take far
+/// longer than [`PEER_TIMEOUT`], and the replacement of a killed process would get no scope.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// A process that leaves this many pings in a row unanswered is killed.
 const MAX_MISSED_PINGS: u32 = 5;
 const PING_PERIOD: Duration = Duration::from_secs(3);
@@ -203,8 +206,7 @@ impl Supervisor {
         let listener = self.directory.listen(generation)?;
         let mut connection = self.directory.connect(generation).await?;
         connection.peer = self.launcher.launch(listener, placement, &self.directory.log())?;
-        let starts_empty = self.source.is_complete();
-        self.greet(generation, connection, starts_empty).await
+        self.greet(generation, connection, true).await
     }
 
     /// Passes on the options and the sockets, and waits for the first status.
@@ -212,13 +214,15 @@ impl Supervisor {
         &mut self,
         generation: u64,
         mut connection: Connection,
-        starts_empty: bool,
+        is_new: bool,
     ) -> io::Result<Session> {
+        let starts_empty = is_new && self.source.is_complete();
+        let max_wait = if is_new { START_TIMEOUT } else { PEER_TIMEOUT };
         let pid = connection.peer;
         self.children.extend(pid);
         let fingerprint = self.fingerprint.clone();
         let hello = Hello { version: VERSION, fingerprint, generation, restores: !starts_empty };
-        let answer = exchange(&mut connection, hello, &self.options, &self.sockets).await;
+        let answer = exchange(&mut connection, hello, &self.options, &self.sockets, max_wait).await;
         let (status, sockets) = answer.inspect_err(|error| kill_if_hung(pid, error))?;
         let is_current = status.fingerprint == self.fingerprint;
         let mut session = Session {
@@ -344,10 +348,11 @@ async fn exchange(
     hello: Hello,
     options: &[u8],
     sockets: &[Socket],
+    max_wait: Duration,
 ) -> io::Result<(Status, Vec<Socket>)> {
     connection.writer.send_with(&Message::Hello(hello), options, sockets).await?;
     loop {
-        let frame = timeout(PEER_TIMEOUT, connection.reader.receive()).await??;
+        let frame = timeout(max_wait, connection.reader.receive()).await??;
         if let Message::Status(status) = frame.message {
             return Ok((status, frame.sockets));
         }
@@ -358,5 +363,44 @@ async fn exchange(
 fn kill_if_hung(pid: Option<Pid>, error: &io::Error) {
     if let Some(pid) = pid.filter(|_| error.kind() == ErrorKind::TimedOut) {
         let _ = kill(pid, Signal::SIGKILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestNode;
+
+    struct NoState;
+
+    impl Source for NoState {
+        fn is_complete(&self) -> bool {
+            false
+        }
+
+        fn take_update(&self, is_complete: bool) -> Update {
+            Update { is_complete, changes: Vec::new() }
+        }
+    }
+
+    #[tokio::test]
+    async fn new_process_has_longer_to_answer_than_an_adopted_one() {
+        for (is_new, seconds, gives_up) in [(false, 60, true), (true, 60, false), (true, 180, true)]
+        {
+            let node = TestNode::new("a");
+            let (options, source) = (node.options.clone(), Arc::new(NoState));
+            let report = watch::Sender::default();
+            let mut supervisor =
+                Supervisor::new(options, Launcher::Thread, source, Arc::default(), report).unwrap();
+            let _silent = supervisor.directory.listen(1).unwrap();
+            let mut connection = supervisor.directory.connect(1).await.unwrap();
+            connection.peer = None;
+            tokio::time::pause();
+            let greeting = supervisor.greet(1, connection, is_new);
+            let ended = timeout(Duration::from_secs(seconds), greeting).await.ok();
+            tokio::time::resume();
+            let error = ended.and_then(Result::err).map(|it| it.kind());
+            assert_eq!(error, gives_up.then_some(ErrorKind::TimedOut), "{is_new} {seconds}");
+        }
     }
 }
