@@ -268,7 +268,7 @@ impl Tree {
     }
 
     pub fn has_used_cpu(&self, group: &Group) -> bool {
-        usage::cpu_ns(&self.hierarchy, &self.path(group)).is_some_and(|ns| ns > 0)
+        usage::has_used_cpu(&self.hierarchy, &self.path(group))
     }
 
     pub fn group_oom_kills(&self, pod: &Group) {

@@ -42,7 +42,7 @@ fn stats(hierarchy: &Hierarchy, path: &Path) -> Option<Stats> {
         Version::V2 => count("throttled_usec").saturating_mul(1000),
     };
     Some(Stats {
-        cpu_ns: cpu_ns(hierarchy, path)?,
+        cpu_ns: cpu_ns(hierarchy, path, &cpu)?,
         throttling: Throttling {
             periods: count("nr_periods"),
             throttled_periods: count("nr_throttled"),
@@ -52,14 +52,16 @@ fn stats(hierarchy: &Hierarchy, path: &Path) -> Option<Stats> {
     })
 }
 
-/// The CPU time of a cgroup and those below it, including that of processes that have ended.
-pub(super) fn cpu_ns(hierarchy: &Hierarchy, path: &Path) -> Option<u64> {
+/// Whether any process has run in a cgroup or below it, even one that has ended.
+pub(super) fn has_used_cpu(hierarchy: &Hierarchy, path: &Path) -> bool {
+    let cpu_stat = read(&hierarchy.dir("cpu", path).join("cpu.stat")).unwrap_or_default();
+    cpu_ns(hierarchy, path, &cpu_stat).is_some_and(|ns| ns > 0)
+}
+
+fn cpu_ns(hierarchy: &Hierarchy, path: &Path, cpu_stat: &str) -> Option<u64> {
     match hierarchy.version {
         Version::V1 => read_number(&hierarchy.dir("cpuacct", path).join("cpuacct.usage")),
-        Version::V2 => {
-            let cpu = read(&hierarchy.dir("cpu", path).join("cpu.stat"))?;
-            Some(counter(&cpu, "usage_usec")?.saturating_mul(1000))
-        }
+        Version::V2 => Some(counter(cpu_stat, "usage_usec")?.saturating_mul(1000)),
     }
 }
 
