@@ -14,6 +14,8 @@ make_bare_debian() {
     mkdir -p "$1"
     tar -x -f "$archive" -C "$1"
     cp -rL --parents /etc/hosts /etc/resolv.conf "$1"
+    # A proxy or a mirror of Debian may need these settings.
+    apt-config dump --no-empty Acquire::{http,https,Check-Valid-Until} >"$1/etc/apt/apt.conf.d/99host"
     [ ! -d /usr/local/share/ca-certificates ] || cp -rL --parents /usr/local/share/ca-certificates "$1"
 }
 
