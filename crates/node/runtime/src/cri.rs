@@ -19,6 +19,7 @@ mod messages;
 mod mounts;
 mod native_messages;
 mod oci;
+mod orphans;
 mod records;
 mod sandboxes;
 mod seccomp;

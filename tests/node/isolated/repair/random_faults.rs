@@ -66,6 +66,10 @@ fn memory_kib(node: &Node) -> Option<u64> {
     Some(of_process(node.cluster.process(NAME).pid()?)? + of_process(node.containerd()?)?)
 }
 
+fn assert_store_is_kept(node: &Node) {
+    assert!(!node.data.join("containerd/root/damaged").exists(), "the node has lost its images");
+}
+
 async fn wait_until_empty(node: &Node) {
     eventually_within(TIMEOUT, "all pods are gone", || async {
         let pods = node.cluster.kubectl().api_get(PODS).await.ok()?;
@@ -131,6 +135,8 @@ async fn churn_with_faults(node: &Node) {
         if current.len() > MAX_PODS {
             node.delete(&current.pop_front().unwrap().0).await;
         }
+        // Checked here too, so that the end of the agent's log still names the cause.
+        assert_store_is_kept(node);
         pause().await;
         let fills_disk = random.below(6) == 0;
         if fills_disk {
@@ -165,7 +171,7 @@ async fn churn_with_faults(node: &Node) {
         memory_kib(node).filter(|it| leaks.is_empty() && *it <= memory_before + MEMORY_MARGIN_KIB)
     })
     .await;
-    assert!(!node.data.join("containerd/root/damaged").exists(), "the node has lost its images");
+    assert_store_is_kept(node);
     let n_runs: usize = all.iter().map(|(name, _)| count_runs(name)).sum();
     eprintln!("{} pods, {n_runs} runs; memory {memory_before} KiB, then {memory} KiB", all.len());
 }

@@ -80,11 +80,11 @@ impl Cri {
     /// A sandbox is removed with its containers. Logs go first, because nothing would find them if
     /// the agent ended in between.
     pub(super) async fn remove_inner(&self, id: &str) -> Result<()> {
-        let (path, id) = match if_found(self.status(id).await)? {
+        let (path, id, sandbox_labels) = match if_found(self.status(id).await)? {
             None => return Ok(()),
             Some(Status::Container(status)) => {
                 logs::remove(&self.config.log_dir, &status.labels).await;
-                (REMOVE_CONTAINER, status.id)
+                (REMOVE_CONTAINER, status.id, None)
             }
             Some(Status::Sandbox(status)) => {
                 let pod_sandbox_id = status.id.clone();
@@ -93,7 +93,7 @@ impl Cri {
                     logs::remove(&self.config.log_dir, &container.labels).await;
                     self.forget(&container.id);
                 }
-                (REMOVE_POD_SANDBOX, status.id)
+                (REMOVE_POD_SANDBOX, status.id, Some(status.labels))
             }
         };
         match self.unary(path, Id { id: id.clone() }, CALL_TIMEOUT).await {
@@ -102,6 +102,9 @@ impl Cri {
             Err(error) => return Err(error),
         }
         self.forget(&id);
+        if let Some(labels) = sandbox_labels {
+            self.remove_orphans(&labels).await?;
+        }
         Ok(())
     }
 }

@@ -72,6 +72,10 @@ impl Cri {
         };
         let Id { id } =
             self.unary(CREATE_CONTAINER, request, CALL_TIMEOUT).await.map_err(name_conflict)?;
+        // Before the name is ours, a container of an unfinished call looks like an orphan.
+        if let Err(error) = self.remove_orphans(&spec.labels).await {
+            return self.remove_inner(&id).await.and(Err(error));
+        }
         self.unstarted.insert(&id, record);
         Ok(id)
     }

@@ -3,6 +3,9 @@
 
 pub(super) const GET_CONTAINER: &str = "/containerd.services.containers.v1.Containers/Get";
 pub(super) const UPDATE_CONTAINER: &str = "/containerd.services.containers.v1.Containers/Update";
+pub(super) const LIST_CONTAINERS: &str = "/containerd.services.containers.v1.Containers/List";
+pub(super) const DELETE_CONTAINER: &str = "/containerd.services.containers.v1.Containers/Delete";
+pub(super) const DELETE_TASK: &str = "/containerd.services.tasks.v1.Tasks/Delete";
 pub(super) const GET_PROCESS: &str = "/containerd.services.tasks.v1.Tasks/Get";
 pub(super) const EXEC_PROCESS: &str = "/containerd.services.tasks.v1.Tasks/Exec";
 pub(super) const START_PROCESS: &str = "/containerd.services.tasks.v1.Tasks/Start";
@@ -36,6 +39,18 @@ pub(super) struct Container {
 pub(super) struct GetContainerResponse {
     #[prost(message, optional, tag = "1")]
     pub container: Option<Container>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ListContainersRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub filters: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ListContainersResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub containers: Vec<Container>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

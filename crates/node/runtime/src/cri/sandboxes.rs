@@ -66,6 +66,7 @@ impl Cri {
         let mut config = self.sandbox_config(&sandbox, &spec.labels, spec.annotations.clone())?;
         complete(&mut config, spec)?;
         self.ensure_pause().await?;
+        self.remove_orphans(&spec.labels).await?;
         let request =
             RunPodSandboxRequest { config: Some(config), runtime_handler: spec.handler.clone() };
         match self.unary(RUN_POD_SANDBOX, request, START_TIMEOUT).await.map_err(name_conflict) {

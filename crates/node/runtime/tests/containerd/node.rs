@@ -197,6 +197,14 @@ fn busybox(arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
+pub fn ctr(arguments: &[&str]) -> String {
+    let mut command = Command::new(programs().join("ctr"));
+    command.args(["--namespace=k8s.io", "--address"]).arg(path("containerd.sock"));
+    let output = command.args(arguments).output().expect("KONTIKI_CONTAINERD contains ctr");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
 fn programs() -> PathBuf {
     let dir = std::env::var_os("KONTIKI_CONTAINERD").expect(
         "set KONTIKI_CONTAINERD to a directory with containerd, containerd-shim-runc-v2 and runc, \

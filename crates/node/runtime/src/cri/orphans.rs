@@ -1,0 +1,52 @@
+//! Removes the containers and sandboxes that containerd has, but its CRI plugin has lost track of.
+//!
+//! That happens if the plugin cannot undo a failed start, or cannot load a container on a full
+//! disk. The name is then free, and once it is used again, containerd no longer starts.
+
+use std::collections::BTreeMap;
+
+use super::messages::Id;
+use super::native_messages::{
+    DELETE_CONTAINER, DELETE_TASK, LIST_CONTAINERS, ListContainersRequest, ListContainersResponse,
+    WAIT_PROCESS,
+};
+use super::{CALL_TIMEOUT, Cri, if_found};
+use crate::{Result, labels};
+
+const BELONGS_TO_CRI: &str = r#"labels."io.cri-containerd.kind""#;
+/// The labels from which containerd's names are made.
+const NAME_LABELS: [&str; 5] =
+    [labels::POD_UID, labels::POD_NAME, labels::POD_NAMESPACE, labels::CONTAINER, labels::ATTEMPT];
+
+impl Cri {
+    /// Removes the orphans with the name that these labels give.
+    pub(super) async fn remove_orphans(&self, labels: &BTreeMap<String, String>) -> Result<()> {
+        let condition = |name: &&str| Some(format!(",labels.{name:?}=={:?}", labels.get(*name)?));
+        // The sandboxes of other clients lack our labels.
+        let Some(has_name) = NAME_LABELS.iter().map(condition).collect::<Option<String>>() else {
+            return Ok(());
+        };
+        let request =
+            ListContainersRequest { filters: vec![format!("{BELONGS_TO_CRI}{has_name}")] };
+        let found: ListContainersResponse =
+            self.unary(LIST_CONTAINERS, request, CALL_TIMEOUT).await?;
+        for id in found.containers.into_iter().map(|it| it.id) {
+            if if_found(self.status(&id).await)?.is_some() {
+                continue;
+            }
+            tracing::info!(id, "removing a container that containerd has lost track of");
+            // A broken shim must not keep the pod from starting.
+            if let Err(error) = if_found(self.delete_task(&id).await) {
+                tracing::warn!(%error, id, "failed to stop an orphaned container");
+            }
+            if_found(self.unary::<_, ()>(DELETE_CONTAINER, Id { id }, CALL_TIMEOUT).await)?;
+        }
+        Ok(())
+    }
+
+    async fn delete_task(&self, id: &str) -> Result<()> {
+        self.kill_inner(id, "SIGKILL").await?;
+        self.unary::<_, ()>(WAIT_PROCESS, Id { id: id.into() }, CALL_TIMEOUT).await?;
+        self.unary(DELETE_TASK, Id { id: id.into() }, CALL_TIMEOUT).await
+    }
+}

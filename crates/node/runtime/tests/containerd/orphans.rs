@@ -1,0 +1,61 @@
+//! Containers and sandboxes that CRI has lost track of.
+
+use kontiki_runtime::Runtime as _;
+
+use crate::node::{Node, container, ctr, pod};
+
+fn set_kind(id: &str, kind: &str) {
+    ctr(&["containers", "label", id, &format!("io.cri-containerd.kind={kind}")]);
+}
+
+async fn restart(node: &mut Node) {
+    node.kill_containerd();
+    node.restart_containerd().await;
+}
+
+/// Hides a container from CRI, as a failed cleanup does. An empty value removes a label.
+async fn hide(node: &mut Node, id: &str) {
+    set_kind(id, "");
+    restart(node).await;
+}
+
+fn assert_only(id: &str) {
+    assert_eq!(["containers", "tasks"].map(|kind| ctr(&[kind, "list", "--quiet"])), [id, id]);
+}
+
+#[tokio::test]
+async fn lost_container_is_removed_with_its_sandbox() {
+    let mut node = Node::start().await;
+    let other = node.sandbox(&pod("other")).await;
+    let lost = node.sandbox(&pod("web")).await;
+    hide(&mut node, &lost).await;
+    set_kind(&lost, "sandbox");
+    node.cri.remove(&lost).await.unwrap();
+    assert_only(&other);
+}
+
+#[tokio::test]
+async fn containerd_starts_after_the_name_of_a_lost_sandbox_is_reused() {
+    let mut node = Node::start().await;
+    let lost = node.sandbox(&pod("web")).await;
+    hide(&mut node, &lost).await;
+    node.cri.remove(&lost).await.unwrap();
+    set_kind(&lost, "sandbox");
+    let new = node.sandbox(&pod("web")).await;
+    restart(&mut node).await;
+    assert_only(&new);
+}
+
+#[tokio::test]
+async fn containerd_starts_after_the_name_of_a_lost_container_is_reused() {
+    let mut node = Node::start().await;
+    let spec = container(&node.sandbox(&pod("web")).await, "app", "echo new");
+    let lost = node.cri.create(&spec).await.unwrap();
+    hide(&mut node, &lost).await;
+    set_kind(&lost, "container");
+    let new = node.run(&spec).await;
+    node.wait_for_log(&new, "new").await;
+    assert!(!ctr(&["containers", "list", "--quiet"]).contains(&lost));
+    restart(&mut node).await;
+    assert_eq!(node.cri.inspect(&spec.name).await.unwrap().id, new);
+}
