@@ -7,10 +7,11 @@ use std::fs;
 use std::process::Command;
 
 use kontiki_containerd::Containerd;
-use kontiki_tests::{KillOnDrop, eventually_within};
+use kontiki_tests::{KillOnDrop, eventually_within, run_checked};
 use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
-use self::node::{NAME, Node, TIMEOUT, WRITER, count_runs, wait_for_runs, written};
+use self::node::{NAME, Node, TIMEOUT, WRITER, count_runs, entries, wait_for_runs, written};
 
 #[tokio::test]
 async fn container_of_a_dead_shim_ends_before_its_successor_starts() {
@@ -67,6 +68,33 @@ async fn damaged_store_is_rebuilt_and_its_pods_do_not_run_twice() {
         node.wait_for_event("RuntimeStoreRebuilt", reason).await;
         wait_for_runs("db", run).await;
     }
+}
+
+#[tokio::test]
+async fn rebuild_removes_the_network_namespace_of_an_exited_sandbox() {
+    let node = Node::start();
+    node.create("db", "Always", WRITER).await;
+    wait_for_runs("db", 1).await;
+    let namespace = entries("/run/netns").next().unwrap();
+    run_checked(Command::new("ip").args(["netns", "add", "cni-foreign"]));
+    run_checked(Command::new("ip").args(["-n", "cni-foreign", "link", "set", "lo", "up"]));
+    node.cluster.process(NAME).stop().await.unwrap();
+    let bundles = node.run.join("state/io.containerd.runtime.v2.task/k8s.io");
+    eventually_within(TIMEOUT, "all containers have exited", || async {
+        for bundle in entries(&bundles) {
+            let pid = fs::read_to_string(bundle.join("init.pid")).ok()?.parse().ok()?;
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+        entries(&bundles).next().is_none().then_some(())
+    })
+    .await;
+    Containerd::find(&node.data).unwrap().unwrap().stop().await.unwrap();
+    let snapshotter = node.data.join("containerd/root/io.containerd.snapshotter.v1.overlayfs");
+    fs::remove_file(snapshotter.join("metadata.db")).unwrap();
+    node.cluster.start_node(NAME);
+    node.wait_for_event("RuntimeStoreRebuilt", "is missing").await;
+    assert!(!namespace.exists(), "{namespace:?} is left");
+    assert!(fs::exists("/run/netns/cni-foreign").unwrap());
 }
 
 #[tokio::test]

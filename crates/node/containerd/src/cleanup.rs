@@ -19,13 +19,13 @@ use tokio::time::timeout;
 use crate::config::DEFAULT_HANDLER;
 use crate::error::{Error, cannot};
 use crate::paths::{self, Paths};
-use crate::{Containerd, daemon, leaks, programs, shims, standard_socket};
+use crate::{Containerd, daemon, leaks, programs, shims, standard_socket, store};
 
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 const MOUNTS: &str = "/proc/self/mounts";
-pub(crate) const NETWORK_NAMESPACE_DIR: &str = "/var/run/netns";
+const NETWORK_NAMESPACE_DIR: &str = "/var/run/netns";
 /// How the network namespaces that containerd creates for sandboxes begin.
-pub(crate) const NETWORK_NAMESPACE_PREFIX: &str = "/var/run/netns/cni-";
+const NETWORK_NAMESPACE_PREFIX: &str = "/var/run/netns/cni-";
 
 /// The options that the shim of runc has saved in a bundle.
 #[derive(Default, Deserialize)]
@@ -62,12 +62,15 @@ pub(crate) async fn run(containerd: &Containerd) -> Result<(), Error> {
     for shim in shims::list(paths) {
         shim.kill(paths, host).await?;
     }
+    // A sandbox that is starting or has exited has no bundle, but answers at its pod's address.
+    let mut namespaces = store::own_network_namespaces(paths, all_network_namespaces());
     for bundle in &bundles {
         shims::remove_socket(paths, host, bundle)?;
-        for namespace in network_namespaces(bundle) {
-            unmount(&namespace)?;
-            paths::remove(&namespace)?;
-        }
+        namespaces.extend(network_namespaces(bundle));
+    }
+    for namespace in namespaces {
+        unmount(&namespace)?;
+        paths::remove(&namespace)?;
     }
     // /run may be a symbolic link, and the kernel lists real paths.
     let run = paths.run.canonicalize().unwrap_or_else(|_| paths.run.clone());
@@ -124,6 +127,13 @@ pub(crate) async fn delete_state(
         return Ok(());
     }
     Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+}
+
+/// The network namespaces of sandboxes, of any containerd on the machine.
+pub(crate) fn all_network_namespaces() -> Vec<PathBuf> {
+    let mut found = paths::list(Path::new(NETWORK_NAMESPACE_DIR));
+    found.retain(|path| path.to_string_lossy().starts_with(NETWORK_NAMESPACE_PREFIX));
+    found
 }
 
 fn network_namespaces(bundle: &Path) -> Vec<PathBuf> {

@@ -15,11 +15,10 @@ use nix::sched::{CloneFlags, setns};
 use serde::Deserialize;
 use tokio::net::UnixStream;
 
-use crate::cleanup::{self, NETWORK_NAMESPACE_DIR, NETWORK_NAMESPACE_PREFIX};
 use crate::error::{Error, cannot};
 use crate::paths::{self, Paths};
 use crate::shims::{self, Shim};
-use crate::{Containerd, config, process};
+use crate::{Containerd, cleanup, config, process};
 
 /// The time between the two searches.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(10);
@@ -108,8 +107,7 @@ async fn has_dead_shim(bundle: &Path, shims: &[Shim]) -> bool {
 /// The namespaces of sandboxes in which not even the loopback interface is up. Their names do not
 /// tell which containerd has created them, but no runtime leaves a live sandbox in that state.
 fn unconnected_namespaces() -> Vec<PathBuf> {
-    let mut found = paths::list(Path::new(NETWORK_NAMESPACE_DIR));
-    found.retain(|path| path.to_string_lossy().starts_with(NETWORK_NAMESPACE_PREFIX));
+    let mut found = cleanup::all_network_namespaces();
     let is_unconnected = |path: &PathBuf| {
         File::open(path).is_ok_and(|file| setns(file, CloneFlags::CLONE_NEWNET).is_ok())
             && getifaddrs()

@@ -2,7 +2,7 @@
 //! when it is damaged, and the space that containerd needs to start.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,8 @@ use crate::error::{Error, cannot};
 use crate::paths::{self, Paths};
 
 const SNAPSHOTS: &str = "io.containerd.snapshotter.v1.overlayfs/snapshots";
-const DATABASES: [&str; 2] = [
-    "io.containerd.metadata.v1.bolt/meta.db",
-    "io.containerd.snapshotter.v1.overlayfs/metadata.db",
-];
+const METADATA: &str = "io.containerd.metadata.v1.bolt/meta.db";
+const DATABASES: [&str; 2] = [METADATA, "io.containerd.snapshotter.v1.overlayfs/metadata.db"];
 /// The last store that was set aside. It is inside of `root/`, which may be a disk of its own.
 const DAMAGED: &str = "damaged";
 /// The same folder while it is being filled.
@@ -24,6 +22,7 @@ const INCOMPLETE: &str = "damaged.new";
 /// A file that holds free space for a start on a full disk.
 const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 << 20;
+const MAX_SEARCHED_BYTES: u64 = 256 << 20;
 /// A bbolt database begins with two header pages, of one of these sizes.
 const PAGE_SIZES: [u64; 3] = [4 << 10, 16 << 10, 64 << 10];
 
@@ -79,6 +78,21 @@ fn has_valid_header(database: &Path) -> io::Result<bool> {
         }
     }
     Ok(false)
+}
+
+/// Those of `namespaces` that belong to sandboxes of this store. The database may be damaged, so
+/// its bytes are searched for the JSON of sandboxes. The names of namespaces are random.
+pub(crate) fn own_network_namespaces(paths: &Paths, mut namespaces: Vec<PathBuf>) -> Vec<PathBuf> {
+    let mut bytes = Vec::new();
+    if let Ok(file) = File::open(paths.root().join(METADATA)) {
+        // After an error, the part that could be read is searched.
+        let _ = file.take(MAX_SEARCHED_BYTES).read_to_end(&mut bytes);
+    }
+    namespaces.retain(|path| {
+        let field = format!(r#"}},"NetNSPath":"{}""#, path.display());
+        memchr::memmem::find(&bytes, field.as_bytes()).is_some()
+    });
+    namespaces
 }
 
 /// Leaves an empty store, and returns the folder with the old one. No container may be running.
