@@ -6,7 +6,7 @@ import time
 
 import processes
 from api import Api, Failure, Json, has_condition, is_ready, wait_for
-from cluster import Node
+from cluster import KUBELET_NODE, Node
 from kubernetes.utils import parse_quantity
 from processes import Facts
 from specs import Case
@@ -56,6 +56,14 @@ def flatten(path: str, value: object) -> Facts:
 
 def statuses(pod: Json) -> list[Json]:
     return pod["status"].get("initContainerStatuses", []) + pod["status"].get("containerStatuses", [])
+
+
+def restore_users(before: Json, after: Json) -> None:
+    """containerd reports an empty user if it cannot read a container, as during its removal. The user itself never changes."""
+    users = {status["name"]: status.get("user", {}) for status in statuses(before)}
+    for status in statuses(after):
+        if status.get("user") == {}:
+            status["user"] = users.get(status["name"], {})
 
 
 class Observer:
@@ -138,6 +146,8 @@ class Observer:
         finally:
             self.api.send("DELETE", self.path)
         deleted = self.wait_until("deleted")
+        if self.node == KUBELET_NODE:
+            restore_users(pod, deleted)
         # A pod that has ended is deleted at once, so a later status would race with this read.
         if not self.has_reached(pod, "ended"):
             yield from flatten("last status", deleted["status"])
