@@ -80,6 +80,7 @@ impl Cri {
     /// A sandbox is removed with its containers. Logs go first, because nothing would find them if
     /// the agent ended in between.
     pub(super) async fn remove_inner(&self, id: &str) -> Result<()> {
+        let mut members = Vec::new();
         let (path, id, sandbox_labels) = match if_found(self.status(id).await)? {
             None => return Ok(()),
             Some(Status::Container(status)) => {
@@ -92,11 +93,22 @@ impl Cri {
                 for container in list_containers(&self.connection, filter).await? {
                     logs::remove(&self.config.log_dir, &container.labels).await;
                     self.forget(&container.id);
+                    members.push(container.id);
                 }
                 (REMOVE_POD_SANDBOX, status.id, Some(status.labels))
             }
         };
-        match self.unary(path, Id { id: id.clone() }, CALL_TIMEOUT).await {
+        let remove = || self.unary(path, Id { id: id.clone() }, CALL_TIMEOUT);
+        let mut removed = remove().await;
+        // A canceled start can leave a task that CRI does not know, and so never stops.
+        if removed.as_ref().is_err_and(|it| it.to_string().contains("cannot delete running task")) {
+            members.push(id.clone());
+            for member in members {
+                if_found(self.delete_task(&member).await)?;
+            }
+            removed = remove().await;
+        }
+        match removed {
             Ok(()) | Err(Error::NotFound(_)) => {}
             Err(Error::Refused(reason)) if reason.ends_with("is already in removing state") => {}
             Err(error) => return Err(error),

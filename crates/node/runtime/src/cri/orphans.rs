@@ -44,7 +44,7 @@ impl Cri {
         Ok(())
     }
 
-    async fn delete_task(&self, id: &str) -> Result<()> {
+    pub(super) async fn delete_task(&self, id: &str) -> Result<()> {
         self.kill_inner(id, "SIGKILL").await?;
         self.unary::<_, ()>(WAIT_PROCESS, Id { id: id.into() }, CALL_TIMEOUT).await?;
         self.unary(DELETE_TASK, Id { id: id.into() }, CALL_TIMEOUT).await

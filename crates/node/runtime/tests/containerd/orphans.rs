@@ -59,3 +59,16 @@ async fn containerd_starts_after_the_name_of_a_lost_container_is_reused() {
     restart(&mut node).await;
     assert_eq!(node.cri.inspect(&spec.name).await.unwrap().id, new);
 }
+
+#[tokio::test]
+async fn task_that_cri_does_not_know_prevents_no_removal() {
+    let node = Node::start().await;
+    let (web, other) = (node.sandbox(&pod("web")).await, node.sandbox(&pod("other")).await);
+    for name in ["a", "b", "c"] {
+        let id = node.cri.create(&container(&web, name, "sleep 600")).await.unwrap();
+        ctr(&["tasks", "start", "--detach", "--null-io", &id]);
+    }
+    node.cri.remove("kontiki_a").await.unwrap();
+    node.cri.remove(&web).await.unwrap();
+    assert_only(&other);
+}
