@@ -1,6 +1,8 @@
 //! Containers and sandboxes that CRI has lost track of.
 
 use kontiki_runtime::Runtime as _;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::node::{Node, container, ctr, pod};
 
@@ -68,7 +70,12 @@ async fn task_that_cri_does_not_know_prevents_no_removal() {
         let id = node.cri.create(&container(&web, name, "sleep 600")).await.unwrap();
         ctr(&["tasks", "start", "--detach", "--null-io", &id]);
     }
+    let pause = node.cri.inspect(&web).await.unwrap().pid;
+    let stat = std::fs::read_to_string(format!("/proc/{pause}/stat")).unwrap();
+    let shim = Pid::from_raw(stat.split(' ').nth(3).unwrap().parse().unwrap());
     node.cri.remove("kontiki_a").await.unwrap();
     node.cri.remove(&web).await.unwrap();
     assert_only(&other);
+    // A shim whose sandbox ends before its other tasks stays idle. On a node, the agent ends it.
+    let _ = kill(shim, Signal::SIGKILL);
 }
