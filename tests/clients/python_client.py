@@ -221,14 +221,7 @@ class Candidate:
         self.leads.set()
 
 
-def elections(coordination):
-    first, second = Candidate("first"), Candidate("second")
-    first.run()
-    assert first.leads.wait(60)
-    second.run()
-    lease = coordination.read_namespaced_lease("controller", NAMESPACE)
-    assert lease.spec.holder_identity == "first" and not second.leads.is_set()
-    # Someone takes the lease away, as after the first one's death: it stops, and somebody leads again.
+def take_away(coordination, lease):
     lease.spec.holder_identity, lease.spec.lease_transitions = "stranger", 7
     while True:
         try:
@@ -237,10 +230,25 @@ def elections(coordination):
         except ApiException as error:
             assert error.status == 409, error.body
             lease.metadata = coordination.read_namespaced_lease("controller", NAMESPACE).metadata
+
+
+def elections(coordination):
+    first, second = Candidate("first"), Candidate("second")
+    first.run()
+    assert first.leads.wait(60)
+    second.run()
+    lease = coordination.read_namespaced_lease("controller", NAMESPACE)
+    assert lease.spec.holder_identity == "first" and not second.leads.is_set()
+    # Someone takes the lease away, as after the first one's death: it stops, and somebody leads again.
+    take_away(coordination, lease)
     assert first.stopped.wait(60)
     assert second.leads.wait(60)
     lease = coordination.read_namespaced_lease("controller", NAMESPACE)
     assert lease.spec.holder_identity == "second", lease
+    # Python aborts at exit if a daemon thread is in the middle of one of the client's calls.
+    take_away(coordination, lease)
+    second.thread.join(60)
+    assert second.stopped.is_set() and not second.thread.is_alive()
 
 
 def every_kind(api, core):
