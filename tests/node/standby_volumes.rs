@@ -180,7 +180,9 @@ async fn volumes_of_one_pod_move_together_or_not_at_all() {
     };
     deploy(&[("a", "standby"), ("b", "standby")]).await;
     let (first, _) = in_pod(&kubectl, "echo 1 >/a/file; echo 2 >/b/file").await;
-    let second = complete_standby(&cluster, "default/b").await["node"].as_str().unwrap().to_owned();
+    complete_standby(&cluster, "default/b").await;
+    // The first claim decides. If `b` was bound before it, its standby may still be elsewhere.
+    let second = complete_standby(&cluster, "default/a").await["node"].as_str().unwrap().to_owned();
     assert_eq!(drain(&first).await, (second.clone(), "1\n2".into()));
 
     deploy(&[("a", "standby"), ("b", "standby"), ("c", "local-path")]).await;
