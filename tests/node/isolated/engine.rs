@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use kontiki_runtime::labels;
 use kontiki_tests::{Kubectl, LocalCluster, env_or, eventually_within, kontiki_binary};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{Signal, kill};
@@ -134,6 +135,13 @@ impl Engine {
         let output = docker.arg("-H").arg(self.host()).args(args).output().ok()?;
         let text = String::from_utf8(output.stdout).ok()?;
         output.status.success().then_some(text)
+    }
+
+    /// The ids of the containers of the test's pods, one per line. This omits the sandbox that the
+    /// agent runs to check the engine, which can appear at any time after a pod's sandbox failed.
+    pub fn pod_containers(&self) -> String {
+        let filter = format!("label={}=default", labels::POD_NAMESPACE);
+        self.docker(&["ps", "--all", "--quiet", "--filter", &filter]).unwrap()
     }
 
     async fn wait_until_ready(&self) {

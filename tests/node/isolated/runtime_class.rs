@@ -38,7 +38,7 @@ async fn runtime_class_selects_the_oci_runtime() {
     let kubectl = cluster.kubectl();
     kubectl.apply(OBJECTS).await.unwrap();
     wait_for_pod(&kubectl, "light", &["Running"], 0).await;
-    let ids = engine.docker(&["ps", "-q"]).unwrap();
+    let ids = engine.pod_containers();
     let mut inspect = vec!["inspect", "-f", "{{.HostConfig.Runtime}}"];
     inspect.extend(ids.lines());
     // The pod's container and its pause container.

@@ -66,7 +66,7 @@ async fn hung_engine_makes_the_node_not_ready_and_keeps_its_pods() {
     condition(&kubectl, "Ready", "True").await;
     wait_for_pod(&kubectl, "meanwhile", &["Running"], 0).await;
     assert_untouched(&kubectl, "before", &before).await;
-    let containers = engine.docker(&["ps", "--all", "--quiet"]).unwrap();
+    let containers = engine.pod_containers();
     assert_eq!(containers.lines().count(), 4, "expected two pods with their pause containers");
 }
 
