@@ -32,7 +32,7 @@ use crate::shared::{self, Shared};
 pub const SHIPPED: &str = "shipped";
 
 /// Directories whose files every node has for itself.
-const SYSTEM_TREES: [&str; 12] = [
+const SYSTEM_TREES: [&str; 24] = [
     "/boot",
     "/dev",
     "/etc/ssl/certs",
@@ -41,13 +41,25 @@ const SYSTEM_TREES: [&str; 12] = [
     "/run",
     "/sys",
     "/tmp/.X11-unix",
-    "/usr",
-    "/var/lib/docker",
+    "/usr/bin",
+    "/usr/include",
+    "/usr/lib",
+    "/usr/lib64",
+    "/usr/libexec",
+    "/usr/local/bin",
+    "/usr/local/lib",
+    "/usr/local/sbin",
+    "/usr/local/share/ca-certificates",
+    "/usr/sbin",
+    "/usr/share/ca-certificates",
+    "/usr/share/fonts",
+    "/usr/share/zoneinfo",
+    "/var/lib/docker/containers",
     "/var/log",
     "/var/run",
 ];
 /// Likewise, but without what is below them.
-const SYSTEM_PATHS: [&str; 12] = [
+const SYSTEM_PATHS: [&str; 16] = [
     "/",
     "/etc",
     "/etc/group",
@@ -60,6 +72,10 @@ const SYSTEM_PATHS: [&str; 12] = [
     "/etc/resolv.conf",
     "/etc/timezone",
     "/tmp",
+    "/usr",
+    "/usr/src",
+    "/var/lib/docker",
+    "/var/lib/docker/volumes",
 ];
 
 /// Tells the paths of the project from those of a node.
@@ -139,10 +155,12 @@ impl Resolver<'_> {
         let roots = self.data_roots(&binds);
         for bind in binds.iter().filter(|it| !disabled.contains_key(&it.service)) {
             let mount = &mut services[&bind.service]["volumes"][bind.index];
-            let rewritten = match roots.iter().find(|it| it.contains(bind)) {
+            let around = Vec::from_iter(roots.iter().filter(|it| it.contains(bind)));
+            let checked = around.iter().try_for_each(|it| self.check_has_files_of(it, bind));
+            let rewritten = checked.and_then(|()| match around.first() {
                 Some(root) => self.mount_data(bind, root, mount),
                 None => self.ship(bind, &roots, mount),
-            };
+            });
             if let Err(error) = rewritten {
                 self.shared.missing.push(format!("services.{}.volumes: {error:#}", bind.service));
             }
@@ -178,7 +196,7 @@ impl Resolver<'_> {
             let has_data = !bind.is_read_only && !is_system(&bind.source);
             return root(Some(bind.source.clone())).filter(|_| has_data);
         }
-        if self.names.existing.has(CLAIM, &self.object_name(bind)) {
+        if self.claim_of(bind).is_some() {
             return root(None);
         }
         let shipment = Shipment::read(&bind.source).ok().filter(|it| !it.is_empty());
@@ -194,14 +212,32 @@ impl Resolver<'_> {
         }
     }
 
+    /// The source whose claim has this one's files already, and their path in it.
+    fn claim_of(&self, bind: &Bind) -> Option<(String, PathBuf)> {
+        let has_claim = |key: &str| self.names.existing.has(CLAIM, &self.object_name(key));
+        let mut holders = bind.holders();
+        // A path of a node may be left within a claim.
+        if self.own_path(bind).is_some() {
+            holders.truncate(1);
+        }
+        holders.into_iter().find(|(key, _)| has_claim(key))
+    }
+
+    /// Like [`Self::own_path`], but also within the recorded path of a directory around the source.
+    fn earlier_path(&self, bind: &Bind) -> Option<PathBuf> {
+        let recorded = |(key, rest): (String, PathBuf)| {
+            Some(pins::recorded_path(self.names.existing, &key)?.join(rest))
+        };
+        self.own_path(bind).or_else(|| bind.holders().into_iter().find_map(recorded))
+    }
+
     /// The path of a node at which the service has, or had until `down`, the files of this source.
     /// It may have been started from another checkout.
-    fn earlier_path(&self, bind: &Bind) -> Option<PathBuf> {
-        let existing = self.names.existing;
-        if let Some(path) = pins::recorded_path(existing, &bind.name()) {
+    fn own_path(&self, bind: &Bind) -> Option<PathBuf> {
+        let (existing, name) = (self.names.existing, bind.name());
+        if let Some(path) = pins::recorded_path(existing, &name) {
             return Some(path);
         }
-        let name = bind.name();
         let end =
             PathBuf::from_iter(name.split('/').filter(|it| !["", ".", "..", "~"].contains(it)));
         let container = self.names.services.get(&bind.service)?;
@@ -215,12 +251,33 @@ impl Resolver<'_> {
         })
     }
 
-    fn object_name(&self, bind: &Bind) -> String {
-        unique_name(&format!("{}/{}", self.names.label, bind.name()))
+    fn object_name(&self, key: &str) -> String {
+        unique_name(&format!("{}/{key}", self.names.label))
     }
 
     fn note(&self, bind: &Bind, text: &str) {
         self.warnings.push(format!("services.{}.volumes: {text}", bind.service));
+    }
+
+    /// Fails if `root` is new, and contains a source whose files are in another place already.
+    fn check_has_files_of(&self, root: &DataRoot<'_>, bind: &Bind) -> Result<()> {
+        let is_new = self.claim_of(root.bind).is_none() && self.earlier_path(root.bind).is_none();
+        if !is_new || bind.key.is_none() || bind.source == root.bind.source {
+            return Ok(());
+        }
+        let rest = bind.source.strip_prefix(&root.bind.source)?;
+        let next_path = root.node_path.as_ref().map(|it| it.join(rest));
+        let place = match (self.claim_of(bind), self.earlier_path(bind)) {
+            (Some((key, _)), _) => format!("the PersistentVolumeClaim {}", self.object_name(&key)),
+            (None, Some(path)) if next_path.as_ref() != Some(&path) => {
+                format!("{} on a node", path.display())
+            }
+            _ => return Ok(()),
+        };
+        let (outer, inner) = (root.bind.name(), bind.name());
+        bail!(
+            "{outer} would lack the files of {inner}, which are in {place}; bind {inner} instead of {outer}"
+        )
     }
 
     fn mount_data(&mut self, bind: &Bind, root: &DataRoot<'_>, mount: &mut Value) -> Result<()> {
@@ -237,15 +294,16 @@ impl Resolver<'_> {
             }
             return Ok(());
         }
-        let (key, claim) = (root.bind.name(), self.object_name(root.bind));
-        let source = &root.bind.source;
-        let is_empty = Shipment::read(source).map_or(!source.exists(), |it| it.is_empty());
-        let has_claim = self.names.existing.has(CLAIM, &claim);
+        let found = self.claim_of(root.bind);
+        let (is_empty, has_claim) = (root.bind.is_empty(), found.is_some());
+        let (key, within) = found.unwrap_or_else(|| (root.bind.name(), PathBuf::new()));
+        let (claim, source) = (self.object_name(&key), &root.bind.source);
         // A local cluster may have filled a data directory since, but configuration is the user's.
         ensure!(
             is_empty || !has_claim || source.is_dir() && !is_configuration(root.bind),
             "{key} was empty at first, and became the PersistentVolumeClaim {claim}, which lacks its files. To send \
-             them instead, run `kontiki compose down`, and delete that claim"
+             them instead, run `kontiki compose rm --stop {}`, and delete that claim",
+            bind.service
         );
         ensure!(
             is_empty || has_claim,
@@ -258,7 +316,8 @@ impl Resolver<'_> {
             bind,
             &format!("{key} is the PersistentVolumeClaim {claim}, not a folder of this machine"),
         );
-        let sub_path = Some(rest).filter(|it| !it.as_os_str().is_empty());
+        let sub_path = PathBuf::from_iter(within.iter().chain(rest));
+        let sub_path = Some(sub_path).filter(|it| !it.as_os_str().is_empty());
         *mount = json!({"type": "volume", "source": key, "target": bind.target,
             "read_only": bind.is_read_only, "volume": {"nocopy": true, "subpath": sub_path}});
         Ok(())
@@ -278,7 +337,8 @@ impl Resolver<'_> {
         let shipment = Shipment::read(&bind.source).with_context(|| {
             format!("{key} cannot be sent to the nodes, so build it into the image, or use a named volume")
         })?;
-        let (secret, shipped) = shipment.into_secret(self.names.metadata(&self.object_name(bind)));
+        let metadata = self.names.metadata(&self.object_name(key));
+        let (secret, shipped) = shipment.into_secret(metadata, self.names.existing);
         self.shared.add(json!(secret));
         self.shared.shipped.insert(key.clone(), shipped);
         if !bind.is_read_only {
@@ -292,6 +352,25 @@ impl Resolver<'_> {
 impl Bind {
     fn name(&self) -> String {
         self.key.clone().unwrap_or_else(|| self.source.display().to_string())
+    }
+
+    /// Whether this machine has no files at the source.
+    fn is_empty(&self) -> bool {
+        Shipment::read(&self.source).map_or(!self.source.exists(), |it| it.is_empty())
+    }
+
+    /// The sources that may have this one's files, the nearest first, each with the path from
+    /// there. Those around it count even if they have left the file, unless it has files itself.
+    fn holders(&self) -> Vec<(String, PathBuf)> {
+        let Some(key) = &self.key else { return Vec::new() };
+        let mut holders = vec![(key.clone(), PathBuf::new())];
+        if self.is_empty() {
+            holders.extend(key.rmatch_indices('/').map(|(idx, _)| {
+                let outer = if &key[..idx] == "." { "./" } else { &key[..idx] };
+                (outer.to_owned(), PathBuf::from(&key[idx + 1..]))
+            }));
+        }
+        holders
     }
 }
 

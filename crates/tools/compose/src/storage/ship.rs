@@ -10,9 +10,13 @@ use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{KeyToPath, Secret, SecretVolumeSource, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::field_path::OrEmpty as _;
 
+use crate::cluster::Existing;
 use crate::fields::non_empty;
+use crate::names::hash;
 use crate::shared::{FILE_KEY, FILE_MODE, MAX_FILE_BYTES, Shipped};
+use crate::workload::Workload;
 
 /// The most files and directories in one shipment. The pod's spec lists each file.
 const MAX_ENTRIES: usize = 1000;
@@ -55,9 +59,6 @@ impl Shipment {
             files.push((item, fs::read(&path).with_context(failed)?));
         }
         files.sort_by(|left, right| left.0.path.cmp(&right.0.path));
-        for (index, (item, _)) in files.iter_mut().enumerate() {
-            item.key = format!("file-{index}");
-        }
         Ok(Self { files, is_directory })
     }
 
@@ -75,9 +76,11 @@ impl Shipment {
         !self.is_directory && self.files.iter().all(|(_, content)| is_text(content))
     }
 
-    pub fn into_secret(self, metadata: ObjectMeta) -> (Secret, Shipped) {
+    pub fn into_secret(self, metadata: ObjectMeta, existing: &Existing) -> (Secret, Shipped) {
+        let mounted = mounted_items(existing, metadata.name.or_empty());
         let (mut items, mut data) = (Vec::new(), BTreeMap::new());
-        for (item, content) in self.files {
+        for (mut item, content) in self.files {
+            item.key = key_of(&item.path, &mounted);
             data.insert(item.key.clone(), ByteString(content));
             items.push(item);
         }
@@ -92,4 +95,20 @@ impl Shipment {
         };
         (Secret { metadata, data: Some(data), ..Default::default() }, shipped)
     }
+}
+
+/// The files that the current workloads take from a Secret.
+fn mounted_items<'a>(existing: &'a Existing, secret: &str) -> Vec<&'a KeyToPath> {
+    let specs = existing.workloads.iter().filter_map(Workload::pod_spec);
+    let sources = specs.flat_map(|it| it.volumes.or_empty()).filter_map(|it| it.secret.as_ref());
+    let sources = sources.filter(|it| it.secret_name.or_empty() == secret);
+    sources.flat_map(|it| it.items.or_empty()).collect()
+}
+
+/// The key of a file in its Secret. Running pods see each change of the Secret, so a key must never
+/// pass to another file. The numbered keys of earlier versions stay while workloads agree on them.
+fn key_of(path: &str, mounted: &[&KeyToPath]) -> String {
+    let is_own = |key: &str| mounted.iter().all(|it| it.key != key || it.path == path);
+    let current = mounted.iter().find(|it| it.path == path && is_own(&it.key));
+    current.map_or_else(|| format!("file-{:016x}", hash(path)), |it| it.key.clone())
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kontiki_client::json::items;
+use kontiki_client::json::{items, text};
 use kontiki_client::typed::Decode as _;
 use kontiki_runtime::docker::{SystemMount, VolumeMount, VolumeSummary};
 use serde_json::{Value, json};
@@ -110,14 +110,40 @@ fn configuration_is_shipped_to_servers_alike_from_each_checkout() {
     });
     assert_eq!(objects(&first), objects(&second));
     assert!(first.missing.is_empty() && first.storage.node_paths.is_empty());
-    assert_eq!(
-        source(&first, 0, "/docker-entrypoint-initdb.d")["secret"]["items"],
-        json!([{"key": "file-0", "path": "sub/1.sh", "mode": 0o755}])
-    );
+    let scripts = source(&first, 0, "/docker-entrypoint-initdb.d");
+    assert_eq!(scripts["secret"]["items"][0]["mode"], 0o755);
     assert_eq!(spec(&first, 0)["containers"][0]["volumeMounts"][0]["subPath"], "content");
-    let contents = Vec::from_iter(first.shared.iter().map(|it| &it["data"]["file-0"]));
-    assert_eq!(contents, ["YQ==", "Yg==", "Yw=="]);
+    assert_eq!(shipped(&first, &source(&first, 0, "/a.conf")), json!({"content": "YQ=="}));
+    assert_eq!(shipped(&first, &scripts), json!({"sub/1.sh": "Yg=="}));
+    assert_eq!(shipped(&first, &source(&first, 0, "/site")), json!({"index.html": "Yw=="}));
     assert_eq!(source(&first, 0, "/etc/localtime")["hostPath"]["path"], "/etc/localtime");
+}
+
+/// The files that a pod with this volume gets from the project's Secret, by their paths.
+fn shipped(project: &Project, volume: &Value) -> Value {
+    let secret = project.shared.iter().find(|it| volume["secret"]["secretName"] == name_of(it));
+    let data = &secret.unwrap()["data"];
+    let files = items(&volume["secret"]["items"]).iter();
+    files.map(|it| (text(&it["path"]), data[text(&it["key"])].clone())).collect()
+}
+
+#[test]
+fn a_new_shipped_file_does_not_replace_one_of_the_running_pods() {
+    let checkout = Checkout::new(&with_volumes("'./site:/site:ro'"), &[("site/index.html", "a")]);
+    let first = checkout.convert(Site::Servers, Vec::new());
+    let volume = source(&first, 0, "/site");
+    checkout.write("site/.htpasswd", "b");
+    // Earlier versions numbered the keys.
+    let key = text(&volume["secret"]["items"][0]["key"]);
+    for running_key in [key, "file-0"] {
+        let with_key = |it: &Value| -> Value {
+            serde_json::from_str(&it.to_string().replace(key, running_key)).unwrap()
+        };
+        let next = checkout.convert(Site::Servers, objects(&first).iter().map(with_key).collect());
+        assert_eq!(shipped(&next, &with_key(&volume)), json!({"index.html": "YQ=="}));
+        let expected = json!({".htpasswd": "Yg==", "index.html": "YQ=="});
+        assert_eq!(shipped(&next, &source(&next, 0, "/site")), expected);
+    }
 }
 
 #[test]
@@ -153,6 +179,62 @@ fn an_empty_data_directory_becomes_a_claim_for_all_that_bind_it() {
     let again = checkout.convert(Site::Servers, objects(&project));
     assert!(again.missing.is_empty(), "{:?}", again.missing);
     assert_eq!(objects(&again), objects(&project));
+}
+
+#[test]
+fn a_new_mount_around_a_data_directory_is_refused() {
+    let (inner, both) = ("'./data/db:/db'", "'./data/db:/db', './data:/backup'");
+    let (servers, only) = (Site::Servers, Site::OnlyServer);
+    for (before, now) in
+        [(&servers, &servers), (&servers, &only), (&only, &servers), (&only, &only)]
+    {
+        let running = Checkout::new(&with_volumes(inner), &[]).convert(before.clone(), Vec::new());
+        let next = Checkout::new(&with_volumes(both), &[]).convert(now.clone(), objects(&running));
+        let problem = next.missing.concat();
+        assert!(problem.contains("./data would lack the files of ./data/db"), "{now:?}: {problem}");
+    }
+    // In the folder that has the data, the outer directory contains it.
+    let checkout = Checkout::new(&with_volumes(inner), &[]);
+    let running = checkout.convert(Site::OnlyServer, Vec::new());
+    checkout.write("compose.yaml", &with_volumes(both));
+    checkout.convert(Site::OnlyServer, objects(&running)).check_missing().unwrap();
+}
+
+#[test]
+fn a_data_directory_keeps_its_files_when_the_mount_around_it_is_removed() {
+    let both = Checkout::new(&with_volumes("'./data/db:/db', './data:/backup'"), &[]);
+    let inner = Checkout::new(&with_volumes("'./data/db:/db'"), &[]);
+    let first = both.convert(Site::Servers, Vec::new());
+    for site in [Site::Servers, Site::OnlyServer] {
+        // Only the claim is left, as after `down`.
+        let next = inner.convert(site, first.shared.clone());
+        next.check_missing().unwrap();
+        assert_eq!(claim(&next, 0, "/db"), claim(&first, 0, "/db"));
+        assert_eq!(spec(&next, 0)["containers"][0]["volumeMounts"][0]["subPath"], "db");
+    }
+    let mut on_node = both.convert(Site::OnlyServer, Vec::new());
+    on_node.storage.node_paths[0].set_node("n1");
+    pins::record(&mut on_node).unwrap();
+    let next = inner.convert(Site::Servers, on_node.shared);
+    assert_eq!(source(&next, 0, "/db")["hostPath"]["path"], both.path("data/db"));
+}
+
+#[test]
+fn writable_paths_beside_those_of_the_system_count_as_data() {
+    for (path, is_data) in [
+        ("/usr/local/pgsql/data", true),
+        ("/usr/share/elasticsearch/data", true),
+        ("/var/lib/docker/volumes/db/_data", true),
+        ("/usr/local/bin/docker", false),
+        ("/usr/share/zoneinfo/UTC", false),
+        ("/var/lib/docker", false),
+        ("/var/lib/docker/containers", false),
+        ("/var/lib/docker/volumes", false),
+    ] {
+        let checkout = Checkout::new(&with_volumes(&format!("'{path}:/a'")), &[]);
+        let project = checkout.convert(Site::Servers, Vec::new());
+        assert_eq!(!project.storage.node_paths.is_empty(), is_data, "{path}");
+    }
 }
 
 #[test]
