@@ -26,6 +26,8 @@ use crate::workload::{Kind, RECORD, Workload};
 
 /// Stands for the version that a changed config or secret will get.
 const NEXT_VERSION: &str = "(next)";
+/// Compose files pass passwords in these fields, and a plan ends up in the logs of pipelines.
+const HIDDEN_FIELDS: [&str; 3] = ["args", "command", "env"];
 
 #[derive(Debug, PartialEq)]
 pub enum Action {
@@ -37,7 +39,8 @@ pub enum Action {
     Rejected(String),
 }
 
-/// What happens to one object. It has no value of a Secret or of an environment variable.
+/// What happens to one object. It has no content of a secret or config, no value of an
+/// environment variable, and no command.
 #[derive(Debug)]
 pub struct Change {
     /// Such as `Deployment web`.
@@ -167,10 +170,18 @@ fn compare(stored: &Value, new: &Value) -> Change {
     if secrets::is_secret(stored) {
         secrets::mask_differences(&mut differences);
     }
-    // Compose files pass passwords in variables, and a plan ends up in the logs of pipelines.
-    let has_variables = |value: &Value| value.to_string().contains("\"env\":");
+    let is_config = kind_of(stored) == "ConfigMap";
     for Difference { path, old, new } in &mut differences {
-        if path.contains("].env") || old.iter().chain(&*new).any(has_variables) {
+        let texts = Vec::from_iter(old.iter().chain(&*new).map(|it| match it {
+            // An annotation may be JSON.
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
+        }));
+        let has_field = |field: &&str| {
+            path.split(['.', '[']).any(|it| it == *field)
+                || texts.iter().any(|it| it.contains(&format!("\"{field}\":")))
+        };
+        if is_config && !path.starts_with("metadata") || HIDDEN_FIELDS.iter().any(has_field) {
             *old = old.take().map(|_| "(before)".into());
             *new = new.take().map(|_| "(after)".into());
         }
@@ -206,6 +217,32 @@ mod tests {
             let text = lines(&old, &web(new)).join("\n");
             assert!(text.contains("image: a:1 → a:2") && text.contains("].env"), "{text}");
             assert!(!text.contains("canary"), "{text}");
+        }
+    }
+
+    #[test]
+    fn plan_hides_commands_and_configs() {
+        let objects = |keys: &str, password: &str| {
+            let file = format!(
+                "services: {{web: {{image: a, {keys}}}}}\nconfigs: {{app: {{content: PASSWORD}}}}"
+            );
+            Vec::from_iter(converted(&file.replace("PASSWORD", password)).0.objects())
+        };
+        for keys in [
+            "command: [serve, PASSWORD]",
+            "entrypoint: [serve, PASSWORD]",
+            "healthcheck: {test: [CMD, ping, PASSWORD]}",
+            "healthcheck: {test: 'ping PASSWORD'}",
+            "configs: [app]",
+        ] {
+            let new = objects(keys, "canary2");
+            for old in [objects(keys, "canary1"), objects("", "canary1")] {
+                let pairs = new.iter().filter_map(|new| {
+                    Some(lines(old.iter().find(|old| kind_of(old) == kind_of(new))?, new))
+                });
+                let text = Vec::from_iter(pairs.flatten()).join("\n");
+                assert!(!text.is_empty() && !text.contains("canary"), "{keys}: {text}");
+            }
         }
     }
 }
