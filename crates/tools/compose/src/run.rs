@@ -102,12 +102,16 @@ impl RunArgs {
 pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &RunArgs) -> Result<i32> {
     let (cluster, project) = up::plan(target, loaded, &Warnings::default()).await?;
     let api = target.api().await?;
-    let one_off = convert(&cluster, loaded, args)?;
+    let mut one_off = convert(&cluster, loaded, args)?;
     let is_isolated = project.shared.iter().any(is_policy);
-    let service = {
+    let mut service = {
         let _diverted = DivertedStdout::new(args.quiet)?;
-        prepare(&cluster, &api, project, one_off, args).await?
+        prepare(&cluster, &api, project, &mut one_off, args).await?
     };
+    if one_off.storage.volumes_from.get(args.service()).is_some_and(|it| !it.is_empty()) {
+        let existing = target.open_loaded(loaded).await?.existing;
+        storage::inherit_for_one_off(&mut service, &one_off.storage, &existing)?;
+    }
     let streams = Streams {
         is_attached: !args.detach,
         stdin: args.interactive,
@@ -166,19 +170,19 @@ async fn prepare(
     cluster: &Cluster,
     api: &ApiClient,
     mut project: Project,
-    mut one_off: Project,
+    one_off: &mut Project,
     args: &RunArgs,
 ) -> Result<Service> {
     let name = args.service();
-    let own_images = args.images.leave_pulls_to_nodes(&mut one_off);
-    images::provide(&mut one_off, cluster, api, own_images).await?;
-    published::prepare(cluster, &mut one_off).await?;
+    let own_images = args.images.leave_pulls_to_nodes(one_off);
+    images::provide(one_off, cluster, api, own_images).await?;
+    published::prepare(cluster, one_off).await?;
     let own = project.services.iter().find(|it| it.runs(name));
     if own.is_some_and(|it| matches!(it.workload.kind, Kind::DaemonSet(..))) {
         // Each node has a global service's data.
         one_off.check_missing()?;
     } else {
-        storage::pins::prepare(cluster, &mut one_off).await?;
+        storage::pins::prepare(cluster, one_off).await?;
     }
     let service = one_off.services.pop().with_context(|| format!("{name} has no container"))?;
     project.select(&[name.to_owned()], !args.no_deps);
@@ -186,7 +190,7 @@ async fn prepare(
         project.untouched.extend(own.record.services.into_keys());
     }
     // The one-off's policies would open its ports in the service's own pods.
-    for object in one_off.shared.into_iter().filter(|it| !is_policy(it)) {
+    for object in one_off.shared.drain(..).filter(|it| !is_policy(it)) {
         if !project.shared.iter().any(|it| is_same(it, &object)) {
             project.shared.push(object);
         }

@@ -24,6 +24,7 @@ use anyhow::Result;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_client::api::ApiClient;
 
+pub use self::image_volumes::inherit_for_one_off;
 use self::pins::NodePath;
 use self::site::Site;
 use crate::cluster::Cluster;

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::probe::{self, Answer};
-use super::{Request, anonymous};
+use super::{Request, Storage, anonymous};
 use crate::apply::plan::has_changed;
 use crate::cluster::{Cluster, Existing, Replica};
 use crate::fields::{push_unique, set_annotation};
@@ -241,11 +241,11 @@ async fn has_files(api: &ApiClient, replica: &Replica, path: &str) -> Result<boo
     }
 }
 
-/// Adds the claims and mounts for the selected services, and records what was `found`.
-pub(super) fn mount(project: &mut Project, existing: &Existing, found: &ByContainer) -> Result<()> {
-    // The paths with a claim, by service. Services that are not selected keep theirs.
-    let mut claimed: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let recorded = recorded(existing);
+/// The paths that have a claim, by service.
+type ClaimedPaths = BTreeMap<String, Vec<String>>;
+
+fn claimed_paths(existing: &Existing) -> ClaimedPaths {
+    let (mut claimed, recorded) = (ClaimedPaths::new(), recorded(existing));
     for (container, service) in existing.workloads.iter().flat_map(|it| Record::of(it).services) {
         let paths = recorded.get(&container).into_iter().flat_map(|it| it.paths.iter().cloned());
         let has_claim = |path: &String| {
@@ -253,19 +253,47 @@ pub(super) fn mount(project: &mut Project, existing: &Existing, found: &ByContai
         };
         claimed.insert(service.clone(), paths.filter(has_claim).collect());
     }
+    claimed
+}
+
+/// Gives the container at `index` the claims of the services in its `volumes_from`.
+fn inherit(
+    service: &mut Service,
+    index: usize,
+    storage: &Storage,
+    claimed: &ClaimedPaths,
+    existing: &Existing,
+) -> Result<()> {
+    let name = &service.record.services[&service.workload.containers()[index].name];
+    for (other, is_read_only) in storage.volumes_from.get(name).into_iter().flatten() {
+        for path in claimed.get(other).into_iter().flatten() {
+            let claim = anonymous::claim_name(existing, other, path);
+            add_mount(service, index, path, &claim, *is_read_only)?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives a one-off container the claims of the services in its `volumes_from`. `existing` must have
+/// been read after those were started.
+pub fn inherit_for_one_off(
+    service: &mut Service,
+    storage: &Storage,
+    existing: &Existing,
+) -> Result<()> {
+    inherit(service, 0, storage, &claimed_paths(existing), existing)
+}
+
+/// Adds the claims and mounts for the selected services, and records what was `found`.
+pub(super) fn mount(project: &mut Project, existing: &Existing, found: &ByContainer) -> Result<()> {
+    // Services that are not selected keep their claims.
+    let mut claimed = claimed_paths(existing);
     for service in &mut project.services {
         let mut record = ByContainer::new();
         for index in 0..service.workload.containers().len() {
             let container = service.workload.containers()[index].name.clone();
             let name = service.record.services[&container].clone();
-            for (other, is_read_only) in
-                project.storage.volumes_from.get(&name).into_iter().flatten()
-            {
-                for path in claimed.get(other).into_iter().flatten() {
-                    let claim = anonymous::claim_name(existing, other, path);
-                    add_mount(service, index, path, &claim, *is_read_only)?;
-                }
-            }
+            inherit(service, index, &project.storage, &claimed, existing)?;
             let rolls = service.workload.strategy() == Some("RollingUpdate");
             let mut own = Vec::new();
             for path in &found[&container].paths {
