@@ -91,6 +91,53 @@ volumes: {{ledger: {{name: {}}}}}",
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn image_volumes_reach_one_off_containers_and_outlast_other_folders() {
+    load_busybox();
+    let cluster = LocalCluster::up(1, 1);
+    let dockerfile = format!(
+        "FROM {IMAGE}\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\nVOLUME /data"
+    );
+    let text = format!(
+        "services:
+  db:
+    build: {{context: ., network: none, dockerfile_inline: {dockerfile:?}}}
+    command: [sleep, '1000']
+    stop_grace_period: 0s
+  tool: {{image: '{IMAGE}', entrypoint: [/bin/busybox], volumes_from: [db], profiles: [tools]}}"
+    );
+    let wiki = |words: &[&str]| compose(&cluster, "wiki/lend-test", &text, words);
+    let in_db = || wiki(&["exec", "-T", "db", "cat", "/data/file"]);
+    // The first run also starts the database.
+    wiki(&["run", "--rm", "tool", "sh", "-c", "echo kept >/data/file"]);
+    wiki(&["up", "--wait"]);
+    assert_eq!(in_db(), "kept\n");
+    assert_eq!(wiki(&["run", "--rm", "--no-deps", "tool", "cat", "/data/file"]), "kept\n");
+
+    let other = format!(
+        "services: {{blog: {{image: '{IMAGE}', command: [/bin/busybox, sleep, '1000'], stop_grace_period: 0s}}}}"
+    );
+    let blog = |words: &[&str]| compose(&cluster, "blog/lend-test", &other, words);
+    blog(&["up", "--wait"]);
+    // The second time, the file has no service left.
+    for _ in 0..2 {
+        blog(&["rm", "--force", "--stop", "--volumes"]);
+        assert_eq!(wiki(&["ps", "--services"]), "db\n");
+    }
+    // No service shows any more whose volume it is.
+    wiki(&["rm", "--force", "--stop"]);
+    blog(&["down"]);
+    wiki(&["up", "--wait"]);
+    assert_eq!(in_db(), "kept\n");
+
+    wiki(&["down"]);
+    eventually("its own `down` has deleted the volume", || async {
+        let claims = cluster.kubectl().json(&["get", "pvc"]).await.ok()?;
+        claims["items"].as_array()?.is_empty().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tasks_that_were_running_return_after_a_drain() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);

@@ -283,7 +283,10 @@ async fn run_action(args: Args) -> Result<i32> {
         Action::Cp(Named { args, .. }) => {
             cp::run(&project.find(&options).await?, &project.api().await?, &args).await?
         }
-        Action::Rm(Named { args, .. }) => rm::run(&project.find(&options).await?, &args).await?,
+        Action::Rm(Named { args, .. }) => {
+            let (cluster, file) = project.find_with_file(&options).await?;
+            rm::run(&cluster, file.as_ref(), args).await?
+        }
         Action::Logs(Named { args, .. }) => print_logs(&project, &options, args).await?,
         Action::Stop(Named { args, .. }) => {
             lifecycle::stop(&project.find(&options).await?, &args).await?
@@ -376,14 +379,19 @@ impl ProjectArgs {
 
     /// Opens a running project. Its file is only needed for its name.
     async fn find(&self, options: &Options) -> Result<Cluster> {
+        Ok(self.find_with_file(options).await?.0)
+    }
+
+    /// Also returns the file, if that has given the name.
+    async fn find_with_file(&self, options: &Options) -> Result<(Cluster, Option<Loaded>)> {
         if let Some(name) = self.given_name() {
-            return self.open(name, name).await;
+            return Ok((self.open(name, name).await?, None));
         }
         let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok();
         match (crate::load(options, &Warnings::default()), from_environment) {
-            (Ok(Loaded { name, former_name, .. }), _) => self.open(&name, &former_name).await,
+            (Ok(file), _) => Ok((self.open_loaded(&file).await?, Some(file))),
             (Err(error), Some(name)) if error.is::<NoFile>() && !name.is_empty() => {
-                self.open(&name, &name).await
+                Ok((self.open(&name, &name).await?, None))
             }
             (Err(error), _) => Err(error),
         }

@@ -21,7 +21,7 @@ use crate::names::{NAME, distinct, kind_of, label_of, name_of};
 use crate::project::Project;
 use crate::storage::anonymous::is_anonymous;
 use crate::storage::{CLAIM, pins};
-use crate::workload::Workload;
+use crate::workload::{Record, Workload};
 
 /// Annotation of a workload, a claim or the record of a path with its [`Origin`].
 const ORIGIN: &str = "kontiki.io/compose-origin";
@@ -129,15 +129,28 @@ pub async fn record(project: &mut Project, existing: &Existing, loaded: &Loaded)
 
 /// Tells the user about the services of other files.
 pub fn report(existing: &Existing, foreign: &BTreeSet<String>) {
+    report_with(existing, foreign, "--remove-orphans");
+}
+
+/// `removal` says what would remove such a service.
+fn report_with(existing: &Existing, foreign: &BTreeSet<String>, removal: &str) {
     for workload in existing.workloads.iter().filter(|it| foreign.contains(it.label(NAME))) {
         let file = Origin::recorded(workload).and_then(|it| it.files.into_iter().next());
         eprintln!(
-            "note: the service {} of this project stays, because it came from {}; --remove-orphans removes it, and -p gives \
+            "note: the service {} of this project stays, because it came from {}; {removal} removes it, and -p gives \
              a project another name",
             workload.label(NAME),
             file.as_deref().unwrap_or("other files")
         );
     }
+}
+
+/// The services that `rm` takes if none is named: all but those of other files.
+pub async fn own_services(existing: &Existing, loaded: &Loaded) -> Vec<String> {
+    let foreign = Origin::of(loaded).await.foreign(existing, &labels(loaded));
+    report_with(existing, &foreign, "`rm` with its name");
+    let own = existing.workloads.iter().filter(|it| !foreign.contains(it.label(NAME)));
+    own.flat_map(|it| Record::of(it).services.into_values()).collect()
 }
 
 /// Makes `down` leave the services and volumes of other files alone, with what they need.
@@ -151,25 +164,28 @@ pub async fn spare_foreign(cluster: &mut Cluster, loaded: &Loaded, with_volumes:
         "" => !workloads.iter().any(|it| it.may_need(object)),
         label => !foreign.contains(label),
     });
-    if with_volumes {
-        spare_foreign_volumes(existing, &origin, &loaded.volumes);
-    }
+    spare_foreign_volumes(existing, &origin, &loaded.volumes, with_volumes);
 }
 
 /// Volumes outlast the services that would show whose they are. One that the file names, or that
 /// its services mount, is its own even if the folder has moved.
-fn spare_foreign_volumes(existing: &mut Existing, origin: &Origin, volumes: &Value) {
+fn spare_foreign_volumes(
+    existing: &mut Existing,
+    origin: &Origin,
+    volumes: &Value,
+    with_named: bool,
+) {
     let volumes = volumes.as_object().into_iter().flatten();
     let named = Vec::from_iter(volumes.flat_map(|(key, it)| claim_names(key, it, &existing.label)));
     existing.own.retain(|object| {
         let (kind, name) = (kind_of(object), name_of(object));
-        let is_own = !(kind == CLAIM || pins::is_record(object))
-            || is_anonymous(object)
-            || named.iter().any(|it| it == name)
+        let is_at_risk =
+            is_anonymous(object) || with_named && (kind == CLAIM || pins::is_record(object));
+        let is_own = named.iter().any(|it| it == name)
             || existing.workloads.iter().any(|it| it.may_need(object));
         let recorded = Meta::new(object).annotation(ORIGIN);
         let recorded = recorded.and_then(|it| serde_json::from_str::<Origin>(it).ok());
-        let Some(other) = recorded.filter(|it| !is_own && !it.overlaps(origin)) else {
+        let Some(other) = recorded.filter(|it| is_at_risk && !is_own && !it.overlaps(origin)) else {
             return true;
         };
         let file = other.files.first().map_or("other files", String::as_str);

@@ -7,16 +7,17 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use crate::apply;
 use crate::cluster::{Cluster, Existing, is_named};
 use crate::lifecycle::{self, StopArgs};
+use crate::load::Loaded;
 use crate::names::{NAME, kind_of, label_of, name_of};
-use crate::ps;
 use crate::service::is_headless;
+use crate::storage::CLAIM;
 use crate::storage::anonymous::is_anonymous;
 use crate::workload::{Record, Workload};
+use crate::{apply, origin, ps};
 
-const CLAIM: &str = "PersistentVolumeClaim";
+const NOTHING_TO_REMOVE: &str = "No stopped containers";
 
 #[derive(Debug, Default, clap::Args)]
 pub struct RmArgs {
@@ -33,8 +34,16 @@ pub struct RmArgs {
     pub volumes: bool,
 }
 
-pub async fn run(cluster: &Cluster, args: &RmArgs) -> Result<()> {
+/// `file` is the one that has given the project its name, if any.
+pub async fn run(cluster: &Cluster, file: Option<&Loaded>, mut args: RmArgs) -> Result<()> {
     cluster.check_services(&args.services)?;
+    if let Some(file) = file.filter(|_| args.services.is_empty()) {
+        args.services = origin::own_services(&cluster.existing, file).await;
+        if args.services.is_empty() {
+            eprintln!("{NOTHING_TO_REMOVE}");
+            return Ok(());
+        }
+    }
     if args.stop {
         let stop = StopArgs { services: args.services.clone(), timeout: None };
         lifecycle::stop(cluster, &stop).await?;
@@ -48,7 +57,7 @@ pub async fn run(cluster: &Cluster, args: &RmArgs) -> Result<()> {
         );
     }
     if workloads.is_empty() {
-        eprintln!("No stopped containers");
+        eprintln!("{NOTHING_TO_REMOVE}");
         return Ok(());
     }
     let services = workloads.iter().flat_map(|it| Record::of(it).services.into_values());

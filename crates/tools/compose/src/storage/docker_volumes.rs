@@ -78,7 +78,7 @@ pub async fn prepare(
                 if unused.contains(claim.as_str()) {
                     output::warn(&format!(
                         "the volume {claim} starts without the files of the Docker volume {volume}. To get them, run \
-                         `kontiki compose down`, `kubectl delete pvc -n {} {claim}` and `kontiki compose up --copy-volumes`",
+                         `kontiki compose rm --stop`, `kubectl delete pvc -n {} {claim}` and `kontiki compose up --copy-volumes`",
                         cluster.namespace
                     ));
                 }
@@ -225,7 +225,7 @@ impl Copier<'_> {
         self.api.list_as(&path, visit).await?;
         match user {
             Some(pod) => bail!(
-                "nothing is copied into the volume {claim}, because the pod {pod} uses it; run `kontiki compose down` first"
+                "nothing is copied into the volume {claim}, because the pod {pod} uses it; run `kontiki compose rm --stop` first"
             ),
             None => Ok(()),
         }
