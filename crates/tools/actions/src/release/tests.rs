@@ -321,6 +321,18 @@ async fn changes_by_others_are_not_overwritten() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn workload_that_is_left_alone_keeps_its_new_configuration() {
+    let outcome = release(&[web("good")], async |objects, server, _| {
+        apply_all(objects, &[config("web", "new"), web("crashing")]).await?;
+        server.0.lock().unwrap().write("PATCH", WEB, web("theirs"), false);
+        bail!("rejected")
+    })
+    .await;
+    outcome.assert_says("statefulsets/web may need it");
+    assert_eq!(outcome.stored(CONFIG)["data"]["a"], "new");
+}
+
+#[tokio::test(start_paused = true)]
 async fn signal_in_the_middle_of_an_apply_rolls_back() {
     let outcome = release(&[config("web", "old")], async |objects, _, signal| {
         apply_all(objects, &[config("web", "new"), config("web", "newer")]).await?;

@@ -199,7 +199,11 @@ impl<'a> ReleaseUndoer<'a> {
             }
         };
         let namespace = Meta::new(change.any()).namespace().to_owned();
-        if matches!(outcome, RollbackOutcome::Kept(_)) && change.last().is_some_and(is_workload) {
+        let stays = matches!(
+            outcome,
+            RollbackOutcome::Kept(_) | RollbackOutcome::Conflict(_) | RollbackOutcome::Failed(_)
+        );
+        if stays && change.last().is_some_and(is_workload) {
             self.kept_workloads.insert(namespace.clone(), change.title.clone());
         }
         RollbackStep { namespace, object: change.title.clone(), outcome }
