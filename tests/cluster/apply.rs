@@ -70,6 +70,20 @@ fn actions(plan: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn release_writes_nothing_after_a_rejected_object() {
+    let cluster = LocalCluster::up(1, 0);
+    let path = cluster.scratch().join("app.yaml");
+    let objects = ["first", "Upper", "last"]
+        .map(|name| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}"));
+    std::fs::write(&path, objects.join("\n---\n")).unwrap();
+    let output = cluster.kontiki(&["apply", "--rollback-on-failure", "-f", path.to_str().unwrap()]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success());
+    assert!(error.contains("Upper") && error.contains("configmaps/first deleted"), "{error}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "configmaps/first created\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn plan_foresees_what_apply_accepts_and_rejects() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();

@@ -14,6 +14,7 @@ pub(crate) mod target;
 mod tests;
 mod three_way;
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -52,21 +53,26 @@ pub async fn apply(
     manifests: &[Value],
     namespace: &str,
     plan_index: Option<&str>,
-    report: impl FnMut(Applied),
+    mut report: impl FnMut(Applied),
 ) -> Result<()> {
     let mut written = ApplyId::default();
+    let report = |applied| {
+        report(applied);
+        ControlFlow::Continue(())
+    };
     apply_recording(objects, manifests, namespace, plan_index, &mut written, report).await
 }
 
 /// Like [`apply`], and adds the revision of each write to `written`, even if the apply fails later.
-/// [`Rollback`](crate::undo::Rollback) takes these writes back.
+/// [`Rollback`](crate::undo::Rollback) takes these writes back. `report` decides whether the later
+/// objects are applied.
 pub async fn apply_recording(
     objects: &ObjectClient,
     manifests: &[Value],
     namespace: &str,
     plan_index: Option<&str>,
     written: &mut ApplyId,
-    mut report: impl FnMut(Applied),
+    mut report: impl FnMut(Applied) -> ControlFlow<()>,
 ) -> Result<()> {
     let targets = target::resolve(objects, manifests, namespace);
     let mut planned_states = vec![None; targets.len()];
@@ -86,7 +92,9 @@ pub async fn apply_recording(
     }
     let mut applier = Applier { objects, written, n_polls: 0 };
     for (target, planned_state) in targets.iter().zip(planned_states) {
-        report(applier.apply(target, planned_state).await?);
+        if report(applier.apply(target, planned_state).await?).is_break() {
+            break;
+        }
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! fails.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -40,16 +41,16 @@ pub async fn run(args: Args) -> Result<()> {
     let manifests = read(&args.manifests, args.namespace.as_deref())?;
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
-    let (input, index) = ((&manifests[..], namespace.as_str()), args.check.as_deref());
+    let input = (&manifests[..], namespace.as_str());
     let mut written = ApplyId::default();
     let result = if args.rollback_on_failure {
         let release = Release::connect(&args.kubeconfig, Duration::from_secs(args.timeout)).await?;
         let recording = release.client().await?;
-        let applying = apply(&recording, input, index, &mut written);
+        let applying = apply(&recording, input, &args, &mut written);
         Box::pin(release.run(input, applying, &|line| eprintln!("{line}"))).await?;
         Ok(())
     } else {
-        apply(&objects, input, index, &mut written).await
+        apply(&objects, input, &args, &mut written).await
     };
     if !written.is_empty() {
         written.identify_cluster(&objects).await;
@@ -58,11 +59,12 @@ pub async fn run(args: Args) -> Result<()> {
     result
 }
 
-/// Applies the objects in order, and fails at the end if any was rejected.
+/// Applies the objects in order, and fails at the end if any was rejected. A release fails at the
+/// first, because a rollback cannot take back what a later Job has done.
 async fn apply(
     objects: &ObjectClient,
     (manifests, namespace): (&[Value], &str),
-    index: Option<&str>,
+    args: &Args,
     written: &mut ApplyId,
 ) -> Result<()> {
     let (mut n_objects, mut n_rejected) = (0, 0);
@@ -75,14 +77,18 @@ async fn apply(
         n_objects += 1;
         match outcome {
             Ok(outcome) => println!("{name} {outcome}"),
-            Err(error) if manifests.len() == 1 => only_error = Some(error.context(name)),
+            Err(error) if manifests.len() == 1 || args.rollback_on_failure => {
+                only_error = Some(error.context(name));
+                return ControlFlow::Break(());
+            }
             Err(error) => {
                 n_rejected += 1;
                 output::print_error(&error.context(name));
             }
         }
+        ControlFlow::Continue(())
     };
-    apply_recording(objects, manifests, namespace, index, written, report).await?;
+    apply_recording(objects, manifests, namespace, args.check.as_deref(), written, report).await?;
     if n_rejected > 0 {
         bail!("failed to apply {n_rejected} of {n_objects} objects");
     }

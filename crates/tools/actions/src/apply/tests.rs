@@ -1,5 +1,6 @@
 //! Applies a manifest while somebody else writes the same object.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
@@ -65,7 +66,10 @@ async fn concurrent_write_is_not_recorded_as_part_of_the_apply() {
         let server = Server { revision: AtomicU64::new(1), last_revision };
         let objects = ObjectClient::discover(Box::new(server), "shop".to_owned()).await.unwrap();
         let (mut written, mut outcomes) = (ApplyId::default(), Vec::new());
-        let report = |applied: Applied| outcomes.push(applied.outcome.unwrap());
+        let report = |applied: Applied| {
+            outcomes.push(applied.outcome.unwrap());
+            ControlFlow::Continue(())
+        };
         apply_recording(&objects, &manifests, "shop", None, &mut written, report).await.unwrap();
         assert_eq!(outcomes, [expected]);
         assert!(written.is_empty(), "{written}");
