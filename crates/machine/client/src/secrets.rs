@@ -14,6 +14,8 @@ const HIDDEN: &str = "(hidden)";
 /// The fields of a Secret that may be shown. All others are hidden, so that a misspelled
 /// `stringData` is hidden too.
 const PUBLIC_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
+/// This annotation has a digest of the data, from which a weak password could be guessed.
+pub const RESTORED_VERSION: &str = "kontiki.io/restored-version";
 
 pub fn is_secret(object: &Value) -> bool {
     object["kind"] == "Secret"
@@ -33,8 +35,8 @@ pub fn masked(object: &Value) -> Value {
         }
     }
     let annotations = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
-    for (_, value) in annotations.into_iter().flatten() {
-        if is_manifest(value) {
+    for (key, value) in annotations.into_iter().flatten() {
+        if is_manifest(value) || key == RESTORED_VERSION {
             *value = HIDDEN.into();
         }
     }
@@ -47,7 +49,8 @@ pub fn mask_differences(differences: &mut [Difference]) {
     for difference in differences {
         let field = difference.path.split(['.', '[']).next().unwrap_or_default();
         let mut values = difference.old.iter().chain(&difference.new);
-        if values.any(is_manifest) || !PUBLIC_FIELDS.contains(&field) {
+        let is_digest = difference.path.contains(RESTORED_VERSION);
+        if is_digest || values.any(is_manifest) || !PUBLIC_FIELDS.contains(&field) {
             difference.old = difference.old.take().map(|_| "(before)".into());
             difference.new = difference.new.take().map(|_| "(after)".into());
         }
@@ -129,7 +132,8 @@ mod tests {
     fn secret(value: &str) -> Value {
         let applied = json!({"stringData": {"a": value}}).to_string();
         json!({"kind": "Secret", "type": "Opaque",
-            "metadata": {"annotations": {"example.com/applied": applied, "note": "public"}},
+            "metadata": {"annotations": {"example.com/applied": applied, "note": "public",
+                RESTORED_VERSION: value}},
             "data": {"tls.key": value}, "stringData": {"a": value}, "stringdata": value})
     }
 

@@ -4,6 +4,7 @@
 use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::{items, text};
 use kontiki_client::manifests::Index;
+use kontiki_client::secrets;
 use kontiki_cluster_images::ClusterImage;
 use serde_json::{Value, json};
 
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 pub const ROLLED_BACK_TO: &str = "kontiki.io/rolled-back-to";
 /// On a restored ConfigMap or Secret of a Compose project: its [`content_version`], and a digest
 /// of the content for which that holds.
-pub const RESTORED_VERSION: &str = "kontiki.io/restored-version";
+pub const RESTORED_VERSION: &str = secrets::RESTORED_VERSION;
 /// On a workload whose `minReadySeconds` is only set until its rollout has succeeded.
 pub const HELD: &str = "kontiki.io/rollout-hold";
 /// On a Job that runs a service, and so is healthy without completing.
