@@ -266,9 +266,11 @@ impl Daemon {
 
     /// Repeats a failed start often enough for a damaged store to be detected and replaced.
     async fn ensure_serving(&mut self, client: &impl Client) -> Result<Process, Error> {
-        for _ in 0..MAX_STORE_CRASHES {
+        for n_failures in 0..2 * MAX_STORE_CRASHES {
             match self.adopt_or_launch(client).await {
-                Err(Error::Start { .. }) => {}
+                Err(Error::Start { .. }) if n_failures < MAX_STORE_CRASHES => {}
+                // On a damaged store, another goroutine may crash first, which restarts the count.
+                Err(Error::Start { .. }) if self.log.latest().shows_damaged_store() => {}
                 result => return result,
             }
         }

@@ -405,6 +405,25 @@ async fn containerd_is_found_without_its_pid_file() {
 }
 
 #[tokio::test]
+async fn one_start_replaces_a_damaged_store_although_one_crash_hides_the_damage() {
+    let machine = Machine::new();
+    let node = machine.node("node");
+    let blob = "io.containerd.content.v1.content/blob";
+    machine.put(&format!("node/containerd/root/{blob}"), "");
+    let runs = machine.put("runs", "");
+    let script = format!(
+        r#"read -r runs <{0}; echo "x$runs" >{0}
+        [ "$runs" = x ] && function=ttrpc.Wait || function=go.etcd.io/bbolt.Open
+        printf 'panic: page\n\ngoroutine 1:\n%s()\n' "$function" >&2"#,
+        runs.display()
+    );
+    let archive = machine.archive("1", &script);
+    let mut daemon = node.prepare(Some(&archive), &machine.settings()).unwrap();
+    daemon.start(&Probe(&node)).await.unwrap_err();
+    assert!(node.paths.root().join("damaged").join(blob).exists());
+}
+
+#[tokio::test]
 async fn store_is_only_replaced_for_damage_and_only_once() {
     let crash = r"printf 'panic: page\n\ngoroutine 1:\ngo.etcd.io/bbolt.Open()\n' >&2";
     for (script, kept_in) in [("echo no space left >&2", ""), (crash, "damaged")] {
