@@ -54,6 +54,8 @@ async fn dead_node_is_retired_in_several_runs_and_stops_its_pods_when_it_returns
     assert_eq!((&plan[0]["claim"], &plan[0]["action"]), (&json!("default/cache"), &json!("keep")));
     assert_eq!((&plan[1]["action"], &plan[1]["node"]), (&json!("restore"), &json!(other)));
     assert!(plan[1]["lostSeconds"].is_u64(), "{plan}");
+    let printed = cluster.run_ok(&["retire", &dead, "--dry-run"]);
+    assert!(printed.contains("their later changes are lost too"), "{printed}");
 
     // The first run gets as far as the restore.
     let obstacle = cluster.layout.data(other).join("local-volumes/.restoring");

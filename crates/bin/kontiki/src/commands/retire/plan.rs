@@ -63,8 +63,7 @@ impl Plan<'_> {
         }
     }
 
-    /// The time after which the machine wrote nothing. Without a Node, only an upper bound is
-    /// known.
+    /// The time up to which a loss is counted. Without a Node, only an upper bound is known.
     fn down_since_ms(&self) -> u64 {
         self.machine.down_since_ms().unwrap_or_else(|| SystemClock::shared().unix_ms())
     }
@@ -104,6 +103,12 @@ impl Plan<'_> {
         }
         for claim in &self.claims {
             self.print_claim(claim);
+        }
+        let uses_copy = |it| matches!(self.action(it), Action::Promote(..) | Action::Restore(..));
+        if self.machine.down_since_ms().is_some() && self.claims.iter().any(uses_copy) {
+            println!(
+                "If the pods of {name} ran on after it was marked as down, their later changes are lost too."
+            );
         }
     }
 
