@@ -109,28 +109,34 @@ pub async fn open(
 
 async fn follow(mut body: Incoming, latencies: Arc<Latencies>) {
     let key = format!("\"{SEQUENCE}\":\"");
-    let key = Finder::new(&key);
-    let n_kept = key.needle().len() + DIGITS;
-    // The end of the previous chunk and the start of this one, because a number may span both.
-    let mut boundary: Vec<u8> = Vec::new();
+    let (key, mut tail) = (Finder::new(&key), Vec::new());
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(chunk) = frame.into_data() else {
             continue;
         };
         let now = latencies.start.elapsed();
-        if !boundary.is_empty() {
-            let cut = boundary.len();
-            boundary.extend_from_slice(&chunk[..chunk.len().min(n_kept)]);
-            numbers(&key, &boundary)
-                .filter(|(range, _)| range.start < cut && range.end >= cut)
-                .for_each(|(_, idx)| latencies.record_received(idx, now));
-            boundary.clear();
-        }
-        numbers(&key, &chunk).for_each(|(_, idx)| latencies.record_received(idx, now));
-        // Most chunks end at an event boundary.
-        if !chunk.ends_with(b"\n") {
-            boundary.extend_from_slice(&chunk[chunk.len().saturating_sub(n_kept)..]);
-        }
+        scan(&key, &mut tail, &chunk, |idx| latencies.record_received(idx, now));
+    }
+}
+
+/// Reports the sequence numbers that end in a chunk. `tail` keeps the last bytes of the stream,
+/// because a number may span several chunks.
+fn scan(key: &Finder<'_>, tail: &mut Vec<u8>, chunk: &[u8], mut found: impl FnMut(usize)) {
+    let (n_kept, cut) = (key.needle().len() + DIGITS, tail.len());
+    if cut > 0 {
+        tail.extend_from_slice(&chunk[..chunk.len().min(n_kept)]);
+        numbers(key, tail)
+            .filter(|(range, _)| range.start < cut && range.end >= cut)
+            .for_each(|(_, idx)| found(idx));
+        tail.truncate(cut);
+    }
+    numbers(key, chunk).for_each(|(_, idx)| found(idx));
+    // Most chunks end at an event boundary.
+    if chunk.ends_with(b"\n") {
+        tail.clear();
+    } else {
+        tail.extend_from_slice(&chunk[chunk.len().saturating_sub(n_kept)..]);
+        tail.drain(..tail.len().saturating_sub(n_kept));
     }
 }
 
@@ -155,6 +161,18 @@ mod tests {
         let text = br#"{"n":"42"}{"n":"x"}{"n":"7"}{"n":"1"#;
         let found: Vec<_> = numbers(&key, text).map(|(_, idx)| idx).collect();
         assert_eq!(found, [42, 7]);
+    }
+
+    #[test]
+    fn each_number_is_found_once_in_chunks_of_any_size() {
+        let (key, text) = (Finder::new("\"n\":\""), b"{\"n\":\"4711\"}\n{\"n\":\"8\"}\n");
+        for size in 1..=text.len() {
+            let (mut tail, mut found) = (Vec::new(), Vec::new());
+            for chunk in text.chunks(size) {
+                scan(&key, &mut tail, chunk, |idx| found.push(idx));
+            }
+            assert_eq!(found, [4711, 8], "{size}");
+        }
     }
 
     #[test]
