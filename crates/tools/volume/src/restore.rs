@@ -10,6 +10,7 @@ use kontiki_io::output;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_volume_backup::Backup;
 use kontiki_volume_backup::api::{DAMAGED_SUFFIX, Excerpt, Listing, RestoreRequest, Restored};
+use kontiki_volume_copies::Location;
 use kontiki_volume_copies::standby::Record;
 
 use super::backups::{self, short_id, taken_at};
@@ -81,6 +82,26 @@ async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// The newest complete standby, or else one whose node cannot be asked. A former standby counts
+/// unless it is older than the backup. Also returns whether the copy's node has answered.
+fn usable_copy<'a>(
+    record: &'a Record,
+    inventory: &Inventory,
+    backup: &Backup,
+) -> Option<(&'a Location, bool)> {
+    let age_s = |copy: &Location| {
+        let found = inventory.find(copy)?;
+        let is_older =
+            found.modified_unix_seconds.is_some_and(|it| it.unsigned_abs() < backup.unix_ms / 1000);
+        found.age_seconds.filter(|_| !is_older || record.standby.as_ref() == Some(copy))
+    };
+    let aged = record.other_copies().filter_map(|it| Some((it, age_s(it)?)));
+    let is_unreachable =
+        |copy: &&Location| inventory.unreachable.iter().any(|it| it.0 == copy.node);
+    let newest = aged.min_by_key(|(_, age_s)| *age_s).map(|(copy, _)| (copy, true));
+    newest.or_else(|| Some((record.other_copies().find(is_unreachable)?, false)))
+}
+
 async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<()> {
     let listing = backups::listing(client, source).await?;
     backups::warn_of_unreadable(&listing);
@@ -102,21 +123,22 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     };
     let is_missing = status == Status::Missing;
     let record = claim.volume.as_ref().and_then(Record::of).filter(|_| status != Status::Present);
-    if let Some(copy) = record.and_then(|it| it.standby).filter(|_| !args.replace)
-        && Inventory::read(client, None)
-            .await?
-            .find(&copy)
-            .is_some_and(|it| it.age_seconds.is_some())
+    if let Some(record) = record.filter(|_| !args.replace)
+        && let Some((copy, is_reachable)) =
+            usable_copy(&record, &Inventory::read(client, None).await?, backup)
     {
         // A silent node may still run the pods, and `adopt` would add a second writer.
         let remedy = match old.filter(|_| status == Status::Unknown) {
+            _ if !is_reachable => {
+                format!("wait for node {}, which has it, or retire that node", copy.node)
+            }
             Some((node, _)) => format!(
                 "wait for node {node}, or, if that machine is off for good, promote the copy with `kontiki retire {node}`"
             ),
             None => format!("promote it with `{}`", copy.adopt_command(&name.to_string())),
         };
         bail!(
-            "the claim {name} has a standby copy, which may be newer than the backup; {remedy}. Pass --replace to restore the backup anyway"
+            "the claim {name} has a standby copy, which may be newer than the backup; {remedy}. To restore the backup anyway, name the claim and pass --replace"
         );
     }
     if let Some((node, _)) = old.filter(|_| !is_missing && !args.replace) {
@@ -270,7 +292,28 @@ pub fn print_old_directory(node: &str, handle: &str) {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_volume_copies::standby::ReplacedCopy;
+
     use super::*;
+    use crate::inventory::Directory;
+
+    #[test]
+    fn former_and_unreachable_standbys_may_be_newer_than_a_backup() {
+        let [owner, standby, former] = ["a", "b", "c"].map(|node| Location::new(node, "copy"));
+        let replaced = vec![ReplacedCopy { location: former.clone(), last_number: 9 }];
+        let record = Record { standby: Some(standby.clone()), replaced, ..Record::new(owner) };
+        let directories =
+            Vec::from(["b", "c"].map(|it| Directory::new(it, "copy", Status::Standby)));
+        let backup = Backup { unix_ms: 100_000, ..Backup::default() };
+        let mut inventory = Inventory { directories, choices: [].into(), unreachable: Vec::new() };
+        assert_eq!(usable_copy(&record, &inventory, &backup), None);
+        inventory.unreachable.push(("b".into(), anyhow::anyhow!("it is down")));
+        assert_eq!(usable_copy(&record, &inventory, &backup), Some((&standby, false)));
+        inventory.directories[1].age_seconds = Some(400);
+        assert_eq!(usable_copy(&record, &inventory, &backup), Some((&former, true)));
+        inventory.directories[1].modified_unix_seconds = Some(99);
+        assert_eq!(usable_copy(&record, &inventory, &backup), Some((&standby, false)));
+    }
 
     #[test]
     fn backup_is_the_newest_or_the_only_match() {

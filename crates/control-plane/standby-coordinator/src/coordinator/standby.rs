@@ -75,6 +75,9 @@ impl Coordinator {
             next.copy_problem = error.map(|error| format!("{}: {error}", next.owner.node));
             return;
         };
+        // A volume that was restored from a backup counts its snapshots anew. Former standbys may
+        // then have newer files, so they become orphans.
+        next.replaced.retain(|it| it.last_number <= owner.last_number);
         let (mut problem, mut order_error) = (None, None);
         let mut needs_replacement = false;
         match &reports.standby {
@@ -189,10 +192,10 @@ impl Coordinator {
         let is_due = |it: &&ReplacedCopy| {
             is_complete && situation.connected_nodes.contains(&it.location.node)
         };
-        if let Some(copy) = situation.record.replaced.iter().find(is_due)
-            && in_time(self.cluster.discard(copy)).await.is_ok()
+        if let Some(copy) = next.replaced.iter().find(is_due).cloned()
+            && in_time(self.cluster.discard(&copy)).await.is_ok()
         {
-            next.replaced.retain(|it| it != copy);
+            next.replaced.retain(|it| *it != copy);
         }
     }
 

@@ -9,7 +9,7 @@ mod world;
 
 use kontiki_volume_copies::standby::{Fencing, SwitchCause};
 
-use self::world::{Fault, N_NODES, Simulation};
+use self::world::{Disk, Fault, N_NODES, Rows, Simulation};
 
 /// Runs a history that begins with a running pod and a fenced owner.
 fn simulate<T>(seed: u64, history: impl AsyncFnOnce(&Simulation) -> T) -> T {
@@ -143,6 +143,29 @@ fn standby_that_keeps_failing_is_replaced() {
             assert_ne!(simulation.standby(), standby, "{fault:?}");
         });
     }
+}
+
+#[test]
+fn former_standby_is_kept_if_the_volume_is_restored_from_a_backup() {
+    simulate(1, async |simulation| {
+        let (owner, lost) = (simulation.owner(), simulation.standby());
+        let copy = simulation.world().record.standby.clone().unwrap();
+        simulation.inject(lost, Fault::PowerCut, 500);
+        let third = (0..N_NODES).find(|it| ![owner, lost].contains(it)).unwrap();
+        simulation.inject(third, Fault::TransfersFail, 450);
+        simulation.run(400).await;
+        assert_eq!(simulation.world().record.replaced[0].location, copy);
+        simulation.inject(owner, Fault::PowerCut, 10);
+        simulation.run(5).await;
+        {
+            let world = &mut *simulation.world();
+            let restored = Disk { data: Some(Rows::new()), ..Disk::default() };
+            world.nodes[owner].disks.insert(world.record.owner.name.clone(), restored);
+            (world.rows, world.n_safe_rows) = (Rows::new(), 0);
+        }
+        simulation.settle().await;
+        assert!(simulation.world().nodes[lost].disks.contains_key(&copy.name));
+    });
 }
 
 #[test]
