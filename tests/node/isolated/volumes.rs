@@ -84,6 +84,24 @@ async fn older_snapshot_does_not_revive_the_copy_of_a_node_that_was_down() {
     assert_eq!(directory(&cluster)["status"], "Superseded");
     let refusal = cluster.run_err(&["volume", "delete", "new", "--node", new_node]);
     assert!(refusal.contains("is the newest copy"), "{refusal}");
+
+    cluster.signal(old_node, Signal::SIGKILL).await;
+    let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
+    let plan = eventually("the node counts as dead", || async {
+        kubectl
+            .run(&["patch", "node", old_node, "--subresource=status", "-p", unknown])
+            .await
+            .ok()?;
+        let output = cluster.kontiki(&["retire", old_node, "--dry-run"]);
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    })
+    .await;
+    assert!(plan.contains(&format!("adopt new --node {new_node}")), "{plan}");
+    cluster.start_node(old_node);
+    kubectl
+        .run(&["wait", "node", old_node, "--for=condition=Ready", "--timeout=120s"])
+        .await
+        .unwrap();
     choose(old_name, old_node).await;
     choose("new", new_node).await;
 }

@@ -43,6 +43,9 @@ pub struct StrandedClaim {
     pub standby: Option<(Location, u64)>,
     /// The node of the claim's standby copy, if it cannot be asked.
     pub unreachable_standby: Option<String>,
+    /// The claim's current copy on another node, if its volume refers to an outdated one, as after
+    /// the restore of an older snapshot.
+    pub current_copy: Option<Location>,
 }
 
 /// The record is gone if an earlier run was interrupted while it replaced the volume.
@@ -123,6 +126,8 @@ pub async fn find(
         let unreachable_standby =
             (volume.and_then(Record::of).and_then(|it| Some(it.standby?.node)))
                 .filter(|node| inventory.unreachable.iter().any(|(it, _)| it == node));
+        let own = volume.and_then(local_source).map(|(node, handle)| Location::new(node, handle));
+        let current_copy = own.and_then(|it| inventory.find(&it)?.superseded_by.clone());
         let uid = claim.metadata.uid.clone();
         stranded.push(StrandedClaim {
             name,
@@ -132,6 +137,7 @@ pub async fn find(
             target: None,
             standby,
             unreachable_standby,
+            current_copy: current_copy.filter(|it| it.node != dead),
         });
     }
     // The standbys are placed first, because the other claims of their pods have to follow them.

@@ -44,6 +44,13 @@ impl Plan<'_> {
 
     pub(super) fn action<'c>(&self, claim: &'c StrandedClaim) -> Action<'c> {
         if !self.empty.contains(&claim.name) {
+            if let Some(copy) = &claim.current_copy {
+                let command = copy.adopt_command(&claim.name.to_string());
+                return Action::Keep(format!(
+                    "its newest files are on {}; run `{command}`",
+                    copy.node
+                ));
+            }
             if let Some(node) = &claim.unreachable_standby {
                 return Action::Keep(format!(
                     "its standby copy is on {node}, which does not answer; bring that node back, or retire it too"
