@@ -121,6 +121,7 @@ impl ImageManager {
     pub(crate) async fn remove_unrecorded(&self) -> kontiki_runtime::Result<()> {
         for tag in self.runtime.images().await?.into_iter().flat_map(|it| it.tags) {
             if let Some(image) = self.cluster.tags.parse(&tag)
+                && tag == self.cluster.tags.tag(&image)
                 && let Some(_change) = self.cluster.changes.acquire(image.clone()).now_or_never()
                 && self.cluster.records.get(&image).is_none()
                 && !self.pods_by_image().contains_key(&image.to_string())

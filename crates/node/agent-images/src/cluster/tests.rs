@@ -208,6 +208,8 @@ async fn nodes_that_share_an_engine_hold_an_image_independently() {
     let second = Node::start("n2", first.engine.clone(), Arc::new(TempDir::new()));
     let image = first.hold("shop", &built).await;
     assert_eq!(second.held().await, []);
+    crate::gc::ImageCollector::default().collect(&second.images, true).await;
+    assert_eq!(first.held().await, std::slice::from_ref(&image));
     assert!(second.offer("shop", &built).await.is_held);
     first.images.release(&image).await.unwrap();
     assert_eq!((first.held().await, second.held().await), (vec![], vec![image.clone()]));
