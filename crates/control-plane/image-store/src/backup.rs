@@ -210,9 +210,14 @@ impl ImageStore {
         let records = record::in_namespace(&self.cluster.snapshot(), namespace);
         let (stored, location) = (folder.list().await?, Some(folder.location()));
         for record in records {
-            if record.backup.folder == location && !record.blobs().is_subset(&stored) {
+            let lost = &record.blobs() - &stored;
+            if record.backup.folder == location && !lost.is_empty() {
                 tracing::warn!(image = %record.image, "the backup of an image has lost files");
-                self.modify(&record.image, |_, record| record.backup.folder = None).await?;
+                self.modify(&record.image, |_, record| {
+                    record.backup.folder = None;
+                    record.backup.damaged.extend(lost.iter().cloned());
+                })
+                .await?;
             }
         }
         Ok(())

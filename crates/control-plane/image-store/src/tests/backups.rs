@@ -90,9 +90,9 @@ async fn lost_and_damaged_files_are_uploaded_again() {
     let (it, mut uploader) = Fixture::with_backups().await;
     fs::remove_file(it.file("s", 2)).unwrap();
     it.take_snapshot("s", 2, Some(1));
-    for _ in 0..2 {
-        it.store.back_up(&mut uploader).await.unwrap();
-    }
+    it.store.back_up(&mut uploader).await.unwrap();
+    assert_eq!(it.store.verify().await.unwrap().damaged, [image(1)]);
+    it.store.back_up(&mut uploader).await.unwrap();
     assert_eq!(it.has_layers("s"), [true; 3]);
 
     fs::copy(it.file("s", 2), it.file("s", 1)).unwrap();
