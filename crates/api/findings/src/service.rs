@@ -4,9 +4,13 @@ use std::borrow::Borrow;
 
 use k8s_openapi::api::core::v1::{Pod, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_apimachinery::accessors::{container_statuses, waiting};
 use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_pod_options::EXITED;
 
+pub const EXITED_REMEDY: &str =
+    "Run `kontiki compose start`. With `restart: unless-stopped`, a service restarts by itself.";
 pub const TARGET_PORT_REMEDY: &str = "Set `targetPort` to the port on which the program listens.";
 pub const NO_SELECTOR_REMEDY: &str = "Add `spec.selector`, or create an EndpointSlice for it.";
 
@@ -47,6 +51,17 @@ pub fn missing_named_port(
             "Port {number} of Service {service} has no endpoints: no pod has a port named {name:?}."
         )
     })
+}
+
+/// The cause if all containers of the pods have exited, and are not restarted. Only the services of
+/// Compose projects keep their pods then.
+pub fn exited(service: &str, pods: &[impl Borrow<Pod>]) -> Option<String> {
+    let has_exited = |pod: &Pod| {
+        let mut reasons = container_statuses(pod).iter().map(|it| waiting(it)?.reason.as_deref());
+        reasons.len() > 0 && reasons.all(|it| it == Some(EXITED))
+    };
+    (!pods.is_empty() && pods.iter().all(|it| has_exited(it.borrow())))
+        .then(|| format!("Service {service} has no endpoints, because its containers have exited."))
 }
 
 /// The cause for a Service whose endpoints nobody supplies.

@@ -12,7 +12,7 @@ use kontiki_base::resources::{
     DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, PODS, REPLICA_SETS, REPLICATION_CONTROLLERS,
     ResourceId, SERVICES, STATEFUL_SETS,
 };
-use kontiki_findings::service::{self, NO_SELECTOR_REMEDY, TARGET_PORT_REMEDY};
+use kontiki_findings::service::{self, EXITED_REMEDY, NO_SELECTOR_REMEDY, TARGET_PORT_REMEDY};
 use kontiki_findings::{Check, ObjectRef, Remedy, Report, Severity};
 use kontiki_queries::select;
 use kontiki_routes::{Backend, Port};
@@ -135,7 +135,10 @@ impl<'a> Endpoints<'a> {
             return Some(Fault { caused_by: Some(failing), ..fault });
         }
         if pods.first().is_some_and(|pod| !pod.header.deleting) {
-            let decoded = pods.iter().filter_map(|pod| pod.typed::<Pod>().ok());
+            let decoded = Vec::from_iter(pods.iter().filter_map(|pod| pod.typed::<Pod>().ok()));
+            if let Some(cause) = service::exited(name, &decoded) {
+                return Some(Fault::new(NO_ENDPOINTS, cause, EXITED_REMEDY));
+            }
             let cause = service::missing_named_port(name, port, decoded)?;
             return Some(Fault::new(NO_ENDPOINTS, cause, TARGET_PORT_REMEDY));
         }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kontiki_apimachinery::accessors::{node_condition, pod_condition, unix_ms};
+use kontiki_apimachinery::accessors::{
+    container_statuses, init_container_statuses, node_condition, pod_condition, unix_ms,
+};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::messages::CORDONED;
 use kontiki_apimachinery::pod::PodPhase;
@@ -119,9 +121,20 @@ impl Pods {
             return Ok(None);
         };
         trouble.pod = Some(object.key.name.to_string());
+        let ready = node.as_deref().and_then(|it| node_condition(it, "Ready"));
+        let returned_ms = unix_ms(ready.and_then(|it| it.last_transition_time.as_ref()));
         match trouble.cause.reason {
             // The status only dates the last exit. The finding has existed since the first one.
             Reason::CrashLoop | Reason::OutOfMemory => trouble.cause.since_ms = 0,
+            // Runs may be too long for a crash loop, and each exit would begin a new hold.
+            Reason::ContainerFailed if has_restarted_twice(&pod) => {
+                let unready = pod_condition(&pod, "Ready").filter(|it| it.status == "False");
+                let unready_ms = unix_ms(unready.and_then(|it| it.last_transition_time.as_ref()));
+                // An outage of the node is not the container's fault.
+                let own_ms = unready_ms.map(|it| it.max(returned_ms.unwrap_or(0)));
+                let overdue_ms = own_ms.filter(|it| it + SLOW_HOLD_MS <= now_ms);
+                trouble.cause.since_ms = overdue_ms.unwrap_or(trouble.cause.since_ms);
+            }
             // The pods of a Node that was deleted are removed within a minute.
             Reason::NodeMissing => {
                 let deletion_ms = unix_ms(pod.metadata.deletion_timestamp.as_ref());
@@ -147,8 +160,6 @@ impl Pods {
         if trouble.cause.reason == Reason::StuckTerminating && self.is_only_replica(object) {
             trouble.hold_ms = AMBIGUOUS_HOLD_MS;
         }
-        let ready = node.as_deref().and_then(|it| node_condition(it, "Ready"));
-        let returned_ms = unix_ms(ready.and_then(|it| it.last_transition_time.as_ref()));
         if let Some(returned_ms) = returned_ms.filter(|it| *it > scheduled_ms) {
             trouble.not_before_ms = returned_ms + RECOVERY_MS;
             if trouble.cause.reason == Reason::Starting {
@@ -233,4 +244,9 @@ fn claim_causes(
         causes.extend(claim::cause(&claim, Some(&classes), &round.events(&found)));
     }
     Ok((causes, nodes))
+}
+
+fn has_restarted_twice(pod: &Pod) -> bool {
+    let mut statuses = container_statuses(pod).iter().chain(init_container_statuses(pod));
+    statuses.any(|it| it.restart_count >= 2)
 }

@@ -65,7 +65,14 @@ fn service_without_endpoints_is_reported_unless_it_is_starting() {
     let named = service("shop", "ClusterIP", 80, json!("http"));
     let mut manual = web();
     manual["spec"]["selector"] = Value::Null;
+    let waiting = |reason: &str| {
+        let mut pod = pod();
+        pod["status"]["containerStatuses"] = json!([{"state": {"waiting": {"reason": reason}}}]);
+        pod
+    };
     for (mut objects, expected) in [
+        (vec![web(), waiting("Stopped")], None),
+        (vec![web(), waiting("Exited")], Some("NoEndpoints Error")),
         (vec![web(), slice("shop", true)], None),
         (vec![web(), deployment(1)], None),
         (vec![web(), slice("shop", false), pod()], None),

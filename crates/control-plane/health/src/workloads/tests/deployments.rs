@@ -145,6 +145,16 @@ fn slow_starts_and_rollouts_send_nothing() {
 }
 
 #[test]
+fn container_that_fails_after_long_runs_is_sent_if_its_pod_stays_unready() {
+    let failed = |age_s| pod("p", age_s, restarted(running(30, false), 2, exit("Error", 660, 30)));
+    assert_silent(deployment(1, [failed(700)]));
+    assert!(is_sent(&only(deployment(1, [failed(1400)])), 0));
+    let mut after_outage = failed(1400);
+    after_outage["spec"]["nodeName"] = json!("b");
+    assert_silent([deployment(1, [after_outage]), vec![node("b", "True", 200)]].concat());
+}
+
+#[test]
 fn pod_that_stops_being_ready_is_sent_although_others_serve() {
     let mut pod = pod("p", OLD_S, running(OLD_S, false));
     pod["status"]["conditions"][0]["lastTransitionTime"] = json!(ago(90));
