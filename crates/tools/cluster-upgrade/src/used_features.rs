@@ -16,8 +16,8 @@ const NOTIFY_PREFIX: &str = "notify.";
 const NO_NOTIFICATIONS: &str = "sends no notifications; run `kontiki config unset notify`";
 
 struct Feature {
-    /// The collection whose objects can use it.
-    path: &'static str,
+    /// The collections whose objects can use it.
+    paths: &'static [&'static str],
     is_used_by: fn(&Value) -> bool,
     /// What the old version does instead, and what to do about it.
     advice: &'static str,
@@ -25,22 +25,30 @@ struct Feature {
 
 const FEATURES: [Feature; 4] = [
     Feature {
-        path: "/api/v1/persistentvolumes",
+        paths: &["/api/v1/persistentvolumes"],
         is_used_by: is_btrfs_volume,
         advice: "cannot mount standby volumes; copy their files to other claims, and delete them",
     },
     Feature {
-        path: "/api/v1/pods",
+        // A workload need not have a pod at the moment.
+        paths: &[
+            "/api/v1/pods",
+            "/apis/apps/v1/daemonsets",
+            "/apis/apps/v1/deployments",
+            "/apis/apps/v1/statefulsets",
+            "/apis/batch/v1/cronjobs",
+            "/apis/batch/v1/jobs",
+        ],
         is_used_by: runs_cluster_image,
-        advice: "cannot pull the images that the cluster keeps; give these pods other images",
+        advice: "cannot pull the images that the cluster keeps; give these pods and workloads other images",
     },
     Feature {
-        path: "/api/v1/namespaces/kube-system/secrets",
+        paths: &["/api/v1/namespaces/kube-system/secrets"],
         is_used_by: is_notification_secret,
         advice: NO_NOTIFICATIONS,
     },
     Feature {
-        path: "/api/v1/namespaces/kube-system/configmaps",
+        paths: &["/api/v1/namespaces/kube-system/configmaps"],
         is_used_by: has_notification_settings,
         advice: NO_NOTIFICATIONS,
     },
@@ -55,18 +63,20 @@ pub async fn check(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
         return Ok(());
     }
     let mut is_blocked = false;
-    for feature in &FEATURES {
+    let lists =
+        FEATURES.iter().flat_map(|feature| feature.paths.iter().map(move |it| (feature, *it)));
+    for (feature, path) in lists {
         let users = retry(RETRY_TIMEOUT, async || {
             let mut users = Affected::default();
             let visit = |object: &Value| {
                 if (feature.is_used_by)(object) {
-                    users.add(feature.path, object);
+                    users.add(path, object);
                 }
             };
-            cluster.visit(feature.path, visit).await?;
+            cluster.visit(path, visit).await?;
             Ok(users)
         });
-        let users = users.await.with_context(|| format!("cannot read {}", feature.path))?;
+        let users = users.await.with_context(|| format!("cannot read {path}"))?;
         if !users.is_empty() {
             users.print(&format!("That version {}:", feature.advice));
             is_blocked = true;
@@ -76,7 +86,9 @@ pub async fn check(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
     Ok(())
 }
 
-fn runs_cluster_image(pod: &Value) -> bool {
+fn runs_cluster_image(object: &Value) -> bool {
+    let templates = ["/spec/jobTemplate/spec/template", "/spec/template"];
+    let pod = templates.iter().find_map(|it| object.pointer(it)).unwrap_or(object);
     let lists = ["initContainers", "containers"].map(|it| pod["spec"][it].as_array());
     let mut images = lists.into_iter().flatten().flatten().filter_map(|it| it["image"].as_str());
     images.any(|image| ClusterImage::parse(image).is_some())
@@ -115,7 +127,15 @@ mod tests {
             (object(NAME, "notify.log-lines"), object(NAME, "access-log")),
         ];
         for (feature, (user, other)) in FEATURES.iter().zip(cases) {
-            assert_eq!([&user, &other].map(feature.is_used_by), [true, false], "{}", feature.path);
+            assert_eq!(
+                [&user, &other].map(feature.is_used_by),
+                [true, false],
+                "{}",
+                feature.advice
+            );
         }
+        let workload = json!({"spec": {"template": pod("kontiki.internal")}});
+        assert!(runs_cluster_image(&workload));
+        assert!(runs_cluster_image(&json!({"spec": {"jobTemplate": workload}})));
     }
 }
