@@ -211,7 +211,8 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
             if nodes.is_empty() {
                 bail!(
                     "services.{name}.volumes: {shown} would be empty whenever the service moves to another node. Use a \
-                     named volume, or name its node with `deploy: {{placement: {{constraints: [node.hostname == NODE]}}}}`"
+                     named volume, or name its node with `deploy: {{placement: {{constraints: [node.hostname == NODE]}}}}`. If \
+                     the service only reads the path, add `:ro`"
                 );
             }
             eprintln!("note: {name} only runs on {nodes}, because its data is in {shown} there");
