@@ -109,6 +109,8 @@ struct Bind {
     is_read_only: bool,
     /// See [`LocalPaths::key`].
     key: Option<String>,
+    /// Whether the source is the project's, and has no files on this machine.
+    is_empty: bool,
 }
 
 /// A source that has data, and where that is.
@@ -142,10 +144,14 @@ impl Resolver<'_> {
             let mounts = items(&keys["volumes"]).iter().enumerate();
             for (index, mount) in mounts.filter(|(_, it)| it["type"] == "bind") {
                 let source = clean_path(Path::new(text(&mount["source"])));
+                let key = self.paths.key(&source);
+                let is_empty = key.is_some()
+                    && Shipment::read(&source).map_or(!source.exists(), |it| it.is_empty());
                 binds.push(Bind {
                     service: service.clone(),
                     index,
-                    key: self.paths.key(&source),
+                    key,
+                    is_empty,
                     source,
                     target: kontiki_apimachinery::volumes::clean_path(text(&mount["target"])),
                     is_read_only: mount["read_only"] == true,
@@ -215,12 +221,12 @@ impl Resolver<'_> {
     /// The source whose claim has this one's files already, and their path in it.
     fn claim_of(&self, bind: &Bind) -> Option<(String, PathBuf)> {
         let has_claim = |key: &str| self.names.existing.has(CLAIM, &self.object_name(key));
-        let mut holders = bind.holders();
+        let mut ancestors = bind.ancestors();
         // A path of a node may be left within a claim.
         if self.own_path(bind).is_some() {
-            holders.truncate(1);
+            ancestors.truncate(1);
         }
-        holders.into_iter().find(|(key, _)| has_claim(key))
+        ancestors.into_iter().find(|(key, _)| has_claim(key))
     }
 
     /// Like [`Self::own_path`], but also within the recorded path of a directory around the source.
@@ -228,7 +234,7 @@ impl Resolver<'_> {
         let recorded = |(key, rest): (String, PathBuf)| {
             Some(pins::recorded_path(self.names.existing, &key)?.join(rest))
         };
-        self.own_path(bind).or_else(|| bind.holders().into_iter().find_map(recorded))
+        self.own_path(bind).or_else(|| bind.ancestors().into_iter().find_map(recorded))
     }
 
     /// The path of a node at which the service has, or had until `down`, the files of this source.
@@ -295,7 +301,7 @@ impl Resolver<'_> {
             return Ok(());
         }
         let found = self.claim_of(root.bind);
-        let (is_empty, has_claim) = (root.bind.is_empty(), found.is_some());
+        let (is_empty, has_claim) = (root.bind.is_empty, found.is_some());
         let (key, within) = found.unwrap_or_else(|| (root.bind.name(), PathBuf::new()));
         let (claim, source) = (self.object_name(&key), &root.bind.source);
         // A local cluster may have filled a data directory since, but configuration is the user's.
@@ -354,23 +360,18 @@ impl Bind {
         self.key.clone().unwrap_or_else(|| self.source.display().to_string())
     }
 
-    /// Whether this machine has no files at the source.
-    fn is_empty(&self) -> bool {
-        Shipment::read(&self.source).map_or(!self.source.exists(), |it| it.is_empty())
-    }
-
-    /// The sources that may have this one's files, the nearest first, each with the path from
-    /// there. Those around it count even if they have left the file, unless it has files itself.
-    fn holders(&self) -> Vec<(String, PathBuf)> {
+    /// The source and, if it is empty, its parent directories, the nearest first. Each comes with
+    /// the relative path from it to the source. An earlier `up` may have bound any of them.
+    fn ancestors(&self) -> Vec<(String, PathBuf)> {
         let Some(key) = &self.key else { return Vec::new() };
-        let mut holders = vec![(key.clone(), PathBuf::new())];
-        if self.is_empty() {
-            holders.extend(key.rmatch_indices('/').map(|(idx, _)| {
+        let mut ancestors = vec![(key.clone(), PathBuf::new())];
+        if self.is_empty {
+            ancestors.extend(key.rmatch_indices('/').map(|(idx, _)| {
                 let outer = if &key[..idx] == "." { "./" } else { &key[..idx] };
                 (outer.to_owned(), PathBuf::from(&key[idx + 1..]))
             }));
         }
-        holders
+        ancestors
     }
 }
 

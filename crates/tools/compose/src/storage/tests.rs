@@ -114,6 +114,7 @@ fn configuration_is_shipped_to_servers_alike_from_each_checkout() {
     assert_eq!(scripts["secret"]["items"][0]["mode"], 0o755);
     assert_eq!(spec(&first, 0)["containers"][0]["volumeMounts"][0]["subPath"], "content");
     assert_eq!(shipped(&first, &source(&first, 0, "/a.conf")), json!({"content": "YQ=="}));
+    assert_eq!(first.shared.len(), 3);
     assert_eq!(shipped(&first, &scripts), json!({"sub/1.sh": "Yg=="}));
     assert_eq!(shipped(&first, &source(&first, 0, "/site")), json!({"index.html": "Yw=="}));
     assert_eq!(source(&first, 0, "/etc/localtime")["hostPath"]["path"], "/etc/localtime");
