@@ -114,7 +114,7 @@ impl Plan<'_> {
         let uses_copy = |it| matches!(self.action(it), Action::Promote(..) | Action::Restore(..));
         if self.machine.down_since_ms().is_some() && self.claims.iter().any(uses_copy) {
             println!(
-                "If the pods of {name} ran on after it was marked as down, their later changes are lost too."
+                "If the pods of {name} kept running after it was marked as down, their later changes are lost too."
             );
         }
     }
