@@ -10,13 +10,28 @@ async fn get(client: &Client, path: &str) -> Option<Value> {
     client.get(path).await.ok()?.json().ok()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn deleted_namespace_is_brought_back_after_a_restart() {
+async fn cluster_with_history() -> LocalCluster {
     let cluster = LocalCluster::up(1, 0);
     eventually("the cluster keeps a history", || async {
         cluster.kontiki(&["history"]).status.success().then_some(())
     })
     .await;
+    cluster
+}
+
+/// Applies a list of objects, and returns the ID that `undo --apply` takes.
+fn apply(cluster: &LocalCluster, items: Value) -> String {
+    let path = cluster.scratch().join("app.json");
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+    std::fs::write(&path, list.to_string()).unwrap();
+    let output = cluster.kontiki(&["apply", "-f", path.to_str().unwrap()]);
+    let hint = String::from_utf8(output.stderr).unwrap();
+    hint.split_once("--apply ").expect(&hint).1.split_whitespace().next().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_namespace_is_brought_back_after_a_restart() {
+    let cluster = cluster_with_history().await;
     let metadata = |name: &str| json!({"name": name, "namespace": "shop"});
     let template =
         json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]}});
@@ -61,20 +76,8 @@ async fn deleted_namespace_is_brought_back_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whole_apply_is_taken_back_without_data_or_later_changes() {
-    let cluster = LocalCluster::up(1, 0);
-    eventually("the cluster keeps a history", || async {
-        cluster.kontiki(&["history"]).status.success().then_some(())
-    })
-    .await;
-    // Returns the ID that the apply prints.
-    let apply = |items: Value| {
-        let path = cluster.scratch().join("app.json");
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
-        std::fs::write(&path, list.to_string()).unwrap();
-        let output = cluster.kontiki(&["apply", "-f", path.to_str().unwrap()]);
-        let hint = String::from_utf8(output.stderr).unwrap();
-        hint.split_once("--apply ").expect(&hint).1.split_whitespace().next().unwrap().to_owned()
-    };
+    let cluster = cluster_with_history().await;
+    let apply = |items: Value| apply(&cluster, items);
     let config = |namespace: &str, data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "app", "namespace": namespace}, "data": data});
     apply(json!([config("default", json!({"a": "1"}))]));
     let id = apply(json!([
@@ -133,4 +136,58 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
         get(&client, SHOP).await.is_none().then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workload_that_is_not_undone_keeps_the_objects_that_it_may_need() {
+    let cluster = cluster_with_history().await;
+    let client = cluster.client();
+    let secret = |namespace: &str, name: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": namespace}});
+    let exists = async |namespace: &str, name: &str| {
+        get(&client, &format!("/api/v1/namespaces/{namespace}/secrets/{name}")).await.is_some()
+    };
+    let labels = json!({"app": "db"});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    let workload = |kind: &str, mut spec: Value| {
+        (spec["selector"], spec["template"]) = (json!({"matchLabels": labels}), template.clone());
+        json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "db"}, "spec": spec})
+    };
+
+    let deletes_claims = json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}});
+    let id = apply(
+        &cluster,
+        json!([
+            secret("default", "before"),
+            workload("StatefulSet", deletes_claims),
+            secret("default", "after"),
+            secret("kube-public", "unrelated"),
+        ]),
+    );
+    let report = cluster.run_ok(&["undo", "--apply", &id]);
+    assert!(exists("default", "before").await && exists("default", "after").await, "{report}");
+    assert!(!exists("kube-public", "unrelated").await, "{report}");
+    cluster.run_ok(&["undo", "--apply", &id, "--delete-data"]);
+    assert!(!exists("default", "before").await && !exists("default", "after").await);
+
+    // A policy keeps the Deployment from going back.
+    apply(&cluster, json!([workload("Deployment", json!({"replicas": 0}))]));
+    let id = apply(
+        &cluster,
+        json!([workload("Deployment", json!({"replicas": 1})), secret("default", "new")]),
+    );
+    let policy = json!({"apiVersion": "admissionregistration.k8s.io/v1",
+        "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "running"},
+        "spec": {"validations": [{"expression": "object.spec.replicas > 0"}],
+            "matchConstraints": {"resourceRules": [{"apiGroups": ["apps"], "apiVersions": ["v1"],
+                "operations": ["UPDATE"], "resources": ["deployments"]}]}}});
+    let binding = json!({"apiVersion": "admissionregistration.k8s.io/v1",
+        "kind": "ValidatingAdmissionPolicyBinding", "metadata": {"name": "running"},
+        "spec": {"policyName": "running", "validationActions": ["Deny"]}});
+    apply(&cluster, json!([policy, binding]));
+    eventually("the policy refuses the undo", || async {
+        (!cluster.kontiki(&["undo", "--apply", &id, "--dry-run"]).status.success()).then_some(())
+    })
+    .await;
+    let forced = cluster.kontiki(&["undo", "--apply", &id, "--force"]);
+    assert!(!forced.status.success() && exists("default", "new").await, "{forced:?}");
 }

@@ -1,12 +1,12 @@
-//! Takes back a whole apply, newest write first: reverts the fields that it has changed, and
-//! deletes the objects that it has created.
+//! Takes back a whole apply: reverts the fields that it has changed, and deletes the objects that
+//! it has created.
 //!
 //! Each step is derived from the object's history and its current state, so a rollback that was
 //! interrupted can be run again.
 
 mod release;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
@@ -66,6 +66,19 @@ pub enum RollbackOutcome {
     Failed(String),
 }
 
+impl RollbackOutcome {
+    /// If a workload with this outcome stays, the outcome for the new objects that it may need.
+    fn for_dependencies(&self, workload: &str) -> Option<Self> {
+        match self {
+            Self::Reverted(_) | Self::Deleted(_) | Self::AlreadyUndone => None,
+            Self::Kept(_) => Some(Self::Kept(format!("{workload} may need it"))),
+            Self::Conflict(_) | Self::Failed(_) => {
+                Some(Self::Failed(format!("it stays until {workload} is undone")))
+            }
+        }
+    }
+}
+
 pub struct RollbackStep {
     pub namespace: String,
     /// `RESOURCE/NAME`.
@@ -75,7 +88,8 @@ pub struct RollbackStep {
 
 /// The writes of one apply.
 pub struct Rollback {
-    /// Newest first, so that objects come before their namespace and their definition.
+    /// Workloads first, because one that stays needs the other objects. Otherwise newest first, so
+    /// that objects come before their namespace and their definition.
     changes: Vec<Change>,
     /// The revisions that the history does not have, or that the user may not see.
     pub missing: Revisions,
@@ -84,7 +98,8 @@ pub struct Rollback {
 impl Rollback {
     /// Fails unless the apply was made in this cluster.
     pub async fn find(objects: &ObjectClient, id: &ApplyId) -> Result<Self> {
-        let changes = find_changes(objects, id).await?;
+        let mut changes = find_changes(objects, id).await?;
+        changes.sort_by_key(|it| !may_run_pods(it));
         let mut missing = id.revisions.clone();
         let mut seen = BTreeSet::new();
         for change in &changes {
@@ -110,14 +125,27 @@ impl Rollback {
         let guard = DataGuard::new(objects);
         let mut undoer = Undoer { objects, options, is_dry_run, is_release: false, guard };
         let mut has_failed = false;
+        // By namespace, the outcome for the new objects that a remaining workload may need.
+        let mut needed: BTreeMap<&str, RollbackOutcome> = BTreeMap::new();
         for change in &self.changes {
-            let is_container =
-                change.change == ChangeType::Created && data::is_container(&change.resource);
+            let is_new = change.change == ChangeType::Created && !may_run_pods(change);
+            let is_container = is_new && data::is_container(&change.resource);
+            let held = match change.namespace.as_str() {
+                "" => needed.values().next(),
+                namespace => needed.get(namespace),
+            };
             let outcome = if is_container && has_failed && !is_dry_run {
                 RollbackOutcome::Failed("it stays until the other objects are undone".to_owned())
+            } else if let Some(held) = held.filter(|_| is_new && !is_container) {
+                held.clone()
             } else {
                 undoer.undo(change).await
             };
+            if may_run_pods(change)
+                && let Some(held) = outcome.for_dependencies(&change.title())
+            {
+                needed.insert(&change.namespace, held);
+            }
             has_failed |=
                 matches!(outcome, RollbackOutcome::Conflict(_) | RollbackOutcome::Failed(_));
             let (namespace, object) = (change.namespace.clone(), change.title());
@@ -314,6 +342,14 @@ fn changed_object(objects: &ObjectClient, change: &Change) -> Option<ObjectRef> 
         .find(|it| it.plural == plural && change.api_version.as_ref() == Some(&it.api_version))?;
     let (namespace, name) = (change.namespace.clone(), change.name.clone());
     Some(ObjectRef { resource: resource.clone(), namespace, name })
+}
+
+/// Whether the changed object is a workload, or a custom resource whose operator may run pods.
+fn may_run_pods(change: &Change) -> bool {
+    let (plural, group) = change.resource.split_once('.').unwrap_or((&change.resource, ""));
+    let version = change.api_version.as_deref().and_then(|it| it.rsplit('/').next());
+    matches!((plural, group), ("pods" | "replicationcontrollers", "") | (_, "apps" | "batch"))
+        || version.is_some_and(|it| kontiki_kinds::by_path(group, it, plural).is_none())
 }
 
 fn has_older(history: &History, change: &Change) -> bool {
