@@ -69,6 +69,18 @@ fn newest_standby(
         .max_by_key(|(_, unix_ms)| *unix_ms)
 }
 
+/// The node of the newest copy that may be complete, if that node cannot be asked. A former standby
+/// is the newest until its successor is complete.
+fn unreachable_standby(record: &Record, inventory: &Inventory, dead: &str) -> Option<String> {
+    let is_complete =
+        |copy: &Location| inventory.find(copy).is_some_and(|it| it.age_seconds.is_some());
+    let former = record.replaced.iter().rev().map(|it| &it.location);
+    (record.standby.iter().chain(former))
+        .take_while(|copy| !is_complete(copy))
+        .find(|copy| copy.node != dead && inventory.unreachable.iter().any(|it| it.0 == copy.node))
+        .map(|copy| copy.node.clone())
+}
+
 /// The claims of the node `dead`. With `target`, all but promoted standbys go to that node.
 /// The standbys of the claims in `empty` are not promoted.
 pub async fn find(
@@ -124,8 +136,7 @@ pub async fn find(
             placement.place(&name, &copy.node);
         }
         let unreachable_standby =
-            (volume.and_then(Record::of).and_then(|it| Some(it.standby?.node)))
-                .filter(|node| inventory.unreachable.iter().any(|(it, _)| it == node));
+            volume.and_then(Record::of).and_then(|it| unreachable_standby(&it, &inventory, dead));
         let own = volume.and_then(local_source).map(|(node, handle)| Location::new(node, handle));
         let current_copy = own.and_then(|it| inventory.find(&it)?.superseded_by.clone());
         let uid = claim.metadata.uid.clone();
@@ -217,5 +228,40 @@ impl StrandedClaim {
         let is_stranded = claim.directory()?.is_none_or(|(node, _)| node == dead);
         ensure!(is_same && is_stranded, "the claim or its volume has changed meanwhile");
         Ok(claim)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_volume_copies::standby::ReplacedCopy;
+
+    use super::*;
+    use crate::inventory::{Directory, Status};
+
+    #[test]
+    fn former_standby_is_waited_for_until_its_successor_is_complete() {
+        let [owner, standby, former] = ["a", "b", "c"].map(|node| Location::new(node, "copy"));
+        let replaced = [former, Location::new("a", "old")]
+            .map(|location| ReplacedCopy { location, last_number: 9 });
+        let record =
+            Record { standby: Some(standby), replaced: replaced.into(), ..Record::new(owner) };
+        for (age_seconds, down, expected) in [
+            (None, vec!["a", "c"], Some("c")),
+            (None, vec!["a", "b", "c"], Some("b")),
+            (None, vec!["a"], None),
+            (Some(5), vec!["a", "c"], None),
+        ] {
+            let directory =
+                Directory { age_seconds, ..Directory::new("b", "copy", Status::Standby) };
+            let inventory = Inventory {
+                directories: vec![directory],
+                choices: [].into(),
+                unreachable: down
+                    .iter()
+                    .map(|it| ((*it).into(), anyhow::anyhow!("down")))
+                    .collect(),
+            };
+            assert_eq!(unreachable_standby(&record, &inventory, "a").as_deref(), expected);
+        }
     }
 }
