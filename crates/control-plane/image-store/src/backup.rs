@@ -40,7 +40,7 @@ pub(crate) struct Uploader {
 pub struct Verification {
     pub intact: Vec<ClusterImage>,
     pub damaged: Vec<ClusterImage>,
-    /// Those that have not reached this destination yet.
+    /// Those that have not reached this destination yet, or are on another replica's disk.
     pub pending: Vec<ClusterImage>,
 }
 
@@ -252,10 +252,24 @@ impl ImageStore {
     }
 
     /// Reads the backups of all wanted images. Damaged ones are then uploaded again.
-    pub async fn verify(&self) -> Result<Verification> {
+    ///
+    /// `is_shared` tells whether all replicas are known to see the same files at the destination.
+    pub async fn verify(&self, is_shared: bool) -> Result<Verification> {
         let records = record::all(&self.cluster.snapshot());
         if records.is_empty() {
             return Ok(Verification::default());
+        }
+        if !is_shared && !self.backups.is_uploader() {
+            let wanted = records.iter().filter(|it| it.is_wanted());
+            let (pending, damaged): (Vec<_>, _) =
+                wanted.partition(|it| it.backup.damaged.is_empty());
+            let images =
+                |records: Vec<&Arc<Record>>| records.iter().map(|it| it.image.clone()).collect();
+            return Ok(Verification {
+                intact: Vec::new(),
+                damaged: images(damaged),
+                pending: images(pending),
+            });
         }
         let destination = self.backups.destination().await?;
         self.verify_images(&destination.context("backups are off or paused")?, &records).await

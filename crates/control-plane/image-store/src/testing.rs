@@ -58,6 +58,7 @@ pub(crate) struct State {
     pub(crate) exported: Vec<String>,
     pub(crate) has_backups: bool,
     pub(crate) is_emptied: bool,
+    pub(crate) is_follower: bool,
     pub(crate) last_snapshot: SnapshotId,
     pub(crate) oldest_snapshot: Option<u64>,
 }
@@ -239,7 +240,7 @@ impl Backups for Fake {
     }
 
     fn is_uploader(&self) -> bool {
-        true
+        !self.state.lock().is_follower
     }
 
     async fn destination(&self) -> Result<Option<Destination>> {

@@ -142,7 +142,7 @@ pub struct SnapshotVerification {
 pub struct ImageVerification {
     pub intact: Vec<String>,
     pub damaged: Vec<String>,
-    /// Those that have not reached the destination yet.
+    /// Those that have not reached the destination yet, or are on another replica's disk.
     pub unchecked: Vec<String>,
 }
 

@@ -142,7 +142,10 @@ fn print_images(result: &ImageVerification) {
         println!("  {} is damaged; it is uploaded again if a node has it", single_line(image));
     }
     if !result.unchecked.is_empty() {
-        println!("  not checked: {} not backed up yet", result.unchecked.len());
+        println!(
+            "  not checked: {} not backed up yet or on another replica's disk",
+            result.unchecked.len()
+        );
     }
 }
 

@@ -82,6 +82,11 @@ impl Checker<'_> {
         self.store.is_bucket || catalog.shared_folder == Some(self.store.root())
     }
 
+    /// Whether all replicas are known to see the same files.
+    pub(super) fn is_destination_shared(&self) -> bool {
+        self.is_shared(&self.catalog())
+    }
+
     /// The snapshots that this replica must be able to see.
     fn expected(&self) -> BTreeMap<BackupName, Entry> {
         let catalog = self.catalog();

@@ -44,7 +44,7 @@ async fn each_layer_is_stored_once_and_encrypted() {
     assert!(file.starts_with(b"age-encryption.org/"));
     assert!(!String::from_utf8_lossy(&file).contains(&layer(1)));
     assert!(it.store.list("shop").await.unwrap().items.iter().all(|it| it.is_backed_up));
-    assert_eq!(it.store.verify().await.unwrap().intact, [image(1), image(2)]);
+    assert_eq!(it.store.verify(false).await.unwrap().intact, [image(1), image(2)]);
 }
 
 #[tokio::test]
@@ -91,21 +91,32 @@ async fn lost_and_damaged_files_are_uploaded_again() {
     fs::remove_file(it.file("s", 2)).unwrap();
     it.take_snapshot("s", 2, Some(1));
     it.store.back_up(&mut uploader).await.unwrap();
-    assert_eq!(it.store.verify().await.unwrap().damaged, [image(1)]);
+    assert_eq!(it.store.verify(false).await.unwrap().damaged, [image(1)]);
     it.store.back_up(&mut uploader).await.unwrap();
     assert_eq!(it.has_layers("s"), [true; 3]);
 
     fs::copy(it.file("s", 2), it.file("s", 1)).unwrap();
-    assert_eq!(it.store.verify().await.unwrap().damaged, [image(1), image(2)]);
+    assert_eq!(it.store.verify(false).await.unwrap().damaged, [image(1), image(2)]);
     it.store.back_up(&mut uploader).await.unwrap();
-    assert_eq!(it.store.verify().await.unwrap().intact.len(), 2);
+    assert_eq!(it.store.verify(false).await.unwrap().intact.len(), 2);
 
     fs::write(it.file("s", 1), "").unwrap();
     it.fake.clock.advance(SCRUB_PERIOD);
     for _ in 0..2 {
         it.store.back_up(&mut uploader).await.unwrap();
     }
-    assert_eq!(it.store.verify().await.unwrap().intact.len(), 2);
+    assert_eq!(it.store.verify(false).await.unwrap().intact.len(), 2);
+}
+
+#[tokio::test]
+async fn follower_only_verifies_a_destination_that_it_shares() {
+    let (it, _) = Fixture::with_backups().await;
+    it.fake.state.lock().is_follower = true;
+    fs::remove_file(it.file("s", 2)).unwrap();
+    assert_eq!(it.store.verify(false).await.unwrap().pending, [image(1), image(2)]);
+    for is_shared in [true, false] {
+        assert_eq!(it.store.verify(is_shared).await.unwrap().damaged, [image(1)]);
+    }
 }
 
 #[tokio::test]
@@ -116,7 +127,7 @@ async fn failure_is_reported_until_a_retry_succeeds() {
     it.store.back_up(&mut uploader).await.unwrap();
     let failures = [(image(3), "the earlier backups are gone".to_owned())];
     assert_eq!(it.store.summary().backup_failures, failures);
-    assert_eq!(it.store.verify().await.unwrap().pending, [image(3)]);
+    assert_eq!(it.store.verify(false).await.unwrap().pending, [image(3)]);
     it.fake.state.lock().is_emptied = false;
     it.fake.clock.advance(RETRY_DELAY);
     it.store.back_up(&mut uploader).await.unwrap();

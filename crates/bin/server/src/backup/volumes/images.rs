@@ -17,7 +17,8 @@ impl VolumeBackups {
     pub(super) async fn verify_images(self: &Arc<Self>) -> Result<Option<ImageVerification>> {
         let images =
             crate::images::new_store(&self.settings, &self.api, &self.consensus, self.clone());
-        let result = images.verify().await?;
+        let is_shared = self.checker(&*self.snapshot_policy()?).is_destination_shared();
+        let result = images.verify(is_shared).await?;
         let names = |images: &[ClusterImage]| images.iter().map(ToString::to_string).collect();
         Ok((result != Verification::default()).then(|| ImageVerification {
             intact: names(&result.intact),
