@@ -118,6 +118,12 @@ async fn image_volumes_reach_one_off_containers_and_outlast_other_folders() {
     );
     let blog = |words: &[&str]| compose(&cluster, "blog/lend-test", &other, words);
     blog(&["up", "--wait"]);
+    blog(&["stop"]);
+    assert_eq!(wiki(&["ps", "--services"]), "db\n");
+    for command in ["start", "restart"] {
+        wiki(&[command]);
+        assert_eq!(wiki(&["ps", "--services"]), "db\n", "{command}");
+    }
     // The second time, the file has no service left.
     for _ in 0..2 {
         blog(&["rm", "--force", "--stop", "--volumes"]);

@@ -289,13 +289,16 @@ async fn run_action(args: Args) -> Result<i32> {
         }
         Action::Logs(Named { args, .. }) => print_logs(&project, &options, args).await?,
         Action::Stop(Named { args, .. }) => {
-            lifecycle::stop(&project.find(&options).await?, &args).await?
+            let (cluster, file) = project.find_with_file(&options).await?;
+            lifecycle::stop(&cluster, file.as_ref(), &args).await?
         }
         Action::Start(Named { args, .. }) => {
-            lifecycle::start(&project.find(&options).await?, &args).await?
+            let (cluster, file) = project.find_with_file(&options).await?;
+            lifecycle::start(&cluster, file.as_ref(), &args).await?
         }
         Action::Restart(Named { args, .. }) => {
-            lifecycle::restart(&project.find(&options).await?, &args).await?
+            let (cluster, file) = project.find_with_file(&options).await?;
+            lifecycle::restart(&cluster, file.as_ref(), &args).await?
         }
         Action::Build(Named { args, .. }) => {
             build::run_locally(&load(options, &args.services)?, &args).await?

@@ -15,6 +15,8 @@ use serde_json::json;
 
 use crate::apply::{self, STOP_MARGIN, nodes};
 use crate::cluster::{Cluster, is_named};
+use crate::load::Loaded;
+use crate::origin;
 use crate::progress::{self, has_run, is_held};
 use crate::service::Condition;
 use crate::up::WAIT_SECONDS;
@@ -83,8 +85,8 @@ struct Pending {
 }
 
 /// Stops services, each before those that it depends on.
-pub async fn stop(cluster: &Cluster, args: &StopArgs) -> Result<()> {
-    let targets = targets(cluster, &named(cluster, &args.services)?);
+pub async fn stop(cluster: &Cluster, file: Option<&Loaded>, args: &StopArgs) -> Result<()> {
+    let targets = targets(cluster, &named(cluster, file, &args.services).await?);
     let unsupported = nodes::without_lifecycle(cluster).await?;
     for target in &targets {
         if let Some(node) = target.node_among(cluster, &unsupported).await? {
@@ -115,8 +117,8 @@ pub async fn stop(cluster: &Cluster, args: &StopArgs) -> Result<()> {
 
 /// Starts the containers of services, and of those that they depend on, that are stopped or have
 /// exited.
-pub async fn start(cluster: &Cluster, args: &StartArgs) -> Result<()> {
-    let mut services = named(cluster, &args.services)?;
+pub async fn start(cluster: &Cluster, file: Option<&Loaded>, args: &StartArgs) -> Result<()> {
+    let mut services = named(cluster, file, &args.services).await?;
     for (record, _) in records(cluster).into_iter().rev() {
         if record.services.values().any(|it| services.contains(it)) {
             services.extend(record.after.into_iter().map(|it| it.service));
@@ -138,8 +140,8 @@ pub async fn start(cluster: &Cluster, args: &StartArgs) -> Result<()> {
 }
 
 /// Restarts services, and those whose `depends_on` has `restart: true` for them.
-pub async fn restart(cluster: &Cluster, args: &RestartArgs) -> Result<()> {
-    let mut services = named(cluster, &args.services)?;
+pub async fn restart(cluster: &Cluster, file: Option<&Loaded>, args: &RestartArgs) -> Result<()> {
+    let mut services = named(cluster, file, &args.services).await?;
     for (record, _) in records(cluster).into_iter().filter(|_| !args.no_deps) {
         if !record.restarts_with.is_disjoint(&services) {
             services.extend(record.services.into_values());
@@ -200,8 +202,16 @@ fn records(cluster: &Cluster) -> Vec<(Record, &Workload)> {
     records
 }
 
-/// The services that the user has named, or all if none.
-fn named(cluster: &Cluster, typed: &[String]) -> Result<BTreeSet<String>> {
+/// The services that the user has named. If none is, those of the `file` that has given the project
+/// its name, or else all.
+async fn named(
+    cluster: &Cluster,
+    file: Option<&Loaded>,
+    typed: &[String],
+) -> Result<BTreeSet<String>> {
+    if let Some(file) = file.filter(|_| typed.is_empty()) {
+        return Ok(origin::own_services(&cluster.existing, file).await.into_iter().collect());
+    }
     cluster.check_services(typed)?;
     Ok(records(cluster)
         .into_iter()

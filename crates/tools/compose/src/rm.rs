@@ -46,7 +46,7 @@ pub async fn run(cluster: &Cluster, file: Option<&Loaded>, mut args: RmArgs) -> 
     }
     if args.stop {
         let stop = StopArgs { services: args.services.clone(), timeout: None };
-        lifecycle::stop(cluster, &stop).await?;
+        lifecycle::stop(cluster, None, &stop).await?;
     }
     let rows = ps::list(cluster, &[], true).await?;
     let states = Vec::from_iter(rows.iter().map(|it| (it.service.as_str(), it.state)));

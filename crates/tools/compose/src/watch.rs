@@ -206,7 +206,8 @@ impl<'a> Watcher<'a> {
                 "on containerd, a restart of {service} discards synced files outside of volumes; use the action `rebuild`"
             ));
         }
-        lifecycle::restart(&cluster, &RestartArgs { services, ..RestartArgs::default() }).await
+        lifecycle::restart(&cluster, None, &RestartArgs { services, ..RestartArgs::default() })
+            .await
     }
 }
 

@@ -270,7 +270,7 @@ impl Monitor<'_> {
             }
         };
         tokio::select! {
-            stopped = lifecycle::stop(cluster, &args) => stopped,
+            stopped = lifecycle::stop(cluster, None, &args) => stopped,
             error = printing => Err(error),
         }
     }
