@@ -7,21 +7,24 @@
 //! | one that a node has already | stays there, and its services are [pinned](super::pins) |
 //! | another absolute path | is the node's; its services are pinned if they keep data there |
 
+mod earlier;
+mod system;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::json::{items, text};
 use kontiki_local_engine::own_container::engine_path;
 use kontiki_runtime::docker::SystemMount;
 use serde_json::{Map, Value, json};
 
-use super::CLAIM;
-use super::pins::{self, NodePath};
+use self::system::is_system;
+use super::pins::NodePath;
 use super::ship::Shipment;
 use super::site::Site;
 use crate::cluster::Existing;
+use crate::fields::set_annotation;
 use crate::load::clean_path;
 use crate::mapping::Warnings;
 use crate::names::{Names, unique_name};
@@ -30,53 +33,8 @@ use crate::shared::{self, Shared};
 
 /// The type of a mount whose source is a key of [`Shared::shipped`].
 pub const SHIPPED: &str = "shipped";
-
-/// Directories whose files every node has for itself.
-const SYSTEM_TREES: [&str; 24] = [
-    "/boot",
-    "/dev",
-    "/etc/ssl/certs",
-    "/lib",
-    "/proc",
-    "/run",
-    "/sys",
-    "/tmp/.X11-unix",
-    "/usr/bin",
-    "/usr/include",
-    "/usr/lib",
-    "/usr/lib64",
-    "/usr/libexec",
-    "/usr/local/bin",
-    "/usr/local/lib",
-    "/usr/local/sbin",
-    "/usr/local/share/ca-certificates",
-    "/usr/sbin",
-    "/usr/share/ca-certificates",
-    "/usr/share/fonts",
-    "/usr/share/zoneinfo",
-    "/var/lib/docker/containers",
-    "/var/log",
-    "/var/run",
-];
-/// Likewise, but without what is below them.
-const SYSTEM_PATHS: [&str; 16] = [
-    "/",
-    "/etc",
-    "/etc/group",
-    "/etc/hostname",
-    "/etc/hosts",
-    "/etc/localtime",
-    "/etc/machine-id",
-    "/etc/os-release",
-    "/etc/passwd",
-    "/etc/resolv.conf",
-    "/etc/timezone",
-    "/tmp",
-    "/usr",
-    "/usr/src",
-    "/var/lib/docker",
-    "/var/lib/docker/volumes",
-];
+/// Annotation of a claim, or of the record of a path, with the source whose files it has.
+pub const SOURCE: &str = "kontiki.io/compose-source";
 
 /// Tells the paths of the project from those of a node.
 pub struct LocalPaths {
@@ -172,7 +130,9 @@ impl Resolver<'_> {
             }
         }
         let on_nodes = roots.into_iter().filter_map(|DataRoot { bind, node_path }| {
-            Some(NodePath::new(self.names.existing, &bind.name(), node_path?))
+            let path = node_path?;
+            let recorded_as = self.recorded_source(bind, &path);
+            Some(NodePath::new(self.names.existing, bind.name(), &recorded_as, path))
         });
         on_nodes.collect()
     }
@@ -218,45 +178,6 @@ impl Resolver<'_> {
         }
     }
 
-    /// The source whose claim has this one's files already, and their path in it.
-    fn claim_of(&self, bind: &Bind) -> Option<(String, PathBuf)> {
-        let has_claim = |key: &str| self.names.existing.has(CLAIM, &self.object_name(key));
-        let mut ancestors = bind.ancestors();
-        // A path of a node may be left within a claim.
-        if self.own_path(bind).is_some() {
-            ancestors.truncate(1);
-        }
-        ancestors.into_iter().find(|(key, _)| has_claim(key))
-    }
-
-    /// Like [`Self::own_path`], but also within the recorded path of a directory around the source.
-    fn earlier_path(&self, bind: &Bind) -> Option<PathBuf> {
-        let recorded = |(key, rest): (String, PathBuf)| {
-            Some(pins::recorded_path(self.names.existing, &key)?.join(rest))
-        };
-        self.own_path(bind).or_else(|| bind.ancestors().into_iter().find_map(recorded))
-    }
-
-    /// The path of a node at which the service has, or had until `down`, the files of this source.
-    /// It may have been started from another checkout.
-    fn own_path(&self, bind: &Bind) -> Option<PathBuf> {
-        let (existing, name) = (self.names.existing, bind.name());
-        if let Some(path) = pins::recorded_path(existing, &name) {
-            return Some(path);
-        }
-        let end =
-            PathBuf::from_iter(name.split('/').filter(|it| !["", ".", "..", "~"].contains(it)));
-        let container = self.names.services.get(&bind.service)?;
-        existing.workloads.iter().find_map(|workload| {
-            let container = workload.containers().iter().find(|it| it.name == *container)?;
-            let mounts = container.volume_mounts.or_empty();
-            let mount = mounts.iter().find(|it| it.mount_path == bind.target)?;
-            let volumes = workload.pod_spec()?.volumes.or_empty();
-            let path = &volumes.iter().find(|it| it.name == mount.name)?.host_path.as_ref()?.path;
-            Some(PathBuf::from(path)).filter(|it| it.ends_with(&end))
-        })
-    }
-
     fn object_name(&self, key: &str) -> String {
         unique_name(&format!("{}/{key}", self.names.label))
     }
@@ -265,28 +186,8 @@ impl Resolver<'_> {
         self.warnings.push(format!("services.{}.volumes: {text}", bind.service));
     }
 
-    /// Fails if `root` is new, and contains a source whose files are in another place already.
-    fn check_has_files_of(&self, root: &DataRoot<'_>, bind: &Bind) -> Result<()> {
-        let is_new = self.claim_of(root.bind).is_none() && self.earlier_path(root.bind).is_none();
-        if !is_new || bind.key.is_none() || bind.source == root.bind.source {
-            return Ok(());
-        }
-        let rest = bind.source.strip_prefix(&root.bind.source)?;
-        let next_path = root.node_path.as_ref().map(|it| it.join(rest));
-        let place = match (self.claim_of(bind), self.earlier_path(bind)) {
-            (Some((key, _)), _) => format!("the PersistentVolumeClaim {}", self.object_name(&key)),
-            (None, Some(path)) if next_path.as_ref() != Some(&path) => {
-                format!("{} on a node", path.display())
-            }
-            _ => return Ok(()),
-        };
-        let (outer, inner) = (root.bind.name(), bind.name());
-        bail!(
-            "{outer} would lack the files of {inner}, which are in {place}; bind {inner} instead of {outer}"
-        )
-    }
-
     fn mount_data(&mut self, bind: &Bind, root: &DataRoot<'_>, mount: &mut Value) -> Result<()> {
+        self.check_replaces_nothing(root)?;
         let rest = bind.source.strip_prefix(&root.bind.source)?;
         if let Some(path) = &root.node_path {
             mount["source"] = json!(clean_path(&path.join(rest)));
@@ -316,7 +217,9 @@ impl Resolver<'_> {
             "{key} is bound for writing, but the nodes do not have this machine's files. If the service only \
              reads it, add `:ro`. Otherwise build the files into the image, or use a named volume"
         );
-        self.shared.add(json!(shared::claim(self.names.metadata(&claim), None)));
+        let mut metadata = self.names.metadata(&claim);
+        set_annotation(&mut metadata, SOURCE, &key);
+        self.shared.add(json!(shared::claim(metadata, None)));
         self.shared.volumes.insert(key.clone(), shared::claim_source(&claim));
         self.note(
             bind,
@@ -340,6 +243,9 @@ impl Resolver<'_> {
                 inner.name()
             );
         }
+        if bind.is_empty {
+            self.check_replaces_nothing(&DataRoot { bind, node_path: None })?;
+        }
         let shipment = Shipment::read(&bind.source).with_context(|| {
             format!("{key} cannot be sent to the nodes, so build it into the image, or use a named volume")
         })?;
@@ -359,32 +265,12 @@ impl Bind {
     fn name(&self) -> String {
         self.key.clone().unwrap_or_else(|| self.source.display().to_string())
     }
-
-    /// The source and, if it is empty, its parent directories, the nearest first. Each comes with
-    /// the relative path from it to the source. An earlier `up` may have bound any of them.
-    fn ancestors(&self) -> Vec<(String, PathBuf)> {
-        let Some(key) = &self.key else { return Vec::new() };
-        let mut ancestors = vec![(key.clone(), PathBuf::new())];
-        if self.is_empty {
-            ancestors.extend(key.rmatch_indices('/').map(|(idx, _)| {
-                let outer = if &key[..idx] == "." { "./" } else { &key[..idx] };
-                (outer.to_owned(), PathBuf::from(&key[idx + 1..]))
-            }));
-        }
-        ancestors
-    }
 }
 
 impl DataRoot<'_> {
     fn contains(&self, bind: &Bind) -> bool {
         bind.key.is_some() == self.bind.key.is_some() && bind.source.starts_with(&self.bind.source)
     }
-}
-
-fn is_system(path: &Path) -> bool {
-    SYSTEM_TREES.iter().any(|it| path.starts_with(it))
-        || SYSTEM_PATHS.iter().any(|it| path == Path::new(it))
-        || path.extension().is_some_and(|it| it == "sock")
 }
 
 /// Whether images expect only configuration at a mount's path. `/config` is not such a path,

@@ -15,6 +15,7 @@ use kontiki_client::json::text;
 use kontiki_client::typed::{self, Decode as _};
 use serde_json::{Value, json};
 
+use super::binds::SOURCE;
 use crate::cluster::{Cluster, Existing};
 use crate::deploy;
 use crate::fields::set_annotation;
@@ -30,6 +31,8 @@ const NAMED_NODES_KEY: &str = "named-nodes";
 /// A path at which services keep data on nodes.
 #[derive(Debug)]
 pub struct NodePath {
+    /// Names the path in the same way in each checkout.
+    source: String,
     record_name: String,
     path: PathBuf,
     /// Empty until they are known.
@@ -40,12 +43,13 @@ pub struct NodePath {
 }
 
 impl NodePath {
-    /// `source` names the path in the same way in each checkout.
-    pub fn new(existing: &Existing, source: &str, path: PathBuf) -> Self {
-        let nodes = stored(existing, source, NODES_KEY).unwrap_or_default().split_whitespace();
-        let named = stored(existing, source, NAMED_NODES_KEY).unwrap_or_default();
+    /// The nodes come from the record of the source `recorded_as`.
+    pub fn new(existing: &Existing, source: String, recorded_as: &str, path: PathBuf) -> Self {
+        let nodes = stored(existing, recorded_as, NODES_KEY).unwrap_or_default().split_whitespace();
+        let named = stored(existing, recorded_as, NAMED_NODES_KEY).unwrap_or_default();
         Self {
-            record_name: record_name(existing, source),
+            record_name: record_name(existing, &source),
+            source,
             path,
             nodes: nodes.map(str::to_owned).collect(),
             named_nodes: serde_json::from_str(named).unwrap_or_default(),
@@ -220,6 +224,7 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
         if project.services.iter().any(|it| path.is_mounted_by(&it.workload)) {
             let mut metadata = project.storage.metadata(&path.record_name);
             set_annotation(&mut metadata, NODE_PATH, "true");
+            set_annotation(&mut metadata, SOURCE, &path.source);
             let entries = [
                 (PATH_KEY, shown),
                 (NODES_KEY, joined(path.nodes.clone())),

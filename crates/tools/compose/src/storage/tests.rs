@@ -202,6 +202,35 @@ fn a_new_mount_around_a_data_directory_is_refused() {
 }
 
 #[test]
+fn a_data_directory_cannot_be_replaced_by_the_one_around_it() {
+    let inner = Checkout::new(&with_volumes("'./pg/data:/var/pg/data'"), &[]);
+    let in_claim = inner.convert(Site::Servers, Vec::new());
+    let mut on_node = inner.convert(Site::OnlyServer, Vec::new());
+    on_node.storage.node_paths[0].set_node("n1");
+    pins::record(&mut on_node).unwrap();
+    let mut unannotated = objects(&in_claim);
+    for claim in unannotated.iter_mut().filter(|it| kind_of(it) == CLAIM) {
+        claim["metadata"]["annotations"].take();
+    }
+    for (before, stored, volumes) in [
+        ("a claim after down", in_claim.shared.clone(), "'./pg:/other'"),
+        ("a claim, for reading", in_claim.shared.clone(), "'./pg:/other:ro'"),
+        ("a path after down", on_node.shared.clone(), "'./pg:/other'"),
+        ("a claim of an earlier version", unannotated, "'./pg:/var/pg'"),
+        ("a path of 0.2.0", objects(&inner.convert(Site::Local, Vec::new())), "'./pg:/var/pg'"),
+    ] {
+        let outer = Checkout::new(&with_volumes(volumes), &[("pg/.gitkeep", "")]);
+        let problem = outer.convert(Site::Servers, stored).missing.concat();
+        assert!(problem.contains("./pg would lack the files of ./pg/data"), "{before}: {problem}");
+    }
+    let sibling = Checkout::new(&with_volumes("'./p:/var/pg'"), &[]);
+    sibling.convert(Site::Servers, objects(&in_claim)).check_missing().unwrap();
+    // In the folder that has the data, the outer directory contains it.
+    inner.write("compose.yaml", &with_volumes("'./pg:/var/pg'"));
+    inner.convert(Site::OnlyServer, objects(&on_node)).check_missing().unwrap();
+}
+
+#[test]
 fn a_data_directory_keeps_its_files_when_the_mount_around_it_is_removed() {
     let both = Checkout::new(&with_volumes("'./data/db:/db', './data:/backup'"), &[]);
     let inner = Checkout::new(&with_volumes("'./data/db:/db'"), &[]);
@@ -216,8 +245,10 @@ fn a_data_directory_keeps_its_files_when_the_mount_around_it_is_removed() {
     let mut on_node = both.convert(Site::OnlyServer, Vec::new());
     on_node.storage.node_paths[0].set_node("n1");
     pins::record(&mut on_node).unwrap();
-    let next = inner.convert(Site::Servers, on_node.shared);
+    let mut next = inner.convert(Site::Servers, on_node.shared);
+    pins::record(&mut next).unwrap();
     assert_eq!(source(&next, 0, "/db")["hostPath"]["path"], both.path("data/db"));
+    assert_eq!(pinned_node(&next), "n1");
 }
 
 #[test]
