@@ -91,6 +91,46 @@ volumes: {{ledger: {{name: {}}}}}",
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn commands_of_the_warning_copy_a_volume_that_a_one_off_container_has_used() {
+    load_busybox();
+    let cluster = LocalCluster::up(1, 1);
+    let original = DockerVolume(format!("kontiki-test-notes-{}", std::process::id()));
+    original.run("echo old >/v/file");
+    let dockerfile =
+        format!("FROM {IMAGE}\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]");
+    let text = format!(
+        "services:
+  db:
+    build: {{context: ., network: none, dockerfile_inline: {dockerfile:?}}}
+    command: [sleep, '1000']
+    volumes: ['notes:/notes']
+    stop_grace_period: 0s
+volumes: {{notes: {{name: {}}}}}",
+        original.0
+    );
+    let notes = |words: &[&str]| compose(&cluster, "advice-test", &text, words);
+    // Writes the file for the next command, whose standard error is needed.
+    notes(&["config"]);
+    let file = cluster.scratch().join("advice-test/compose.yaml");
+    let started = cluster.kontiki(&["compose", "-f", file.to_str().unwrap(), "up", "--wait"]);
+    let stderr = String::from_utf8(started.stderr).unwrap();
+    let warning = stderr.lines().find(|it| it.contains("starts without the files")).expect(&stderr);
+    assert_eq!(notes(&["run", "db", "ls", "/notes"]), "");
+
+    for command in warning.split('`').skip(1).step_by(2) {
+        match Vec::from_iter(command.split(' ')).as_slice() {
+            ["kontiki", "compose", "rm", flags @ ..] => notes(&[&["rm", "-f"], flags].concat()),
+            ["kontiki", "compose", "up", flags @ ..] => notes(&[&["up", "--wait"], flags].concat()),
+            ["kubectl", words @ ..] => {
+                cluster.kubectl().run(&[words, &["--timeout=2m"]].concat()).await.unwrap()
+            }
+            _ => panic!("{warning}"),
+        };
+    }
+    assert_eq!(notes(&["exec", "-T", "db", "cat", "/notes/file"]), "old\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn image_volumes_reach_one_off_containers_and_outlast_other_folders() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);

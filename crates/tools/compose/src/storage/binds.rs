@@ -209,7 +209,7 @@ impl Resolver<'_> {
         ensure!(
             is_empty || !has_claim || source.is_dir() && !is_configuration(root.bind),
             "{key} was empty at first, and became the PersistentVolumeClaim {claim}, which lacks its files. To send \
-             them instead, run `kontiki compose rm --stop {}`, and delete that claim",
+             them instead, run `kontiki compose rm --stop {}`, and delete that claim and any one-off container that mounts it",
             bind.service
         );
         ensure!(

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::{CLAIM, StorageArgs, anonymous};
 use crate::cluster::Cluster;
-use crate::names::{kind_of, name_of};
+use crate::names::{ONE_OFF, PART_OF, kind_of, name_of};
 use crate::project::Project;
 use crate::service::Service;
 use crate::shared;
@@ -74,12 +74,14 @@ pub async fn prepare(
     let Ok(engine) = images::engine().await else { return Ok(()) };
     match list(&engine, &cluster.project, project).await {
         Ok(found) => {
+            let (namespace, label) = (&cluster.namespace, &cluster.existing.label);
             for Successor { volume, claim, .. } in found {
                 if unused.contains(claim.as_str()) {
+                    // The pod of a one-off container keeps a claim even after it has exited.
                     output::warn(&format!(
                         "the volume {claim} starts without the files of the Docker volume {volume}. To get them, run \
-                         `kontiki compose rm --stop`, `kubectl delete pvc -n {} {claim}` and `kontiki compose up --copy-volumes`",
-                        cluster.namespace
+                         `kontiki compose rm --stop`, `kubectl delete pod -n {namespace} -l {PART_OF}={label},{ONE_OFF}`, \
+                         `kubectl delete pvc -n {namespace} {claim}` and `kontiki compose up --copy-volumes`"
                     ));
                 }
             }
@@ -225,7 +227,9 @@ impl Copier<'_> {
         self.api.list_as(&path, visit).await?;
         match user {
             Some(pod) => bail!(
-                "nothing is copied into the volume {claim}, because the pod {pod} uses it; run `kontiki compose rm --stop` first"
+                "nothing is copied into the volume {claim}, because the pod {pod} uses it; first remove its service with \
+                 `kontiki compose rm --stop`, or a one-off container with `kubectl delete pod -n {} {pod}`",
+                self.cluster.namespace
             ),
             None => Ok(()),
         }
@@ -259,7 +263,7 @@ impl Copier<'_> {
             ensure!(
                 !writer.has_files(index).await?,
                 "the Docker volume {volume} is not copied, because {claim} has files already. If you do not need them, \
-                 run `kubectl delete pvc -n {} {claim}`",
+                 delete any one-off container that mounts it, and run `kubectl delete pvc -n {} {claim}`",
                 self.cluster.namespace
             );
         }
