@@ -129,7 +129,7 @@ pub async fn record(project: &mut Project, existing: &Existing, loaded: &Loaded)
 
 /// Tells the user about the services of other files.
 pub fn report(existing: &Existing, foreign: &BTreeSet<String>) {
-    report_with(existing, foreign, "--remove-orphans removes it");
+    report_with(existing, foreign, "pass --remove-orphans to remove it");
 }
 
 /// `remedy` says what would make the command apply to such a service.
@@ -137,8 +137,8 @@ fn report_with(existing: &Existing, foreign: &BTreeSet<String>, remedy: &str) {
     for workload in existing.workloads.iter().filter(|it| foreign.contains(it.label(NAME))) {
         let file = Origin::recorded(workload).and_then(|it| it.files.into_iter().next());
         eprintln!(
-            "note: the service {} of this project is left alone, because it came from {}; {remedy}, and -p gives \
-             a project another name",
+            "note: the service {} of this project is left alone, because it came from {}; {remedy}, or give \
+             this project another name with -p",
             workload.label(NAME),
             file.as_deref().unwrap_or("other files")
         );
@@ -148,7 +148,7 @@ fn report_with(existing: &Existing, foreign: &BTreeSet<String>, remedy: &str) {
 /// The services that a command applies to if none is named: all but those of other files.
 pub async fn own_services(existing: &Existing, loaded: &Loaded) -> Vec<String> {
     let foreign = Origin::of(loaded).await.foreign(existing, &labels(loaded));
-    report_with(existing, &foreign, "naming it includes it");
+    report_with(existing, &foreign, "name it to include it");
     let own = existing.workloads.iter().filter(|it| !foreign.contains(it.label(NAME)));
     own.flat_map(|it| Record::of(it).services.into_values()).collect()
 }
