@@ -53,7 +53,8 @@ pub(crate) fn causes(pod: &Pod, events: &[Event], now_ms: u64) -> Vec<Cause> {
         };
         for spec in specs {
             let name = &spec.name;
-            let is_suspect = |it: &ContainerStatus| !it.ready || has_just_restarted(it, now_ms);
+            let is_suspect =
+                |it: &ContainerStatus| !it.ready || has_just_restarted(pod, it, now_ms);
             let Some(status) = statuses.iter().find(|it| it.name == *name && is_suspect(it)) else {
                 continue;
             };
@@ -77,12 +78,12 @@ pub(crate) fn causes(pod: &Pod, events: &[Event], now_ms: u64) -> Vec<Cause> {
 /// Until when a pod may be in a crash loop, in which it looks ready for a moment after each
 /// restart. `None` if no container runs again after an exit.
 pub fn restarting_until_ms(pod: &Pod) -> Option<u64> {
-    statuses(pod).filter_map(next_exit_by_ms).max()
+    statuses(pod).filter_map(|status| next_exit_by_ms(pod, status)).max()
 }
 
 /// Whether the previous run of a container was part of a crash loop.
 pub fn has_looped(pod: &Pod) -> bool {
-    statuses(pod).any(|status| last_terminated(status).is_some_and(|exit| is_loop(status, exit)))
+    statuses(pod).any(|status| last_own_exit(pod, status).is_some_and(|exit| is_loop(status, exit)))
 }
 
 /// Whether a container has exited with an error, or waits for something other than its turn.
@@ -103,13 +104,13 @@ fn is_being_created(waiting_reason: &str) -> bool {
 }
 
 /// Whether a container's current run is so short that it may still end as the last one did.
-fn has_just_restarted(status: &ContainerStatus, now_ms: u64) -> bool {
-    next_exit_by_ms(status).is_some_and(|until_ms| now_ms <= until_ms)
+fn has_just_restarted(pod: &Pod, status: &ContainerStatus, now_ms: u64) -> bool {
+    next_exit_by_ms(pod, status).is_some_and(|until_ms| now_ms <= until_ms)
 }
 
 /// When the current run has lasted long enough to show that it is unlike the previous one.
-fn next_exit_by_ms(status: &ContainerStatus) -> Option<u64> {
-    let last = last_terminated(status).filter(|it| it.finished_at.is_some())?;
+fn next_exit_by_ms(pod: &Pod, status: &ContainerStatus) -> Option<u64> {
+    let last = last_own_exit(pod, status).filter(|it| it.finished_at.is_some())?;
     let restarted_ms = unix_ms(running(status)?.started_at.as_ref())?;
     let run_ms = run_ms(last);
     Some(if is_loop(status, last) {
@@ -117,6 +118,24 @@ fn next_exit_by_ms(status: &ContainerStatus) -> Option<u64> {
     } else {
         restarted_ms + run_ms.min(SHORT_RUN_MS) + RUN_MARGIN_MS
     })
+}
+
+/// The end of a container's previous run, unless the container runs again in a later sandbox. That
+/// run has ended with its node, as in a reboot or `kontiki stop`, and says nothing about this one.
+fn last_own_exit<'a>(
+    pod: &Pod,
+    status: &'a ContainerStatus,
+) -> Option<&'a ContainerStateTerminated> {
+    let exit = last_terminated(status)?;
+    let sandbox = pod_condition(pod, "PodReadyToStartContainers").filter(|it| it.status == "True");
+    let sandbox_ms = unix_ms(sandbox.and_then(|it| it.last_transition_time.as_ref()));
+    // Times are whole seconds, so a run that began in that second may be the sandbox's first.
+    let has_ended_with_node = unix_ms(exit.started_at.as_ref()) < sandbox_ms
+        && unix_ms(exit.finished_at.as_ref()) <= sandbox_ms
+        && running(status).is_some()
+        // The sandbox itself may be killed for the pod's memory limit.
+        && exit.reason.or_empty() != "OOMKilled";
+    (!has_ended_with_node).then_some(exit)
 }
 
 /// Whether a container's latest exit is one of a series.
@@ -150,7 +169,9 @@ impl Container<'_> {
         if let Some(run) = running(self.status) {
             // A container in a crash loop runs for a moment each time, and fails its readiness
             // probe on the way.
-            if let Some(exit) = last_exit.filter(|_| has_just_restarted(self.status, self.now_ms)) {
+            if let Some(exit) =
+                last_exit.filter(|_| has_just_restarted(self.pod, self.status, self.now_ms))
+            {
                 return Some(self.exit(exit, true));
             }
             return Some(self.not_ready(run));

@@ -95,6 +95,29 @@ fn crash_loop_is_steady_from_the_first_failure_until_soon_after_the_fix() {
 }
 
 #[test]
+fn runs_that_reboots_have_ended_are_no_crash_loop() {
+    let check = |status, sandbox_age_s| {
+        let pod = pod("p", 1000, status);
+        let pod = with_condition(pod, "PodReadyToStartContainers", "True", "", sandbox_age_s);
+        findings(deployment(1, [pod])).pop().map(|it| it.reason.to_string())
+    };
+    for n_restarts in [1, 2, 8] {
+        for exit_age_s in [200, 20] {
+            let status = restarted(running(19, true), n_restarts, exit("Error", 100, exit_age_s));
+            assert_eq!(check(status, 20), None, "{n_restarts} {exit_age_s}");
+        }
+    }
+    for (status, expected) in [
+        (restarted(running(1, true), 8, exit("Error", 5, 10)), "CrashLoop"),
+        (restarted(running(1, true), 8, exit("Error", 0, 20)), "CrashLoop"),
+        (restarted(running(19, true), 8, exit("OOMKilled", 100, 30)), "OutOfMemory"),
+        (restarted(waiting("CrashLoopBackOff", ""), 8, exit("Error", 100, 30)), "CrashLoop"),
+    ] {
+        assert_eq!(check(status.clone(), 20).as_deref(), Some(expected), "{status}");
+    }
+}
+
+#[test]
 fn finding_does_not_quote_the_output_of_a_container() {
     let mut probed = pod("p", 100, running(100, false));
     probed["spec"]["containers"][0]["readinessProbe"] = json!({"exec": {"command": ["env"]}});
