@@ -30,6 +30,7 @@ use crate::flow_control::{Classification, FlowControl, Seat};
 use crate::kinds::KindCache;
 use crate::nodes::tunnel::{NoNodes, NodeLiveness, NodeTunnel};
 use crate::request::{Context, Target};
+use crate::verbs::contention::WriteQueues;
 use crate::verbs::list::history::History;
 use crate::watch;
 
@@ -98,6 +99,7 @@ pub(crate) struct Inner {
     pub(crate) watches: Arc<ConcurrencyLimiter>,
     pub(crate) flow_control: Arc<FlowControl>,
     pub(crate) quota_locks: Arc<NamespaceLocks>,
+    pub(crate) write_queues: Arc<WriteQueues>,
     pub(crate) network_usage: Arc<NetworkUsage>,
     /// Operations on quotas by earlier writes of the same batch.
     pub(crate) batch_quota_ops: Vec<Op>,
@@ -126,6 +128,7 @@ impl ApiServer {
             watches: watch::limiter(),
             flow_control: Arc::new(flow_control),
             quota_locks: Arc::default(),
+            write_queues: Arc::default(),
             network_usage: Arc::default(),
             batch_quota_ops: Vec::new(),
         }))

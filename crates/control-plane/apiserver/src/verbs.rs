@@ -4,6 +4,7 @@
 pub(crate) mod batch;
 mod component_status;
 pub(crate) mod connect;
+pub(crate) mod contention;
 mod create;
 pub(crate) mod delete;
 mod get;

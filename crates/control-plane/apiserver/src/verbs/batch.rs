@@ -31,6 +31,7 @@ use crate::errors::{
 use crate::request::body::Body;
 use crate::request::{Context, DeleteOptions, PatchType, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
+use crate::verbs::contention::Contention;
 
 /// One write of a batch.
 #[derive(Clone)]
@@ -69,6 +70,8 @@ enum Attempt {
     /// This operation conflicted with a concurrent write. If that still happens after all retries,
     /// the batch fails with this error.
     Conflicted(usize, Status),
+    /// Another request has changed the object of this operation since it was read.
+    Overtaken(usize),
 }
 
 impl ApiServer {
@@ -122,20 +125,24 @@ impl ApiServer {
         operations: &[Operation],
         dry_run: bool,
     ) -> Result<Vec<Outcome>, Status> {
-        let mut conflicted = None;
-        for _ in 0..limits::UPDATE_RETRIES {
-            if conflicted.is_some() {
-                self.read_barrier(context).await?;
-            }
+        let mut contention = Contention::new(self);
+        let mut n_conflicts = 0;
+        loop {
             match self.attempt(context, contexts, operations, dry_run).await? {
                 Attempt::Done(outcomes) => return Ok(outcomes),
                 Attempt::Failed(idx, status) => return Ok(failed(operations.len(), idx, status)),
-                Attempt::Conflicted(idx, status) => conflicted = Some((idx, status)),
+                Attempt::Overtaken(idx) => {
+                    contention.wait_to_retry(self, context, operations[idx].target()).await?;
+                }
+                Attempt::Conflicted(idx, status) => {
+                    n_conflicts += 1;
+                    if n_conflicts == limits::UPDATE_RETRIES {
+                        return Ok(failed(operations.len(), idx, status));
+                    }
+                    self.read_barrier(context).await?;
+                }
             }
         }
-        let (idx, status) =
-            conflicted.ok_or_else(|| Status::internal("the batch was never attempted"))?;
-        Ok(failed(operations.len(), idx, status))
     }
 
     async fn attempt(
@@ -328,6 +335,7 @@ fn interpret_failure(
                 Attempt::Failed(idx, status)
             }
         }
+        (_, OpResult::Conflict { .. }) if is_main_op => Attempt::Overtaken(idx),
         _ => Attempt::Conflicted(idx, conflict(kind, &name, MODIFIED)),
     }
 }

@@ -18,16 +18,13 @@ use serde_json::{Value, json};
 use crate::admission::{self, Request, RequestOptions};
 use crate::authz::content::Operation;
 use crate::authz::node::node_of;
-use crate::errors::{MODIFIED, conflict};
+use crate::errors::conflict;
 use crate::request::{
     Context, DeleteOptions, ListOptions, Page, Propagation, ResponseObject, Target, WriteResponse,
 };
 use crate::server::ApiServer;
+use crate::verbs::contention::Contention;
 use crate::verbs::write::{op_error, write_response};
-
-/// Attempts to delete an object that keeps changing. Upstream never gives up: unless the client
-/// names a revision, it wants the object deleted whatever its state.
-const MAX_CONFLICT_RETRIES: usize = 64;
 
 /// Called before a deletion. It can reject it, change the object, and add operations to the
 /// transaction.
@@ -105,7 +102,8 @@ impl ApiServer {
         if let Some(revision) = &options.resource_version {
             self.catch_up(revision).await;
         }
-        for _ in 0..MAX_CONFLICT_RETRIES {
+        let mut contention = Contention::new(self);
+        loop {
             let object = self.find_or_catch_up(context, target).await?;
             // An object that does not decode counts as empty, so that it can still be deleted.
             let old = self.working_copy(&target.kind, object.value(), object.revision).await?;
@@ -158,9 +156,8 @@ impl ApiServer {
                 warnings.extend(default_warning(target, options));
                 return Ok(WriteResponse { warnings, ..written });
             }
-            self.read_barrier(context).await?;
+            contention.wait_to_retry(self, context, target).await?;
         }
-        Err(conflict(&target.kind, &target.name, MODIFIED))
     }
 
     async fn mark(

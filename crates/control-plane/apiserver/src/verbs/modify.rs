@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
-use kontiki_base::limits;
 use kontiki_base::status::Status;
 use kontiki_scheme::deletion::is_finalized;
 use kontiki_scheme::managed_fields::{FieldManager, equal_ignoring_timestamps};
@@ -18,6 +17,7 @@ use serde_json::Value;
 use crate::errors::{MODIFIED, conflict, not_found};
 use crate::request::{Context, ResponseObject, Target, WriteOptions, consistency};
 use crate::server::ApiServer;
+use crate::verbs::contention::Contention;
 use crate::verbs::update::Admitted;
 use crate::verbs::write::{echo, op_error};
 use crate::versions;
@@ -96,7 +96,8 @@ impl ApiServer {
         options: &WriteOptions,
         mut change: impl FnMut(&Value, &Object) -> Result<Change<'w>, Status>,
     ) -> Result<Modified, Status> {
-        for _ in 0..limits::UPDATE_RETRIES {
+        let mut contention = Contention::new(self);
+        loop {
             let object = self.find_or_catch_up(context, target).await?;
             let old = self.working_copy(&target.kind, object.try_value()?, object.revision).await?;
             let change = change(&old, &object)?;
@@ -115,12 +116,11 @@ impl ApiServer {
                     return Err(conflict(&target.kind, &target.name, MODIFIED));
                 }
                 Err(OpResult::Conflict { .. } | OpResult::NotFound | OpResult::Aborted) => {
-                    self.read_barrier(context).await?;
+                    contention.wait_to_retry(self, context, target).await?;
                 }
                 Err(refused) => return Err(op_error(&target.kind, &target.name, &refused)),
             }
         }
-        Err(conflict(&target.kind, &target.name, MODIFIED))
     }
 
     /// Commits an admitted change, unless it changes nothing or the request is a dry run. `old` is

@@ -3,17 +3,16 @@
 mod eviction;
 
 use kontiki_apimachinery::meta::Meta;
-use kontiki_base::limits;
 use kontiki_base::status::Status;
 use kontiki_kinds::core::{binding, pod};
 use kontiki_registry::{copy_topology_labels, validate_binding};
 use serde_json::{Value, json};
 
-use crate::errors::{MODIFIED, conflict};
 use crate::request::body::Body;
 use crate::request::decode::decode;
 use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
+use crate::verbs::contention::Contention;
 use crate::verbs::delete::success;
 
 impl ApiServer {
@@ -63,15 +62,15 @@ impl ApiServer {
         warnings.extend(self.admit_action(context, target, &mut binding, options).await?);
         validate_binding(&pod.name, &binding)?;
         let pod = &pod.clone().with(kontiki_scheme::kind::Subresource::Binding);
-        for _ in 0..limits::UPDATE_RETRIES {
+        let mut contention = Contention::new(self);
+        loop {
             let stored = self.find_or_catch_up(context, pod).await?;
             let ops = self.registry().bind(&stored, &binding)?.update(stored.revision);
             if options.dry_run || self.commit(context, pod, ops).await?.is_done() {
                 return Ok(created_success(warnings));
             }
-            self.read_barrier(context).await?;
+            contention.wait_to_retry(self, context, pod).await?;
         }
-        Err(conflict(&pod.kind, &pod.name, MODIFIED))
     }
 }
 

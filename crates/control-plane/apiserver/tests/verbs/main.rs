@@ -6,6 +6,7 @@
 mod access;
 mod admission;
 mod batches;
+mod contention;
 mod create_verb;
 mod custom_resources;
 mod delete_verb;

@@ -1,0 +1,87 @@
+//! Retries of a write that has lost a race for its object.
+//!
+//! A client that names no `resourceVersion` does not expect a conflict, however many others write
+//! the same object. If all losers tried again at once, only one of them would succeed in each
+//! round, and every failure would take an entry in the log. So the losers on one replica queue up,
+//! and only the first of them competes with the other replicas.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use kontiki_base::status::{Reason, Status};
+use kontiki_state::Key;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::request::{Context, Target};
+use crate::server::ApiServer;
+
+/// The number of races that one write may lose. The timeout of a client's request usually ends it
+/// first.
+const MAX_LOST_RACES: usize = 1_000;
+/// The longest pause of a write that has reached the front of its queue.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+
+/// The queues of the objects for which writes are waiting. Flow control limits their length.
+#[derive(Default)]
+pub(crate) struct WriteQueues(parking_lot::Mutex<BTreeMap<Key, Weak<Mutex<()>>>>);
+
+impl WriteQueues {
+    fn queue(&self, key: Key) -> Arc<Mutex<()>> {
+        let mut queues = self.0.lock();
+        if let Some(queue) = queues.get(&key).and_then(Weak::upgrade) {
+            return queue;
+        }
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = Arc::default();
+        queues.insert(key, Arc::downgrade(&queue));
+        queue
+    }
+}
+
+/// The state of one write across its attempts. Dropping it lets the next write of the queue run.
+pub(crate) struct Contention {
+    started: Duration,
+    n_lost_races: usize,
+    turn: Option<OwnedMutexGuard<()>>,
+}
+
+impl Contention {
+    /// Call this before the first attempt.
+    pub(crate) fn new(server: &ApiServer) -> Self {
+        Self { started: server.options().clock.monotonic(), n_lost_races: 0, turn: None }
+    }
+
+    /// Waits until it is this write's turn, and this replica has applied the write that has won.
+    pub(crate) async fn wait_to_retry(
+        &mut self,
+        server: &ApiServer,
+        context: &Context,
+        target: &Target,
+    ) -> Result<(), Status> {
+        let resource = target.kind.resource().clone();
+        let key = Key::new(resource, target.namespace.as_str(), target.name.as_str());
+        self.n_lost_races += 1;
+        if self.n_lost_races > MAX_LOST_RACES {
+            let message = format!(
+                "Timeout: {key} was changed by other requests during each of {MAX_LOST_RACES} \
+                 attempts to write it. Try again, or write it less often."
+            );
+            return Err(Status::new(Reason::Timeout, message));
+        }
+        if self.turn.is_none() {
+            let options = server.options();
+            let attempt = options.clock.monotonic().saturating_sub(self.started);
+            let queue = server.0.write_queues.queue(key);
+            let has_predecessor = Arc::strong_count(&queue) > 1;
+            self.turn = Some(queue.lock_owned().await);
+            // The leader's writes reach the log sooner than a follower's, so a queue on the leader
+            // would win every race. A pause of up to two attempts leaves gaps for the others.
+            if has_predecessor {
+                let limit = (2 * attempt).min(MAX_PAUSE).as_micros() as u64;
+                tokio::time::sleep(Duration::from_micros(options.random.below(limit + 1))).await;
+            }
+        }
+        server.read_barrier(context).await
+    }
+}
