@@ -7,11 +7,11 @@ pub mod direct;
 mod insecure;
 mod pool;
 mod proxy;
-mod self_signed;
 pub mod tcp;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod verifier;
 
 use std::error::Error as _;
 use std::fmt;

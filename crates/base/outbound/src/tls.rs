@@ -5,15 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
 
 use crate::insecure::AcceptAnyCertificate;
-use crate::self_signed::SelfSignedVerifier;
+use crate::verifier::Verifier;
 use crate::{Error, authorities, env_var};
 
 /// The trusted authorities.
@@ -33,7 +32,6 @@ pub enum Trust {
 pub enum InvalidCaBundle {
     Pem(pem::Error),
     NoCertificate,
-    Verifier(VerifierBuilderError),
 }
 
 impl fmt::Display for InvalidCaBundle {
@@ -43,7 +41,6 @@ impl fmt::Display for InvalidCaBundle {
             Self::NoCertificate => {
                 f.write_str("unable to load root certificates: no valid certificate data seen")
             }
-            Self::Verifier(error) => write!(f, "{error}"),
         }
     }
 }
@@ -73,8 +70,10 @@ impl Identity {
 impl Trust {
     /// Checks that PEM text holds at least one usable certificate authority.
     pub fn from_pem(pem: &str) -> Result<Self, InvalidCaBundle> {
-        let provider = Arc::new(ring::default_provider());
-        bundle_verifier(pem.as_bytes(), &provider)?;
+        let certificates = CertificateDer::pem_slice_iter(pem.as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(InvalidCaBundle::Pem)?;
+        Verifier::new(certificates).ok_or(InvalidCaBundle::NoCertificate)?;
         Ok(Self::Bundle(pem.as_bytes().into()))
     }
 
@@ -91,16 +90,18 @@ impl Trust {
 
     /// The verifier of servers' certificates. It checks the server's name last.
     pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, Error> {
-        let provider = Arc::new(ring::default_provider());
         let failed = |error: String| Error::Unreachable(format!("tls: {error}"));
-        let built = match self {
-            Self::Insecure => return Ok(Arc::new(AcceptAnyCertificate(provider))),
-            Self::Bundle(pem) => bundle_verifier(pem, &provider),
-            Self::System => {
-                verifier(authorities::load(Path::new("/"), env_var).map_err(failed)?, &provider)
+        let certificates = match self {
+            Self::Insecure => {
+                return Ok(Arc::new(AcceptAnyCertificate(Arc::new(ring::default_provider()))));
             }
+            Self::Bundle(pem) => well_formed_certificates(pem),
+            Self::System => authorities::load(Path::new("/"), env_var).map_err(failed)?,
         };
-        built.map_err(|error| failed(error.to_string()))
+        match Verifier::new(certificates) {
+            Some(verifier) => Ok(Arc::new(verifier)),
+            None => Err(failed(InvalidCaBundle::NoCertificate.to_string())),
+        }
     }
 
     /// The configuration of a client that trusts these authorities.
@@ -122,28 +123,11 @@ impl Trust {
     }
 }
 
-fn bundle_verifier(
-    pem: &[u8],
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ServerCertVerifier>, InvalidCaBundle> {
-    let certificates = CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<_, _>>()
-        .map_err(InvalidCaBundle::Pem)?;
-    verifier(certificates, provider)
-}
-
-fn verifier(
-    mut certificates: Vec<CertificateDer<'static>>,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ServerCertVerifier>, InvalidCaBundle> {
-    let mut roots = RootCertStore::empty();
-    // Skip invalid certificates, and keep the others.
-    certificates.retain(|certificate| roots.add(certificate.clone()).is_ok());
-    if roots.is_empty() {
-        return Err(InvalidCaBundle::NoCertificate);
-    }
-    let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
-        .build()
-        .map_err(InvalidCaBundle::Verifier)?;
-    Ok(Arc::new(SelfSignedVerifier { inner, certificates }))
+/// The certificates of a bundle. Like Go, this skips malformed blocks, at which rustls' parser
+/// stops.
+fn well_formed_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    let text = String::from_utf8_lossy(pem);
+    let blocks = text.split(BEGIN).skip(1).map(|rest| format!("{BEGIN}{rest}"));
+    blocks.filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok()).collect()
 }
