@@ -45,19 +45,18 @@ pub fn allows(rule: &PolicyRule, request: &RequestAttributes<'_>) -> bool {
     }
 }
 
+/// Like upstream, this compares patterns with the text `RESOURCE/SUBRESOURCE`. So an access review
+/// may also give that whole text as its resource, as the Prometheus operator does.
 fn resource_matches(resources: &[String], request: &RequestAttributes<'_>) -> bool {
     resources.iter().any(|pattern| {
         if pattern == ALL {
             return true;
         }
-        match pattern.split_once('/') {
-            None => request.subresource.is_empty() && pattern == request.resource,
-            Some((resource, subresource)) => {
-                !request.subresource.is_empty()
-                    && subresource == request.subresource
-                    && (resource == ALL || resource == request.resource)
-            }
+        if request.subresource.is_empty() {
+            return pattern == request.resource;
         }
+        let parent = pattern.strip_suffix(request.subresource).and_then(|it| it.strip_suffix('/'));
+        parent.is_some_and(|parent| parent == ALL || parent == request.resource)
     })
 }
 
@@ -133,6 +132,19 @@ pub(crate) mod tests {
             let request =
                 RequestAttributes { verb, group, resource, subresource, name, path: None };
             assert_eq!(allows(&rule(spec.clone()), &request), allowed, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn resource_may_include_its_subresource() {
+        let resources = ["widgets/status", "gadgets", "*/scale"];
+        let rule = rule(json!({"verbs": ["update"], "apiGroups": [""], "resources": resources}));
+        for (resource, allowed) in
+            [("widgets/status", true), ("gadgets/status", false), ("widgets/scale", false)]
+        {
+            let request =
+                RequestAttributes { verb: "update", resource, ..RequestAttributes::default() };
+            assert_eq!(allows(&rule, &request), allowed, "{resource}");
         }
     }
 

@@ -61,6 +61,8 @@ impl ApiServer {
         if token.is_empty() {
             return Err(Status::bad_request("token is required for TokenReview in authentication"));
         }
+        // Upstream reads the token like a header, so a line break from a file does not count.
+        let token = token.trim_end().split(' ').next().unwrap_or_default();
         let requested = object["spec"]["audiences"].as_array().into_iter().flatten();
         let mut audiences: Vec<String> =
             requested.filter_map(Value::as_str).map(str::to_owned).collect();

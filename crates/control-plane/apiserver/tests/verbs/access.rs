@@ -132,3 +132,26 @@ async fn node_lease_and_heartbeat_come_from_memory() {
         assert_eq!(page.unwrap().items.len(), n_leases, "{namespace}");
     }
 }
+
+#[tokio::test]
+async fn reviewed_token_may_end_with_a_line_break() {
+    let server = testing::server().await;
+    let reviews = collection("tokenreviews.authentication.k8s.io", "");
+    let review = json!({"spec": {"token": format!("{PLAIN_TOKEN}\r\n")}});
+    let reviewed = post(&server, &reviews, review).await.unwrap();
+    assert_eq!(reviewed.object.value()["status"]["user"]["username"], "jane");
+}
+
+#[tokio::test]
+async fn access_review_reads_a_raw_field_selector() {
+    let server = testing::server().await;
+    let reviews = collection("subjectaccessreviews.authorization.k8s.io", "");
+    for (selector, expected) in [("spec.nodeName=n1", true), ("spec.nodeName=n2", false)] {
+        let attributes =
+            json!({"verb": "list", "resource": "pods", "fieldSelector": {"rawSelector": selector}});
+        let spec = json!({"user": "system:node:n1", "groups": ["system:nodes"],
+            "resourceAttributes": attributes});
+        let reviewed = post(&server, &reviews, json!({"spec": spec})).await.unwrap();
+        assert_eq!(reviewed.object.value()["status"]["allowed"], expected, "{selector}");
+    }
+}

@@ -3,6 +3,7 @@
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::selector::FieldSelector;
 use kontiki_base::status::Status;
 use kontiki_kinds::auth::subject_access_review::{evaluation_error, validate_selectors};
 use kontiki_policy::rbac::RequestAttributes;
@@ -62,7 +63,8 @@ impl ApiServer {
     }
 
     fn review_status(&self, user: &User, spec: &Value) -> Value {
-        let mut status = match self.decide(&attributes(user, spec)) {
+        let node_name = selected_node(&spec[RESOURCE]["fieldSelector"]);
+        let mut status = match self.decide(&attributes(user, spec, node_name.as_deref())) {
             Decision::Allow(message) => {
                 let mut status = json!({"allowed": true});
                 let reason = message.to_string();
@@ -82,7 +84,7 @@ impl ApiServer {
 }
 
 /// The attributes that a review's spec asks about.
-fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
+fn attributes<'a>(user: &'a User, spec: &'a Value, node_name: Option<&'a str>) -> Attributes<'a> {
     let (resource, path) = (&spec[RESOURCE], &spec[PATH]);
     if path.is_object() {
         let ask = RequestAttributes {
@@ -92,12 +94,6 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
         };
         return Attributes { user, namespace: "", ask, node_name: None };
     }
-    let selected = items(&resource["fieldSelector"]["requirements"]);
-    let node_name = selected.iter().find_map(|requirement| {
-        let values = requirement["values"].as_array()?;
-        let is_node = requirement["key"] == "spec.nodeName" && requirement["operator"] == "In";
-        values.first()?.as_str().filter(|_| is_node && values.len() == 1)
-    });
     Attributes {
         user,
         namespace: text(&resource["namespace"]),
@@ -111,6 +107,21 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
         },
         node_name,
     }
+}
+
+/// The node to which a review's field selector restricts the request.
+fn selected_node(selector: &Value) -> Option<String> {
+    const FIELD: &str = "spec.nodeName";
+    if let Some(raw) = selector["rawSelector"].as_str().filter(|raw| !raw.is_empty()) {
+        return FieldSelector::parse(raw).ok()?.requires(FIELD).map(str::to_owned);
+    }
+    items(&selector["requirements"]).iter().find_map(|requirement| {
+        let is_node = requirement["key"] == FIELD && requirement["operator"] == "In";
+        match items(&requirement["values"]) {
+            [node] if is_node => node.as_str().map(str::to_owned),
+            _ => None,
+        }
+    })
 }
 
 fn user_in(spec: &Value) -> User {
