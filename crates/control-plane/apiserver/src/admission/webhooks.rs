@@ -103,8 +103,9 @@ async fn mutate(
             if !effects.reinvocation.webhooks.is_due(&uid) {
                 continue;
             }
-            let called = hook.call(request, &kind, object.as_ref()).await;
-            let changed = match handle_response(hook, called, effects)? {
+            let called = hook.call(request, Phase::Mutating, &kind, object.as_ref()).await;
+            let handled = handle_response(hook, called, effects);
+            let changed = match handled.map_err(|error| error.with_warnings(&effects.warnings))? {
                 Some(reply) => patch::apply(request, hook, &kind, object, &reply)?,
                 None => false,
             };
@@ -143,13 +144,16 @@ impl Plugin for Validating {
                     hooks.push((hook, kind));
                 }
             }
-            let calls: Vec<_> =
-                (hooks.iter()).map(|(hook, kind)| hook.call(request, kind, new)).collect();
+            let calls: Vec<_> = (hooks.iter())
+                .map(|(hook, kind)| hook.call(request, Phase::Validating, kind, new))
+                .collect();
             let replies: Vec<_> = stream::iter(calls).buffered(CONCURRENT_CALLS).collect().await;
+            // The first rejection counts, but the client gets the warnings of all webhooks.
+            let mut verdict = Ok(());
             for ((hook, _), reply) in hooks.into_iter().zip(replies) {
-                handle_response(hook, reply, effects)?;
+                verdict = verdict.and(handle_response(hook, reply, effects).map(drop));
             }
-            Ok(())
+            verdict.map_err(|error| error.with_warnings(&effects.warnings))
         })
     }
 }

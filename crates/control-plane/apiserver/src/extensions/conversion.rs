@@ -7,14 +7,14 @@ mod selectors;
 use std::time::Duration;
 
 use kontiki_apimachinery::json::lenient::{items, text};
-use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::meta::{Meta, metadata_mut, validate_annotations, validate_labels};
 use kontiki_apimachinery::size::Size;
 use kontiki_base::limits::NESTING_DEPTH;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
-use crate::extensions::outbound::Peer;
+use crate::extensions::outbound::{Peer, decode_reply};
 use crate::server::ApiServer;
 
 /// Upstream's timeout for a conversion.
@@ -81,11 +81,19 @@ impl ApiServer {
                     format!("Post {url:?}: {error}")
                 },
             )?;
-        let mut reply: Value = serde_json::from_slice(&reply).map_err(|error| error.to_string())?;
-        let response = reply["response"].take();
-        // Upstream does not compare the uid in v1beta1, so those webhooks may omit it.
-        let uid = (version == V1).then_some(&*uid);
-        check(&response, uid, objects, api_version)
+        let reply = decode_reply(&reply)?;
+        // Upstream checks neither the type nor the uid in v1beta1, so those webhooks may omit them.
+        if version != V1 {
+            return check(&reply["response"], None, objects, api_version);
+        }
+        if reply["apiVersion"] != V1 || reply["kind"] != "ConversionReview" {
+            return Err(format!(
+                "expected webhook response of {V1}, Kind=ConversionReview, got {}, Kind={}",
+                text(&reply["apiVersion"]),
+                text(&reply["kind"]),
+            ));
+        }
+        check(&reply["response"], Some(&uid), objects, api_version)
     }
 }
 
@@ -107,13 +115,21 @@ fn check(
     objects: &[&Value],
     api_version: &str,
 ) -> Result<Vec<Value>, String> {
+    if response.is_null() {
+        return Err("no response provided".to_owned());
+    }
     if let Some(uid) = uid.filter(|uid| response["uid"] != **uid) {
         let given = text(&response["uid"]);
         return Err(format!("expected response.uid={uid:?}, got {given:?}"));
     }
     let result = &response["result"];
     if result["status"] != "Success" {
-        return Err(text(&result["message"]).to_owned());
+        return Err(match text(&result["message"]) {
+            "" => {
+                format!("response.result.status was '{}', not 'Success'", text(&result["status"]))
+            }
+            message => message.to_owned(),
+        });
     }
     let converted = items(&response["convertedObjects"]).to_vec();
     if converted.len() != objects.len() {
@@ -128,7 +144,7 @@ fn check(
             ));
         }
         for field in ["name", "namespace", "uid"] {
-            if after["metadata"][field] != before["metadata"][field] {
+            if text(&after["metadata"][field]) != text(&before["metadata"][field]) {
                 return Err(format!(
                     "invalid converted object at index {idx}: must have the same {field}"
                 ));
@@ -146,8 +162,34 @@ fn check(
                 "invalid converted object at index {idx}: must have the same kind"
             ));
         }
+        check_metadata(before, after)
+            .map_err(|cause| format!("invalid metadata in object at index {idx}: {cause}"))?;
     }
     Ok(converted)
+}
+
+/// Validates the labels and annotations that a webhook has changed.
+fn check_metadata(before: &Value, after: &Value) -> Result<(), String> {
+    if !after["metadata"].is_object() {
+        return Err("missing metadata in converted object".to_owned());
+    }
+    for field in ["labels", "annotations"] {
+        let changed = &after["metadata"][field];
+        if changed.is_null() || *changed == before["metadata"][field] {
+            continue;
+        }
+        if !changed.as_object().is_some_and(|map| map.values().all(Value::is_string)) {
+            return Err(format!("metadata.{field} must be a map of strings"));
+        }
+        let errors = match field {
+            "labels" => validate_labels(Meta::new(after).labels(), "metadata.labels"),
+            _ => validate_annotations(Meta::new(after).annotations(), "metadata.annotations"),
+        };
+        if let Some(error) = errors.first() {
+            return Err(error.to_string());
+        }
+    }
+    Ok(())
 }
 
 /// Restores the original metadata, except for labels and annotations, which a webhook may change.
@@ -156,8 +198,8 @@ fn with_metadata_of(mut original: Value, mut converted: Value) -> Value {
     let changed = std::mem::take(metadata_mut(&mut converted));
     for field in ["labels", "annotations"] {
         match changed.get(field) {
+            None | Some(Value::Null) => metadata.remove(field),
             Some(value) => metadata.insert(field.to_owned(), value.clone()),
-            None => metadata.remove(field),
         };
     }
     converted["metadata"] = Value::Object(metadata);

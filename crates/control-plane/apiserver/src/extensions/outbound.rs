@@ -5,20 +5,18 @@
 //! Peer (destination, trust) ─ resolve a ready pod of the Service ─ dial ─ TLS ─ one request ─ response of limited size
 //! ```
 //!
-//! Redirects are not followed, and connections are pooled. `guard` lists the forbidden addresses.
-//! Connections are opened by a [`Dialer`], because a replica may have no route to pods.
+//! Redirects to other servers are not followed, and connections are pooled. `guard` lists the
+//! forbidden addresses. Connections are opened by a [`Dialer`], because a replica may have no route
+//! to pods.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
-use http::{Method, Request, Response, Uri};
+use http::header::{HOST, HeaderValue};
+use http::{Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use kontiki_base::clock::SharedClock;
-use kontiki_base::limits;
 use kontiki_base::random::Random;
 use kontiki_state::Store;
 
@@ -27,6 +25,7 @@ mod dial;
 mod guard;
 mod peer;
 mod pool;
+mod post;
 mod resolve;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -38,6 +37,7 @@ pub use kontiki_outbound::{Error, Identity, Trust, http1_builder, read_body};
 pub(crate) use peer::parse_ca_bundle;
 pub use peer::{Destination, Peer};
 use pool::Pool;
+pub(crate) use post::decode_reply;
 pub use resolve::ServiceError;
 pub(crate) use resolve::{choose_endpoint, service_port_name};
 pub use through_nodes::ThroughNodes;
@@ -85,33 +85,6 @@ impl Client {
         options: OutboundOptions,
     ) -> Self {
         Self { store, clock, random, options, pool: Arc::default() }
-    }
-
-    /// POSTs JSON and reads the body of a successful response, all within `timeout`.
-    pub(crate) async fn post_json(
-        &self,
-        peer: &Peer,
-        body: Bytes,
-        timeout: Duration,
-    ) -> Result<Bytes, ExchangeError> {
-        let url = peer.destination.path_with_timeout(timeout);
-        let mut request =
-            Request::new(Full::new(body).map_err(|never| match never {}).boxed_unsync());
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() =
-            url.parse::<Uri>().map_err(|error| Error::Unreachable(error.to_string()))?;
-        let headers = request.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
-        headers.insert(USER_AGENT, HeaderValue::from_static("kontiki-admission"));
-        let exchange = async {
-            let response = self.exchange(peer, request).await?;
-            if !response.status().is_success() {
-                return Err(Error::Code(response.status().as_u16()).into());
-            }
-            Ok(read_body(response.into_body(), limits::WEBHOOK_REPLY_BYTES).await?)
-        };
-        tokio::time::timeout(timeout, exchange).await.map_err(|_| Error::Timeout)?
     }
 
     /// Sends a request and returns the head of its response. The URI must be a path; `Host` is set

@@ -101,11 +101,6 @@ impl ApiServer {
             let named = Target { name: Meta::new(&object).name().to_owned(), ..target.clone() };
             return Err(definition_unavailable(&named, &OpResult::Deleting));
         }
-        // Upstream checks this in its store, which a dry run never reaches.
-        if !options.dry_run && !Meta::new(&object).resource_version().is_empty() {
-            let message = "resourceVersion should not be set on objects to be created";
-            return Err(Status::internal(message));
-        }
         if options.dry_run {
             self.check_namespace_locally(target)?;
         }
@@ -138,6 +133,7 @@ impl ApiServer {
         let (context, target) = (request.context, request.target);
         let meta = Meta::new(&object);
         let generates = meta.name().is_empty() && !meta.generate_name().is_empty();
+        let has_revision = !meta.resource_version().is_empty();
         let may_choose_again = generates || is_service(&target.kind);
         let (mut n_taken, n_warnings) = (0, warnings.len());
         for _ in 0..MAX_CONFLICT_RETRIES {
@@ -149,6 +145,11 @@ impl ApiServer {
                 if may_choose_again { object.clone() } else { std::mem::take(&mut object) };
             let mut write = request.begin();
             let mut validated = write.validate(attempt, warnings).await?;
+            // Upstream checks this in its store: after admission, and not in a dry run.
+            if has_revision && !request.dry_run {
+                let message = "resourceVersion should not be set on objects to be created";
+                return Err(Status::internal(message));
+            }
             let mut effects = write.context.effects;
             warnings.append(&mut effects.warnings);
             if !effects.ops.is_empty() && !may_choose_again {

@@ -5,8 +5,8 @@ use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
-use super::super::Request;
 use super::super::review::{Versioned, request_json};
+use super::super::{Phase, Request};
 use super::configuration::Webhook;
 use super::response;
 
@@ -35,6 +35,7 @@ impl Webhook {
     pub(super) async fn call(
         &self,
         request: &Request<'_>,
+        phase: Phase,
         kind: &Kind,
         new: Option<&Value>,
     ) -> Result<WebhookResponse, CallError> {
@@ -55,7 +56,7 @@ impl Webhook {
             let url = self.peer.destination.display_url(self.timeout);
             CallError::Call(format!("failed to call webhook: Post {url:?}: {error}"))
         })?;
-        response::parse(self, &uid, &reply)
+        response::parse(self, phase, &uid, &reply)
             .map_err(|error| CallError::Call(format!("received invalid webhook response: {error}")))
     }
 

@@ -1,43 +1,108 @@
 //! Validates the response of a webhook like upstream, and builds the error for a denied request.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use kontiki_base::status::{Details, Reason, Status};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::super::Phase;
 use super::call::WebhookResponse;
 use super::configuration::Webhook;
+use crate::extensions::outbound::decode_reply;
 
 /// Maximum number of warnings taken from one response. Far fewer fit into the client's headers.
 const MAX_WARNINGS: usize = 1_000;
+const JSON_PATCH: &str = "JSONPatch";
+/// Go's decoder of base64 ignores the unused bits of the last character.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+);
+
+/// An `AdmissionResponse`. As in Go, every value may be null, but none may have another type.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Response {
+    uid: Option<String>,
+    allowed: Option<bool>,
+    patch: Option<EncodedBytes>,
+    patch_type: Option<String>,
+    warnings: Option<Vec<Option<String>>>,
+    audit_annotations: Option<BTreeMap<String, Option<String>>>,
+    #[serde(rename = "status")]
+    _status: Option<StatusTypes>,
+}
+
+/// Checks the types of the fields that `denial` reads.
+#[derive(Deserialize)]
+#[expect(dead_code, reason = "only decoded")]
+struct StatusTypes {
+    code: Option<i32>,
+    message: Option<String>,
+    reason: Option<String>,
+    status: Option<String>,
+}
+
+/// The two forms in which Go reads bytes. Webhooks that use kube-rs send the second.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "response.patch must be base64 or a list of bytes")]
+enum EncodedBytes {
+    Base64(String),
+    List(Vec<u8>),
+}
+
+impl EncodedBytes {
+    fn decode(self) -> Result<Vec<u8>, String> {
+        match self {
+            Self::Base64(text) => BASE64
+                .decode(text.replace(['\r', '\n'], ""))
+                .map_err(|error| format!("response.patch: {error}")),
+            Self::List(bytes) => Ok(bytes),
+        }
+    }
+}
 
 /// Parses the response to the review with `uid`. The error is upstream's message for an invalid
 /// response.
-pub(super) fn parse(hook: &Webhook, uid: &str, bytes: &[u8]) -> Result<WebhookResponse, String> {
-    let review: Value = serde_json::from_slice(bytes)
-        .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
-    let is_v1 = hook.review_version.ends_with("/v1");
-    let response = review.get("response").filter(|found| found.is_object());
-    let response = response.ok_or("webhook response was absent")?;
-    if is_v1 {
-        check_v1(&review, response, uid)?;
+pub(super) fn parse(
+    hook: &Webhook,
+    phase: Phase,
+    uid: &str,
+    bytes: &[u8],
+) -> Result<WebhookResponse, String> {
+    let review = decode_reply(bytes)?;
+    let fields = &review["response"];
+    if !fields.is_object() {
+        return Err("webhook response was absent".to_owned());
     }
-    let allowed = response["allowed"].as_bool().unwrap_or_default();
-    let patch = if allowed { patch(response, is_v1)? } else { None };
-    let texts = response["warnings"].as_array().into_iter().flatten();
-    let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
+    let mut response = Response::deserialize(fields).map_err(|error| error.to_string())?;
+    let patch = response.patch.take().map(EncodedBytes::decode).transpose()?.unwrap_or_default();
+    // v1beta1 has none of these checks, and only JSON patches.
+    let mut patch_type = JSON_PATCH;
+    if hook.review_version.ends_with("/v1") {
+        check_identity(&review, &response, uid)?;
+        check_patch_fields(phase, &patch, response.patch_type.as_deref())?;
+        patch_type = response.patch_type.as_deref().unwrap_or_default();
+    }
+    let is_allowed = response.allowed.unwrap_or_default();
+    let patch =
+        if is_allowed && phase == Phase::Mutating { operations(&patch, patch_type)? } else { None };
+    let warnings = response.warnings.into_iter().flatten().flatten();
+    let annotations = response.audit_annotations.into_iter().flatten();
     Ok(WebhookResponse {
-        denial: (!allowed).then(|| denial(&hook.name, &response["status"])),
+        denial: (!is_allowed).then(|| denial(&hook.name, &fields["status"])),
         patch,
-        warnings: texts.filter_map(Value::as_str).take(MAX_WARNINGS).map(str::to_owned).collect(),
-        annotations: annotations
-            .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
-            .collect(),
+        warnings: warnings.filter(|text| !text.is_empty()).take(MAX_WARNINGS).collect(),
+        annotations: annotations.map(|(key, value)| (key, value.unwrap_or_default())).collect(),
     })
 }
 
-fn check_v1(review: &Value, response: &Value, uid: &str) -> Result<(), String> {
+fn check_identity(review: &Value, response: &Response, uid: &str) -> Result<(), String> {
     let text = |field: &str| review[field].as_str().unwrap_or_default();
-    let found = response["uid"].as_str().unwrap_or_default();
+    let found = response.uid.as_deref().unwrap_or_default();
     if found != uid {
         return Err(format!("expected response.uid={uid:?}, got {found:?}"));
     }
@@ -50,29 +115,36 @@ fn check_v1(review: &Value, response: &Value, uid: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn patch(response: &Value, is_v1: bool) -> Result<Option<Value>, String> {
-    let Some(encoded) = response["patch"].as_str().filter(|patch| !patch.is_empty()) else {
-        if is_v1 && !response["patchType"].is_null() {
-            return Err("webhook returned response.patchType but not response.patch".to_owned());
-        }
-        return Ok(None);
+fn check_patch_fields(phase: Phase, patch: &[u8], patch_type: Option<&str>) -> Result<(), String> {
+    let message = match (phase, patch, patch_type) {
+        (_, [], None) => return Ok(()),
+        (Phase::Validating, [], _) => "validating webhook may not return response.patchType",
+        (Phase::Validating, _, _) => "validating webhook may not return response.patch",
+        (Phase::Mutating, [], _) => "webhook returned response.patchType but not response.patch",
+        (Phase::Mutating, _, None) => "webhook returned response.patch but not response.patchType",
+        (Phase::Mutating, _, Some("")) => "webhook returned invalid response.patchType of \"\"",
+        (Phase::Mutating, _, Some(_)) => return Ok(()),
     };
-    match response["patchType"].as_str() {
-        Some("JSONPatch") => {}
-        None if !is_v1 => {}
-        None => return Err("webhook returned response.patch but not response.patchType".to_owned()),
-        Some(other) => {
-            return Err(format!("webhook returned invalid response.patchType of {other:?}"));
-        }
+    Err(message.to_owned())
+}
+
+/// The operations of a patch, or `None` if it has none. A webhook in Go encodes an empty list of
+/// operations as `null`.
+fn operations(patch: &[u8], patch_type: &str) -> Result<Option<Value>, String> {
+    if patch.is_empty() {
+        return Ok(None);
     }
-    let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);
-    let decoded = decoded.map_err(|error| format!("response.patch: {error}"))?;
     let patch: Value =
-        serde_json::from_slice(&decoded).map_err(|error| format!("response.patch: {error}"))?;
-    match patch.as_array() {
-        None => Err("response.patch is not a JSON patch: expected an array".to_owned()),
-        Some(operations) if operations.is_empty() => Ok(None),
-        Some(_) => Ok(Some(patch)),
+        serde_json::from_slice(patch).map_err(|error| format!("response.patch: {error}"))?;
+    let is_operation = |item: &Value| item.is_object() || item.is_null();
+    match &patch {
+        Value::Null => Ok(None),
+        Value::Array(items) if items.is_empty() => Ok(None),
+        Value::Array(items) if items.iter().all(is_operation) => match patch_type {
+            JSON_PATCH => Ok(Some(patch)),
+            other => Err(format!("unsupported patch type {other:?}")),
+        },
+        _ => Err("response.patch is not a JSON patch: expected a list of operations".to_owned()),
     }
 }
 

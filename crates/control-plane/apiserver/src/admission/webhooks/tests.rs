@@ -16,6 +16,7 @@ use crate::server::ApiServer;
 use crate::testing::{admin, collection, create, object};
 
 mod requests;
+mod responses;
 
 const NAME: &str = "hook.default.svc";
 

@@ -234,3 +234,39 @@ async fn result_of_a_webhook_gets_no_defaults_when_it_is_read() {
     let created = create_ada(&server).await.expect("created");
     assert_eq!(created["spec"], json!({"first": "Ada", "last": "Lovelace"}));
 }
+
+#[test]
+fn converted_metadata_may_have_zero_values_but_must_be_valid() {
+    let before = json!({"apiVersion": "g/v1", "kind": "K", "metadata": {"name": "a"}});
+    let convert = |mut metadata: Value| {
+        metadata["name"] = "a".into();
+        let after = json!({"apiVersion": "g/v2", "kind": "K", "metadata": metadata});
+        let response = json!({"result": {"status": "Success"}, "convertedObjects": [after]});
+        let mut converted = check(&response, None, &[&before], "g/v2")?;
+        Ok::<_, String>(with_metadata_of(before.clone(), converted.remove(0))["metadata"].take())
+    };
+    let zero_values = json!({"namespace": "", "uid": "", "labels": null, "annotations": null});
+    assert_eq!(convert(zero_values), Ok(json!({"name": "a"})));
+    for invalid in [
+        json!({"labels": {"a": "not a label value"}}),
+        json!({"labels": {"a": 1}}),
+        json!({"labels": []}),
+        json!({"annotations": {"not a key": ""}}),
+    ] {
+        let error = convert(invalid).unwrap_err();
+        assert!(error.starts_with("invalid metadata in object at index 0: metadata."), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn reply_in_v1_must_name_its_type() {
+    let extension = Extension::start(&[NAME], |_, review| match convert(&review) {
+        Reply::Json(reply) => Reply::Json(json!({"response": reply["response"]})),
+        other => other,
+    })
+    .await;
+    let server = extension.server().await;
+    define(&server, definition(&extension)).await;
+    let error = create_ada(&server).await.unwrap_err();
+    assert!(error.message.ends_with("Kind=ConversionReview, got , Kind="), "{error}");
+}

@@ -31,6 +31,8 @@ use crate::testing::{self, MemoryStore, create};
 pub(crate) enum Reply {
     Json(Value),
     Code(u16, &'static str),
+    /// A status code, and the name and value of a header.
+    Header(u16, &'static str, &'static str),
     Bytes(usize),
     Never,
 }
@@ -119,14 +121,20 @@ async fn respond(
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await?.to_bytes();
     let sent = serde_json::from_slice(&body).unwrap_or_default();
+    let mut headers = http::HeaderMap::new();
     let (code, body) = match handler(&path, sent) {
         Reply::Json(value) => (200, value.to_string()),
         Reply::Code(code, location) => (code, location.to_owned()),
+        Reply::Header(code, name, value) => {
+            headers.insert(name, HeaderValue::from_static(value));
+            (code, String::new())
+        }
         Reply::Bytes(n) => (200, " ".repeat(n)),
         Reply::Never => std::future::pending().await,
     };
     let mut response = http::Response::new(Full::from(body));
     *response.status_mut() = http::StatusCode::from_u16(code).unwrap_or_default();
+    *response.headers_mut() = headers;
     Ok(response)
 }
 
@@ -285,7 +293,7 @@ async fn accepts_self_signed_ca_certificate_with_matching_name() {
     };
     let failed = post(&server, &misnamed).await;
     assert!(
-        matches!(&failed, Err(Http(Error::Unreachable(message))) if message.ends_with("NotValidForName")),
+        matches!(&failed, Err(Http(Error::Unreachable(message))) if message.contains("not valid for name")),
         "{failed:?}"
     );
 }
@@ -348,5 +356,15 @@ async fn reports_missing_service_port_and_endpoints() {
         let error = post(&server, &peer).await.expect_err(message);
         assert_eq!(error.to_string(), message);
         assert_eq!(error, ExchangeError::Service(expected));
+    }
+}
+
+#[test]
+fn reply_may_have_a_byte_order_mark_or_be_yaml() {
+    for reply in [" {\"kind\": \"K\"}", "\u{feff}{\"kind\": \"K\"}", "kind: K\r\n"] {
+        assert_eq!(decode_reply(reply.as_bytes()), Ok(json!({"kind": "K"})), "{reply}");
+    }
+    for reply in ["", "ok", "[]", "{\"kind\": "] {
+        assert!(decode_reply(reply.as_bytes()).is_err(), "{reply}");
     }
 }
