@@ -1,6 +1,7 @@
 //! Discovery of aggregated API servers: their groups, and their resources as last fetched. The
 //! resources of an unavailable server remain in the document and are marked as stale.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use kontiki_apiserver::ApiServer;
@@ -95,38 +96,73 @@ fn resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
             (field("group").unwrap_or(group), field("version").unwrap_or(version));
         json!({"group": group, "version": version, "kind": resource["kind"]})
     };
+    let scope_of = |resource: &Value| {
+        if resource["namespaced"] == true { "Namespaced" } else { "Cluster" }
+    };
     let mut entries: Vec<Value> = Vec::new();
+    let mut positions = HashMap::new();
+    let mut subresources = Vec::new();
     for resource in all {
         let name = resource["name"].as_str().unwrap_or_default();
-        if let Some((parent, subresource)) = name.split_once('/') {
-            let parent = entries.iter_mut().find(|entry| entry["resource"] == parent);
-            let entry = json!({
-                "subresource": subresource, "responseKind": kind_of(resource), "verbs": resource["verbs"],
-            });
-            if let Some(list) = parent.and_then(|parent| parent["subresources"].as_array_mut()) {
-                list.push(entry);
-            }
+        if let Some(names) = name.split_once('/') {
+            subresources.push((names, resource));
             continue;
         }
         let mut entry = json!({
             "resource": name,
             "responseKind": kind_of(resource),
-            "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
-            "singularResource": resource["singularName"],
+            "scope": scope_of(resource),
+            "singularResource": resource["singularName"].as_str().unwrap_or_default(),
             "verbs": resource["verbs"],
-            "subresources": [],
         });
         for field in ["shortNames", "categories"] {
             if !resource[field].is_null() {
                 entry[field] = resource[field].clone();
             }
         }
+        positions.insert(name, entries.len());
         entries.push(entry);
     }
-    for entry in &mut entries {
-        if entry["subresources"].as_array().is_some_and(Vec::is_empty) {
-            entry.as_object_mut().map(|entry| entry.remove("subresources"));
+    for ((parent, name), resource) in subresources {
+        // The custom metrics API only has subresources, such as `pods/http_requests`. Clients
+        // recognize their made-up parent by its empty kind.
+        let position = *positions.entry(parent).or_insert_with(|| {
+            entries.push(json!({
+                "resource": parent,
+                "responseKind": {"group": "", "version": "", "kind": ""},
+                "scope": scope_of(resource),
+                "singularResource": "",
+                "verbs": [],
+            }));
+            entries.len() - 1
+        });
+        let entry = json!({
+            "subresource": name, "responseKind": kind_of(resource), "verbs": resource["verbs"],
+        });
+        match &mut entries[position]["subresources"] {
+            Value::Array(list) => list.push(entry),
+            absent => *absent = json!([entry]),
         }
     }
     entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subresource_may_precede_or_lack_its_parent() {
+        let names = ["widgets/status", "widgets", "pods/http_requests"];
+        let list = json!({"resources": names.map(|name| json!({"name": name, "kind": "K"}))});
+        let entries = resources("example.com", "v1", &list);
+        let summary = |entry: &Value| {
+            let subresource = &entry["subresources"][0]["subresource"];
+            json!([entry["resource"], entry["responseKind"]["kind"], subresource])
+        };
+        assert_eq!(
+            entries.iter().map(summary).collect::<Vec<_>>(),
+            [json!(["widgets", "K", "status"]), json!(["pods", "", "http_requests"])]
+        );
+    }
 }

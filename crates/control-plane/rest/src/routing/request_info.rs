@@ -47,6 +47,7 @@ fn request_info(method: &Method, path: &str, query: &Query) -> Result<RequestInf
     }
     let mut rest = segments.iter().skip(prefix_len).cloned().peekable();
     let is_legacy_watch = rest.next_if(|segment| segment == "watch").is_some();
+    let is_legacy_proxy = !is_legacy_watch && rest.next_if(|segment| segment == "proxy").is_some();
     if rest.next_if(|segment| segment == "namespaces").is_some() {
         info.namespace = rest.next().unwrap_or_default();
         let next = rest.peek();
@@ -60,7 +61,10 @@ fn request_info(method: &Method, path: &str, query: &Query) -> Result<RequestInf
     if info.resource.is_empty() {
         info.resource = rest.next().unwrap_or_default();
         info.name = rest.next().unwrap_or_default();
-        info.subresource = rest.next().unwrap_or_default();
+        // The rest of a proxy request's path belongs to its target.
+        if !is_legacy_proxy {
+            info.subresource = rest.next().unwrap_or_default();
+        }
     }
     // An aggregated server may merge repeated slashes, and would then see a different request than
     // the one that was authorized.
@@ -71,6 +75,7 @@ fn request_info(method: &Method, path: &str, query: &Query) -> Result<RequestInf
     }
     let is_watch = query.flag("watch");
     info.verb = match (method.as_str(), info.name.is_empty()) {
+        _ if is_legacy_proxy => "proxy",
         ("GET" | "HEAD", is_collection) if is_legacy_watch || (is_watch && is_collection) => {
             "watch"
         }
@@ -109,6 +114,7 @@ mod tests {
             ("DELETE", "nodes", false, "deletecollection:nodes:::"),
             ("PATCH", "nodes/n", false, "patch:nodes:::n"),
             ("GET", "watch/nodes", false, "watch:nodes:::"),
+            ("GET", "proxy/nodes/n/logs", false, "proxy:nodes:::n"),
             ("DELETE", "nodes/n", true, "delete:nodes:::n"),
             ("GET", "namespaces/ns", false, "get:namespaces::ns:ns"),
             ("PUT", "namespaces/ns/finalize", false, "update:namespaces:finalize:ns:ns"),

@@ -113,13 +113,12 @@ impl ApiServer {
 
     async fn probe(&self, delegation: &Delegation) -> Availability {
         let path = format!("/apis/{}/{}", delegation.group, delegation.version);
-        let discovery = tokio::time::timeout(TIMEOUT, self.resources(delegation, &path)).await;
+        let discovery = tokio::time::timeout(TIMEOUT, self.fetch(delegation, &path)).await;
         let availability =
             |is_available, reason, message| Availability { is_available, reason, message };
         match discovery.unwrap_or(Err(ExchangeError::Http(Error::Timeout))) {
-            Ok(list) => {
-                let mut discovered = self.0.aggregation.resource_lists.write();
-                discovered.insert(delegation.name.clone(), Arc::new(list));
+            Ok(body) => {
+                self.remember_resources(delegation, &body);
                 availability(true, "Passed", "all checks passed".to_owned())
             }
             Err(ExchangeError::Service(error)) => {
@@ -143,9 +142,18 @@ impl ApiServer {
         }
     }
 
-    async fn resources(&self, delegation: &Delegation, path: &str) -> Result<Value, ExchangeError> {
-        let bytes = self.fetch(delegation, path).await?;
-        serde_json::from_slice(&bytes).map_err(|error| Error::Unreachable(error.to_string()).into())
+    /// As upstream, only the status code decides whether a server is available. Without a list of
+    /// resources it still gets requests, and discovery marks its version as stale.
+    fn remember_resources(&self, delegation: &Delegation, body: &[u8]) {
+        let list = serde_json::from_slice(body);
+        let mut lists = self.0.aggregation.resource_lists.write();
+        match list {
+            Ok(list) => lists.insert(delegation.name.clone(), Arc::new(list)),
+            Err(error) => {
+                tracing::debug!(apiservice = delegation.name, %error, "invalid list of resources");
+                lists.remove(&delegation.name)
+            }
+        };
     }
 
     /// GETs `path` from an aggregated API server, as the aggregator's own user.

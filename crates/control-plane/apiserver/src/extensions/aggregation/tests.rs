@@ -121,3 +121,14 @@ async fn falls_back_to_openapi_v2() {
     let one: Value = serde_json::from_slice(&described[0].json).unwrap_or_default();
     assert_eq!(one["components"]["schemas"], json!({"T": {}}));
 }
+
+#[tokio::test]
+async fn server_without_a_list_of_resources_is_available() {
+    let extension = Extension::start(&[NAME], |_, _| Reply::Code(200, "ok")).await;
+    let server = extension.server().await;
+    register(&server, &extension, "plain.example.com", "hook").await;
+    server.check_extensions(true).await;
+    let delegation = server.delegation("plain.example.com", "v1").unwrap();
+    assert!(delegation.is_available);
+    assert_eq!(server.resource_list(&delegation), None);
+}
