@@ -12,11 +12,14 @@ mod usage;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::messages::{EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS};
 use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, ResourceId, SERVICES};
+use kontiki_base::resources::{
+    PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_CLAIMS, ResourceId, SERVICES,
+};
 pub use names::{counted_resources, matching_names};
 use serde_json::Value;
 pub use usage::{is_charged, require_constrained_resources};
@@ -26,6 +29,7 @@ pub enum Subject<'a> {
     Pod(&'a Pod),
     Service(&'a Service),
     Claim(&'a PersistentVolumeClaim),
+    ResourceClaim(&'a ResourceClaim),
     /// An object of another resource, such as `jobs.batch`, for which quotas only count objects.
     Other(&'a ResourceId),
     /// A pod, Service or claim whose usage is unknown because it does not decode.
@@ -40,6 +44,7 @@ pub enum OwnedSubject {
     Pod(Box<Pod>),
     Service(Box<Service>),
     Claim(Box<PersistentVolumeClaim>),
+    ResourceClaim(Box<ResourceClaim>),
     Other(ResourceId),
     Undecodable { resource: ResourceId, error: serde_json::Error },
 }
@@ -51,6 +56,7 @@ impl OwnedSubject {
             PODS => decode(Some(object)).map(Self::Pod),
             SERVICES => decode(Some(object)).map(Self::Service),
             PERSISTENT_VOLUME_CLAIMS => decode(Some(object)).map(Self::Claim),
+            RESOURCE_CLAIMS => decode(Some(object)).map(Self::ResourceClaim),
             other => Ok(Self::Other(other.clone())),
         };
         decoded.unwrap_or_else(|error| Self::Undecodable { resource: resource.clone(), error })
@@ -61,6 +67,7 @@ impl OwnedSubject {
             Self::Pod(pod) => Subject::Pod(pod),
             Self::Service(service) => Subject::Service(service),
             Self::Claim(claim) => Subject::Claim(claim),
+            Self::ResourceClaim(claim) => Subject::ResourceClaim(claim),
             Self::Other(resource) => Subject::Other(resource),
             Self::Undecodable { resource, error } => Subject::Undecodable { resource, error },
         }
@@ -74,6 +81,7 @@ impl Subject<'_> {
             Self::Pod(pod) => usage::pod_usage(pod, now_ms),
             Self::Service(service) => usage::service_usage(service),
             Self::Claim(claim) => usage::claim_usage(claim),
+            Self::ResourceClaim(claim) => usage::device_usage(claim),
             Self::Other(resource) | Self::Undecodable { resource, .. } => {
                 usage::object_count_usage(resource)
             }
@@ -85,6 +93,7 @@ impl Subject<'_> {
             Self::Pod(_) => PODS,
             Self::Service(_) => SERVICES,
             Self::Claim(_) => PERSISTENT_VOLUME_CLAIMS,
+            Self::ResourceClaim(_) => RESOURCE_CLAIMS,
             Self::Other(resource) | Self::Undecodable { resource, .. } => resource,
         }
     }

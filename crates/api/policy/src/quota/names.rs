@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use kontiki_apimachinery::pod::resources::is_hugepages;
 use kontiki_base::resources::{
-    CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, PODS, REPLICATION_CONTROLLERS, RESOURCE_QUOTAS,
-    ResourceId, SECRETS, SERVICES,
+    CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, PODS, REPLICATION_CONTROLLERS, RESOURCE_CLAIMS,
+    RESOURCE_QUOTAS, ResourceId, SECRETS, SERVICES,
 };
 
 /// The quota resources of pods, except for huge pages and extended resources.
@@ -28,6 +28,8 @@ const CLAIM_RESOURCES: [&str; 3] =
     ["count/persistentvolumeclaims", "persistentvolumeclaims", "requests.storage"];
 /// The infix between a storage class name and a quota resource.
 pub(super) const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
+/// Follows the name of a DeviceClass in the quota resource for its devices.
+pub(super) const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 /// Resources whose count had a name of its own before `count/` was introduced.
 const ALIASED: [&ResourceId; 4] = [REPLICATION_CONTROLLERS, RESOURCE_QUOTAS, SECRETS, CONFIG_MAPS];
 
@@ -62,6 +64,7 @@ fn matches(resource: &ResourceId, name: &str) -> bool {
             CLAIM_RESOURCES.contains(&name)
                 || matches!(class_resource, Some("persistentvolumeclaims" | "requests.storage"))
         }
+        RESOURCE_CLAIMS if name.ends_with(DEVICE_CLASS) => true,
         other => name.strip_prefix("count/") == Some(other) || alias_of(other) == Some(name),
     }
 }
@@ -78,7 +81,7 @@ fn is_extended_resource(name: &str) -> bool {
 
 /// The API resources whose objects count against any of `names`.
 pub fn counted_resources<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<ResourceId> {
-    const TYPED: [&ResourceId; 3] = [PODS, SERVICES, PERSISTENT_VOLUME_CLAIMS];
+    const TYPED: [&ResourceId; 4] = [PODS, SERVICES, PERSISTENT_VOLUME_CLAIMS, RESOURCE_CLAIMS];
     let resource = |name: &str| {
         let named =
             TYPED.into_iter().chain(ALIASED).find(|resource| matches(resource, name)).cloned();

@@ -33,7 +33,7 @@ pub(super) fn matches_all(quota: &ResourceQuota, subject: &Subject<'_>) -> bool 
     plain.chain(selected).all(|scope| match subject {
         Subject::Pod(pod) => covers_pod(&scope, pod),
         Subject::Claim(claim) => covers_claim(&scope, claim),
-        Subject::Service(_) | Subject::Other(_) => false,
+        Subject::Service(_) | Subject::ResourceClaim(_) | Subject::Other(_) => false,
         // Fail closed: the object might match.
         Subject::Undecodable { .. } => true,
     })
@@ -54,9 +54,22 @@ fn covers_pod(scope: &Scope<'_>, pod: &Pod) -> bool {
     }
 }
 
+/// While a volume is being modified, its claim counts for both the old and the new class.
 fn covers_claim(scope: &Scope<'_>, claim: &PersistentVolumeClaim) -> bool {
-    let class = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
-    scope.name == "VolumeAttributesClass" && selects(scope, class.unwrap_or_default())
+    if scope.name != "VolumeAttributesClass" {
+        return false;
+    }
+    let status = claim.status.as_ref();
+    let modification = status.and_then(|status| status.modify_volume_status.as_ref());
+    let desired = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let current = status.and_then(|status| status.current_volume_attributes_class_name.as_deref());
+    let target = modification.and_then(|it| it.target_volume_attributes_class_name.as_deref());
+    let classes: Vec<&str> =
+        [desired, current, target].into_iter().flatten().filter(|name| !name.is_empty()).collect();
+    if classes.is_empty() {
+        return selects(scope, "");
+    }
+    classes.into_iter().any(|class| selects(scope, class))
 }
 
 /// Matches `value` like a label selector requirement, where an empty value is an absent label.

@@ -219,3 +219,47 @@ fn quota_names_map_to_counted_resources() {
     let counted: Vec<&str> = counted.iter().map(|id| id.as_str()).collect();
     assert_eq!(counted, ["configmaps", "jobs.batch", "persistentvolumeclaims", "pods", "services"]);
 }
+
+#[test]
+fn resource_claim_is_charged_for_the_most_devices_that_it_can_get() {
+    const CLAIMS: &str = "resourceclaims.resource.k8s.io";
+    const GOLD: &str = "gold.deviceclass.resource.k8s.io/devices";
+    assert_eq!(counted_resources([GOLD].into_iter()), [ResourceId::new(CLAIMS)].into());
+    let quotas = [quota(json!({}), json!({GOLD: "8"}), json!({GOLD: "1"}))];
+    let claim = |requests: Value| json!({"spec": {"devices": {"requests": requests}}});
+    let alternatives = json!([
+        {"name": "many", "deviceClassName": "gold", "count": 4},
+        {"name": "few", "deviceClassName": "gold", "count": 1},
+        {"name": "other", "deviceClassName": "silver", "count": 9},
+    ]);
+    let fitting = claim(json!([
+        {"name": "a", "exactly": {"deviceClassName": "gold", "count": 2}},
+        {"name": "b", "firstAvailable": alternatives},
+    ]));
+    let charges = create(&quotas, CLAIMS, &fitting).unwrap();
+    assert_eq!(formatted(&charges[0].used), format!("{GOLD}=7"));
+    let all = json!({"deviceClassName": "gold", "allocationMode": "All"});
+    let error =
+        create(&quotas, CLAIMS, &claim(json!([{"name": "a", "exactly": all}]))).unwrap_err();
+    assert!(error.contains(&format!("requested: {GOLD}=32")), "{error}");
+}
+
+#[test]
+fn claim_that_is_being_modified_is_in_the_scope_of_each_of_its_classes() {
+    let claim = json!({
+        "spec": {"volumeAttributesClassName": "desired"},
+        "status": {
+            "currentVolumeAttributesClassName": "current",
+            "modifyVolumeStatus": {"status": "InProgress", "targetVolumeAttributesClassName": "target"},
+        },
+    });
+    let claim = OwnedSubject::decode(PERSISTENT_VOLUME_CLAIMS, &claim);
+    for (class, expected) in [("desired", true), ("current", true), ("target", true), ("x", false)]
+    {
+        let scope =
+            json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": [class]});
+        let spec = json!({"scopeSelector": {"matchExpressions": [scope]}});
+        let quota = quota(spec, json!({}), json!({}));
+        assert_eq!(claim.subject().is_in_scope(&quota), expected, "{class}");
+    }
+}

@@ -3,17 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, Pod, Service, ServicePort};
+use k8s_openapi::api::resource::v1::{DeviceRequest, ResourceClaim};
 use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::pod::resources::is_hugepages;
 use kontiki_apimachinery::pod::totals::{Amounts, limits, parse_list, requests};
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time;
 use kontiki_apimachinery::volumes::claim_class_name;
-use kontiki_base::resources::ResourceId;
+use kontiki_base::resources::{RESOURCE_CLAIMS, ResourceId};
 
-use super::names::{self, STORAGE_CLASS, count_of};
+use super::names::{self, DEVICE_CLASS, STORAGE_CLASS, count_of};
 
 const STORAGE: &str = "storage";
+/// The most devices that a claim can get (upstream's `AllocationResultsMaxSize`).
+const MAX_ALLOCATED_DEVICES: i64 = 32;
 
 fn number(n: usize) -> Quantity {
     Quantity::from_units(i64::try_from(n).unwrap_or(i64::MAX), Format::DecimalSi)
@@ -162,4 +165,35 @@ fn storage_of(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let requested = *requested.get(STORAGE)?;
     let larger = allocated.get(STORAGE).map_or(requested, |allocated| requested.max(*allocated));
     Some(larger.round_up())
+}
+
+/// The most devices of each class that a ResourceClaim can get.
+pub(super) fn device_usage(claim: &ResourceClaim) -> Amounts {
+    let mut usage = object_count_usage(RESOURCE_CLAIMS);
+    let devices = claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
+    let requests = devices.and_then(|devices| devices.requests.as_ref());
+    for (class, count) in requests.into_iter().flatten().flat_map(most_devices_by_class) {
+        let total = usage.entry(format!("{class}{DEVICE_CLASS}")).or_default();
+        *total = total.saturating_add(Quantity::from_units(count, Format::DecimalSi));
+    }
+    usage
+}
+
+/// Only one alternative of a request is allocated, so the largest one of each class counts.
+fn most_devices_by_class(request: &DeviceRequest) -> BTreeMap<&str, i64> {
+    let exact =
+        request.exactly.iter().map(|it| (&it.device_class_name, &it.allocation_mode, it.count));
+    let alternatives = request.first_available.iter().flatten();
+    let alternatives =
+        alternatives.map(|it| (&it.device_class_name, &it.allocation_mode, it.count));
+    let mut most = BTreeMap::new();
+    for (class, mode, count) in exact.chain(alternatives) {
+        let count = match mode.as_deref() {
+            Some("All") => MAX_ALLOCATED_DEVICES,
+            _ => count.unwrap_or(1),
+        };
+        let entry = most.entry(class.as_str()).or_default();
+        *entry = count.max(*entry);
+    }
+    most
 }

@@ -11,10 +11,13 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service,
 };
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_base::resources::{EVENTS, PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_QUOTAS, SERVICES};
+use kontiki_base::resources::{
+    EVENTS, PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_CLAIMS, RESOURCE_QUOTAS, SERVICES,
+};
 use kontiki_policy::quota;
 use kontiki_policy::quota::Subject;
 
@@ -170,6 +173,11 @@ fn count(view: &View<'_>, quota: &Stored<ResourceQuota>) -> Result<Amounts, Erro
             PERSISTENT_VOLUME_CLAIMS => {
                 for claim in view.list::<PersistentVolumeClaim>(namespace)? {
                     count(&Subject::Claim(&claim));
+                }
+            }
+            RESOURCE_CLAIMS => {
+                for claim in view.list::<ResourceClaim>(namespace)? {
+                    count(&Subject::ResourceClaim(&claim));
                 }
             }
             other => {
