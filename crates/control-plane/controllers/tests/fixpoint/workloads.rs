@@ -252,6 +252,23 @@ fn claim_of_another_controller_is_released() {
 }
 
 #[test]
+fn stateful_set_makes_itself_the_controller_of_its_claim_again() {
+    let mut world = with_node();
+    let mut set = stateful_set(1, "OrderedReady");
+    set["spec"]["persistentVolumeClaimRetentionPolicy"] =
+        json!({"whenScaled": "Retain", "whenDeleted": "Delete"});
+    world.create_and_settle(SETS, set);
+    let owners = |world: &World| {
+        world.get(CLAIMS, "default", "data-db-0").unwrap()["metadata"]["ownerReferences"].clone()
+    };
+    let before = owners(&world);
+    world.edit_and_settle(CLAIMS, "default", "data-db-0", |claim| {
+        claim["metadata"]["ownerReferences"][0]["controller"] = json!(false);
+    });
+    assert_eq!(owners(&world), before);
+}
+
+#[test]
 fn start_ordinal_is_used_and_failed_pods_are_recreated() {
     let mut world = with_node();
     let mut set = stateful_set(2, "OrderedReady");

@@ -181,7 +181,9 @@ impl Reconciler<'_> {
                 .is_some_and(|owner| owner.uid != set_uid && owner.uid != pod_uid);
             // A claim that another controller manages must not be deleted with the set or the pod.
             let desired = (desired.set && !foreign, desired.pod && !foreign);
-            if (of_set, of_pod) == desired {
+            // Earlier versions of Kubernetes did not mark these owners as the controller.
+            let lacks_controller = (of_set || of_pod) && controller_of(claim.metadata()).is_none();
+            if (of_set, of_pod) == desired && !lacks_controller {
                 continue;
             }
             let owner: Option<OwnerReference> = match desired {
