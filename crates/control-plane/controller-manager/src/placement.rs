@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::devices::{ResolvedClaim, pod_claims, resolve_claim};
 use kontiki_base::resources;
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::EventRecord;
@@ -46,6 +48,9 @@ pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement 
     };
     let placement = match decision {
         Decision::Bind { node, .. } => bind(scheduler, &stored, node).await,
+        Decision::Unschedulable { .. } if waits_for_claim_template(&stored) => {
+            Ok(Placement::default())
+        }
         Decision::Unschedulable { message, nominated, victims, .. } => {
             unschedulable(scheduler, &stored, message, nominated.as_deref(), victims).await
         }
@@ -66,6 +71,15 @@ fn find(scheduler: &Component, pod: &PodRef) -> Option<Arc<Object>> {
         .snapshot()
         .find(resources::PODS, &pod.namespace, &pod.name)
         .filter(|stored| stored.header.uid == pod.uid)
+}
+
+/// Whether a ResourceClaim has yet to be created for the pod. Upstream does not try to schedule
+/// such a pod, and so leaves its status alone. If the template is missing, the controller that
+/// creates the claims reports that.
+fn waits_for_claim_template(stored: &Object) -> bool {
+    stored.typed::<Pod>().is_ok_and(|pod| {
+        pod_claims(&pod).iter().any(|entry| resolve_claim(&pod, entry) == ResolvedClaim::Pending)
+    })
 }
 
 async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<Placement, Status> {

@@ -194,3 +194,21 @@ fn pod_that_was_bound_meanwhile_is_not_reported_as_unschedulable() {
     let placement = ready(place(&mut scheduler(&state, 1_767_225_601_000), &late));
     assert!(placement.ops.is_empty() && placement.events.is_empty());
 }
+
+#[test]
+fn pod_is_left_alone_until_its_claim_has_been_created() {
+    let claims = json!([{"name": "gpu", "resourceClaimTemplateName": "missing"}]);
+    let pod = json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": "web", "namespace": "default", "uid": "u1"},
+        "spec": {"containers": [{"name": "c", "image": "i"}], "resourceClaims": claims}});
+    let mut state = State::new();
+    apply(&mut state, 1, vec![create_op(by_resource(PODS).unwrap(), pod)]);
+    let waits = Decision::Unschedulable {
+        pod: PodRef { namespace: "default".into(), name: "web".into(), uid: "u1".into() },
+        message: "ResourceClaim not created yet".into(),
+        nominated: None,
+        victims: Vec::new(),
+    };
+    let placement = ready(place(&mut scheduler(&state, 1_767_225_600_000), &waits));
+    assert!(placement.ops.is_empty() && placement.events.is_empty(), "{placement:?}");
+}
