@@ -29,6 +29,7 @@ mod chain;
 mod claim_resize;
 mod clients;
 mod cluster_settings;
+mod competition_warnings;
 mod components;
 mod expressions;
 mod external_ips;

@@ -3,6 +3,7 @@
 //!
 //! Not here: I/O, a clock, what was found in earlier rounds.
 
+mod add_ons;
 mod addresses;
 mod control_plane;
 pub mod facts;
@@ -38,5 +39,6 @@ pub fn check(input: &Input<'_>) -> Report {
     addresses::check(input, &mut report);
     floating_ips::check(input, &mut report);
     sites::check(input, &mut report);
+    add_ons::check(input, &mut report);
     report
 }

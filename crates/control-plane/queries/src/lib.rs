@@ -1,10 +1,11 @@
 //! Queries of a snapshot that the API server, the dispatcher and the controllers share: the objects
 //! that a label selector selects, the evaluation and the problems of Ingresses and Gateway API
-//! objects, and the cluster-wide settings.
+//! objects, the cluster-wide settings, and the add-ons that compete with a built-in component.
 //!
 //! Not here: writes, I/O, a clock.
 
 pub mod certificates;
+mod competition;
 mod gateway_addresses;
 mod gateway_index;
 mod gateway_resolver;
@@ -22,6 +23,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use competition::{Competition, competition, may_compete, proxy_port_remedy};
 pub use gateway_addresses::gateway_addresses;
 pub use gateway_index::{GatewayIndex, IndexedRoute, evaluate_gateways, parent_object_key};
 pub use host_index::{HostConflict, HostIndex};

@@ -18,6 +18,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_findings::addresses::HeldAddresses;
 use kontiki_network::linux::marker::has_table;
 use kontiki_network::{NodeNetwork, Warning, resolv_conf};
+use kontiki_routes::MOVED_PORTS;
 use kontiki_traffic::{
     DnsConfig, IngressPorts, IngressStatus, Launcher, Options, PortStatus, Protocol, Report,
     STALE_AFTER, SocketKey, Supervisor,
@@ -313,7 +314,7 @@ fn ingress_condition(report: &Report, node: IngressPorts) -> IngressCondition {
     let numbers: BTreeSet<u16> = open().map(|key| key.address.port()).collect();
     // The dashboard builds its links to Ingresses from this part of the message.
     let moved = ((node.http, node.https) != (80, 443))
-        .then(|| format!("Ingresses use port {} for HTTP and {} for HTTPS", node.http, node.https));
+        .then(|| format!("{MOVED_PORTS} {} for HTTP and {} for HTTPS", node.http, node.https));
     let parts: Vec<String> =
         [describe_open(&numbers)].into_iter().chain(port_failures(ports)).chain(moved).collect();
     IngressCondition { is_true: true, reason: "Listening", message: parts.join("; ") }

@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::{
     Effects, Operation, Phase, Plugin, Request, certificates, claim_resize, cluster_settings,
-    external_ips, limit_ranger, network_limits, network_shares, pod_security, pod_topology_labels,
-    policies, resource_quota, route_warnings, service_account, storage_in_use, trace_context,
-    webhooks,
+    competition_warnings, external_ips, limit_ranger, network_limits, network_shares, pod_security,
+    pod_topology_labels, policies, resource_quota, route_warnings, service_account, storage_in_use,
+    trace_context, webhooks,
 };
 use crate::request::{Context, Target, WriteOptions};
 use crate::server::ApiServer;
@@ -22,6 +22,7 @@ static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("NetworkShares", &network_shares::NetworkShares),
     ("ClusterSettings", &cluster_settings::ValidateClusterSettings),
     ("RouteWarnings", &route_warnings::RouteWarnings),
+    ("CompetitionWarnings", &competition_warnings::CompetitionWarnings),
     ("PolicyParamAccess", &policies::ParamAccess),
     ("LimitRanger", &limit_ranger::LimitRanger),
     ("ServiceAccount", &service_account::ServiceAccount),

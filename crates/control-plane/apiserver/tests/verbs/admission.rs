@@ -211,3 +211,19 @@ async fn approving_and_signing_require_signer_permission() {
     assert_eq!(change(Subresource::Approval, "Approved").await, None);
     assert_eq!(change(Subresource::Status, "Failed").await, None);
 }
+
+#[tokio::test]
+async fn competing_add_on_is_created_with_a_warning() {
+    let server = testing::server().await;
+    let mut metallb = testing::deployment("controller", 1);
+    let container = &mut metallb["spec"]["template"]["spec"]["containers"][0];
+    container["image"] = "quay.io/metallb/controller:v0.15.2".into();
+    let deployments = testing::collection("deployments.apps", "default");
+    let created = super::post(&server, &deployments, metallb).await.unwrap();
+    assert_eq!(
+        created.warnings,
+        ["Deployment controller runs MetalLB, which competes with the built-in load balancer for \
+          LoadBalancer Services. To leave these Services to MetalLB, run \
+          `kontiki config set disable=load-balancer`."]
+    );
+}

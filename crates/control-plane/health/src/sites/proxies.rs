@@ -49,7 +49,7 @@ fn not_serving(node: &Node, is_served: bool) -> Option<Finding> {
     let remedy = match condition.reason.or_empty() {
         "PortTaken" => {
             "Stop the program that has the port, or set the agent's keys ingress-http-port and \
-             ingress-https-port."
+             ingress-https-port. If it replaces the proxy, add ingress to the setting disable."
         }
         "ProxyNotRunning" => "See the log of its agent.",
         _ => return None,

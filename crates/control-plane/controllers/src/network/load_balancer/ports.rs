@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use kontiki_base::resources::NODE_PORT_CLAIMS;
-use kontiki_queries::{MACHINE_PORTS, reserved_hosts};
+use kontiki_queries::{MACHINE_PORTS, proxy_port_remedy, reserved_hosts};
 use serde_json::Value;
 
 use super::allocator::Allocator;
@@ -123,6 +123,10 @@ impl<'a> PortArbiter<'a> {
                 Some(cause) => {
                     format!("the Service cannot have {protocol} port {number}, because {cause}")
                 }
+                None if scopes.contains(&None) && self.proxy_ports.contains(port) => format!(
+                    "{protocol} port {number} is already used by the built-in proxy for Ingresses and Gateways. {}",
+                    proxy_port_remedy(view.snapshot).trim_end_matches('.')
+                ),
                 None => format!(
                     "{protocol} port {number} is already used by another Service or by the nodes; choose another port"
                 ),
