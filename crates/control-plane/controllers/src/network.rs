@@ -1,6 +1,7 @@
 //! Controllers of Services, their endpoints, Ingresses and the Gateway API.
 
 pub(crate) mod certificate_problems;
+pub(crate) mod component_endpoints;
 pub(crate) mod endpoint_pod;
 pub(crate) mod endpoint_slice;
 pub(crate) mod endpoint_slice_mirroring;

@@ -117,10 +117,20 @@ fn plugin_name(cache: &ObjectCache, pod: &Pod, volume: &Volume) -> &'static str 
 
 /// The results of the checks of `/healthz`, whose only check is that the agent answers.
 pub fn health_checks() -> String {
+    health_check("ping", true)
+}
+
+/// The page that monitoring tools get in place of kube-proxy's metrics.
+pub fn proxy_health_checks(serves_services: bool) -> String {
+    health_check("services", serves_services)
+}
+
+fn health_check(name: &str, passes: bool) -> String {
+    let labels = format!("{{name=\"{name}\",type=\"healthz\"}}");
     let mut text = Exposition::default();
     text.add(
         ["kubernetes_healthcheck", "gauge", "1 if a health check passes."],
-        [("{name=\"ping\",type=\"healthz\"}", 1)],
+        [(labels.as_str(), u8::from(passes))],
     );
     text.0
 }

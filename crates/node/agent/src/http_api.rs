@@ -142,7 +142,7 @@ impl HttpApi {
 }
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub type HttpResponse = Response<UnsyncBoxBody<Bytes, std::io::Error>>;
 

@@ -10,6 +10,7 @@
 //! session, and scrapers repeat their requests anyway.
 
 mod access;
+mod plain_http;
 mod sockets;
 #[cfg(test)]
 mod tests;
@@ -141,6 +142,9 @@ impl<R: Reviewer> Server<R> {
 
     async fn serve(&self, stream: TcpStream) -> anyhow::Result<()> {
         stream.set_nodelay(true)?;
+        if plain_http::is_plain(&stream).await? {
+            return plain_http::serve(stream, self.api.traffic.can_serve()).await;
+        }
         let acceptor = TlsAcceptor::from(self.tls.server_config(self.api.node.now_ms())?);
         let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();

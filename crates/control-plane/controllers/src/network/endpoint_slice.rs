@@ -14,6 +14,7 @@ use kontiki_state::Event;
 
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
+use crate::network::component_endpoints::{RESYNC_MS, component_endpoints, selects_component};
 use crate::network::endpoint_pod::EndpointPod;
 use crate::network::service_endpoints::{
     MANAGED_BY, Port, SERVICE_NAME, pod_to_services, ports_on, publishes_not_ready, selected_pods,
@@ -75,6 +76,9 @@ impl Controller for EndpointSliceController {
         if hints::is_proportional(&service) {
             plan.requeue_after_ms(HINTS_RESYNC_MS);
         }
+        if selects_component(&service) {
+            plan.requeue_after_ms(RESYNC_MS);
+        }
         let families = spec
             .and_then(|spec| spec.ip_families.clone())
             .filter(|families| !families.is_empty())
@@ -119,6 +123,18 @@ fn desired_endpoints(
             let endpoint = endpoint(view, service, &pod, ip);
             groups.entry(ports_on(service, &pod)).or_default().push(endpoint);
         }
+    }
+    for component in component_endpoints(view, service, v6) {
+        let ready =
+            EndpointConditions { ready: Some(true), serving: Some(true), terminating: Some(false) };
+        let target_ref = component.reference();
+        groups.entry(component.ports).or_default().push(Endpoint {
+            addresses: vec![component.ip],
+            conditions: Some(ready),
+            node_name: component.node_name,
+            target_ref,
+            ..Endpoint::default()
+        });
     }
     let mut all: Vec<&mut Endpoint> = groups.values_mut().flatten().collect();
     hints::set(view, service, &mut all);

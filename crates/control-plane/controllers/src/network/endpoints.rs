@@ -12,6 +12,7 @@ use kontiki_state::Event;
 use serde_json::Value;
 
 use crate::framework::prelude::*;
+use crate::network::component_endpoints::{RESYNC_MS, component_endpoints, selects_component};
 use crate::network::service_endpoints::{
     Port, pod_to_services, ports_on, publishes_not_ready, selected_pods, selector, stops_pod,
 };
@@ -58,6 +59,9 @@ impl Controller for EndpointsController {
         };
         if selector(&service).is_none() {
             return Ok(plan);
+        }
+        if selects_component(&service) {
+            plan.requeue_after_ms(RESYNC_MS);
         }
         let (subsets, is_over) = subsets(view, &service);
         let annotations =
@@ -121,7 +125,8 @@ fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSu
     let has_ports = ports.is_some_and(|ports| !ports.is_empty());
     let mut groups: BTreeMap<Vec<Port>, Addresses> = BTreeMap::new();
     let mut pods = selected_pods(view, service, include_not_ready);
-    let is_over = pods.len() > CAPACITY;
+    let components = component_endpoints(view, service, v6);
+    let is_over = pods.len() + components.len() > CAPACITY;
     if is_over {
         pods.sort_by_key(|pod| !pod.is_ready());
         pods.truncate(CAPACITY);
@@ -147,6 +152,16 @@ fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSu
             &mut group.not_ready
         };
         side.push(address);
+    }
+    for component in components.into_iter().take(CAPACITY) {
+        let target_ref = component.reference();
+        let address = EndpointAddress {
+            ip: component.ip,
+            hostname: None,
+            node_name: component.node_name,
+            target_ref,
+        };
+        groups.entry(component.ports).or_default().ready.push(address);
     }
     let subsets: Vec<EndpointSubset> = groups.into_iter().map(subset).collect();
     ((!subsets.is_empty()).then_some(subsets), is_over)

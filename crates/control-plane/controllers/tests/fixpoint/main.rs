@@ -4,6 +4,7 @@
 
 mod autoscaling;
 mod certificates;
+mod component_endpoints;
 mod csi;
 mod custom_resources;
 mod daemon_sets;

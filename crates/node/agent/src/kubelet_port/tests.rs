@@ -6,7 +6,7 @@ use k8s_openapi::api::authentication::v1::UserInfo;
 use kontiki_agent_core::api_client::Error;
 use kontiki_pki::{Authority, Subject, TlsConfig};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsConnector;
 
@@ -46,15 +46,29 @@ fn trusting(authority: &Authority) -> TlsConfig {
     }
 }
 
-/// Sends one request over TLS, and returns the response.
-async fn send(server: &Arc<Server<FakeReviewer>>, line: &str, token: &str) -> String {
+fn server() -> Arc<Server<FakeReviewer>> {
+    Arc::new(Server {
+        api: Arc::clone(&crate::testing::agent_in(None).streams.http_api),
+        tls: Tls::new("n1".into(), trusting(&Authority::generate("ca").unwrap()).into()),
+        access: AccessControl::new("n1".into(), Arc::new(FakeReviewer::default())),
+        connections: Arc::default(),
+    })
+}
+
+async fn connect(server: &Arc<Server<FakeReviewer>>) -> TcpStream {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (stream, peer) = listener.accept().await.unwrap();
     server.spawn_connection(stream, peer.ip());
-    let connector =
-        TlsConnector::from(Arc::new(kontiki_outbound::insecure_client_config().unwrap()));
-    let mut client = connector.connect("n1".try_into().unwrap(), client).await.unwrap();
+    client
+}
+
+/// Sends one request, and returns the response.
+async fn exchange(
+    mut client: impl AsyncRead + AsyncWrite + Unpin,
+    line: &str,
+    token: &str,
+) -> String {
     let request = format!(
         "{line} HTTP/1.1\r\nHost: n1\r\nAuthorization: Bearer {token}\r\nConnection: close\r\n\r\n"
     );
@@ -64,14 +78,34 @@ async fn send(server: &Arc<Server<FakeReviewer>>, line: &str, token: &str) -> St
     response
 }
 
+/// Like `exchange`, over TLS.
+async fn send(server: &Arc<Server<FakeReviewer>>, line: &str, token: &str) -> String {
+    let connector =
+        TlsConnector::from(Arc::new(kontiki_outbound::insecure_client_config().unwrap()));
+    let client = connector.connect("n1".try_into().unwrap(), connect(server).await).await.unwrap();
+    exchange(client, line, token).await
+}
+
+#[tokio::test]
+async fn plain_http_only_tells_whether_the_node_serves_services() {
+    let server = server();
+    let samples = async || {
+        let response = exchange(connect(&server).await, "GET /metrics", "may-metrics").await;
+        let (_, page) = response.split_once("\r\n\r\n").unwrap();
+        page.lines().filter(|line| !line.starts_with('#')).collect::<String>()
+    };
+    assert_eq!(samples().await, "kubernetes_healthcheck{name=\"services\",type=\"healthz\"} 0");
+    server.api.traffic.set_has_rules();
+    assert_eq!(samples().await, "kubernetes_healthcheck{name=\"services\",type=\"healthz\"} 1");
+    for line in ["GET /pods", "GET /metrics/cadvisor", "POST /metrics"] {
+        let response = exchange(connect(&server).await, line, "may-proxy").await;
+        assert!(response.starts_with("HTTP/1.1 400 "), "{line}: {response}");
+    }
+}
+
 #[tokio::test]
 async fn port_serves_only_reads_of_authorized_clients() {
-    let server = Arc::new(Server {
-        api: Arc::clone(&crate::testing::agent_in(None).streams.http_api),
-        tls: Tls::new("n1".into(), trusting(&Authority::generate("ca").unwrap()).into()),
-        access: AccessControl::new("n1".into(), Arc::new(FakeReviewer::default())),
-        connections: Arc::default(),
-    });
+    let server = server();
     for (line, token, code, content) in [
         ("GET /healthz", "", 401, "Unauthorized"),
         ("GET /metrics", "wrong", 401, "Unauthorized"),
