@@ -3,7 +3,7 @@
 
 use kontiki_apimachinery::messages::STRICT_DECODING_ERROR;
 use kontiki_apimachinery::size::Size;
-use kontiki_base::status::Status;
+use kontiki_base::status::{Cause, Details, Status};
 use kontiki_scheme::kind::Kind;
 use serde_json::Value;
 
@@ -45,15 +45,15 @@ pub(super) fn decode_mutated(
     if mutator == Mutator::Policy && !unknown.is_empty() && kind.definition().is_none() {
         return Err(internal(format!("{STRICT_DECODING_ERROR}{}", unknown.join(", "))));
     }
-    match_namespace(target, object).map_err(|error| match mutator {
-        Mutator::Webhook => internal(error.message),
-        Mutator::Policy => error,
-    })?;
+    match_namespace(target, object)?;
     server.apply_defaults(target, kind, object)?;
     kind.to_stored(object);
     Ok(())
 }
 
+/// Upstream's `NewInternalError`, which repeats the message as a cause.
 pub(super) fn internal(message: impl std::fmt::Display) -> Status {
+    let cause = Cause { reason: String::new(), message: message.to_string(), field: String::new() };
     Status::internal(format!("Internal error occurred: {message}"))
+        .with_details(Details { causes: vec![cause], ..Details::default() })
 }

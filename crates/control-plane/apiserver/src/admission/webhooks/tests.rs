@@ -161,12 +161,12 @@ async fn patches_apply_in_order_and_result_is_checked() {
     let written = try_create(&server, config_map("a"), false).await.expect("allowed");
     let data = written.object.value()["data"].clone();
     assert_eq!(data, json!({"a": "1", "first": "yes", "second": "saw first"}));
-    for a in ["break", "move"] {
+    for (a, reason) in [("break", Reason::InternalError), ("move", Reason::BadRequest)] {
         let mut bad = config_map("b");
         bad["data"]["a"] = a.into();
         let error =
             try_create(&server, bad, false).await.expect_err("the patched object is invalid");
-        assert_eq!(error.reason, Reason::InternalError, "{error}");
+        assert_eq!(error.reason, reason, "{error}");
     }
 }
 
