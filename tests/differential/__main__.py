@@ -2,6 +2,7 @@
 
 Each manifest is created and shown as a table, and the first of its kind is scaled. Then single fields are changed, in dry runs of
 creates, of each kind of update, and of status updates. known.yaml gives the reasons for the differences that are known.
+extensions.py compares how the servers deal with other programs.
 """
 
 import argparse
@@ -15,6 +16,7 @@ from urllib.parse import quote
 import mutations
 import servers
 import yaml
+from extensions import ExtensionRun
 from histories import History
 from mutations import APPLY, JSON_PATCH, MERGE, STRATEGIC
 from servers import Request
@@ -193,6 +195,18 @@ class Run:
         self.documents.clear()
 
 
+def compare_requests(run, manifests, options):
+    """Returns whether the differences are within the limits."""
+    for manifest in (manifest for manifest in manifests if manifest["kind"] == CRD):
+        run.exercise(manifest, None)
+    run.wait_for_kinds()
+    for number, manifest in enumerate(manifest for manifest in manifests if manifest["kind"] != CRD):
+        run.exercise(manifest, f"case-{number}")
+    for number in range(options.histories if not options.kind or CRD in options.kind else 0):
+        History(run, number).play()
+    return run.score.n_requests > 0 and run.score.report()
+
+
 def main():
     parser = argparse.ArgumentParser(prog="scripts/differential", description=__doc__)
     parser.add_argument("folder", nargs="?", type=Path, help="a folder with further manifests")
@@ -200,6 +214,7 @@ def main():
     parser.add_argument("--mutations", type=int, default=120, help="at most so many for each manifest and step")
     parser.add_argument("--histories", type=int, default=30, help="how many sequences change a definition under its objects")
     parser.add_argument("--kind", action="append", help="only manifests of this kind; repeatable")
+    parser.add_argument("--extensions", action="store_true", help="only webhooks, aggregated API servers and reviews")
     parser.add_argument("--verbose", action="store_true", help="also print each known difference")
     options = parser.parse_args()
     manifests = [manifest for folder in (HERE / "seeds", options.folder) if folder for manifest in read_manifests(folder)]
@@ -211,15 +226,12 @@ def main():
         servers.reference(Path(os.environ["PEER_BIN"]), Path(folder, "reference")) as reference,
         servers.kontiki(Path(os.environ["KONTIKI"]), Path(folder, "kontiki")) as kontiki,
     ):
-        run = Run(reference, kontiki, options)
-        for manifest in (manifest for manifest in manifests if manifest["kind"] == CRD):
-            run.exercise(manifest, None)
-        run.wait_for_kinds()
-        for number, manifest in enumerate(manifest for manifest in manifests if manifest["kind"] != CRD):
-            run.exercise(manifest, f"case-{number}")
-        for number in range(options.histories if not options.kind or CRD in options.kind else 0):
-            History(run, number).play()
-    return 0 if run.score.n_requests and run.score.report() else 1
+        holds = options.extensions or compare_requests(Run(reference, kontiki, options), manifests, options)
+        if options.extensions or not options.kind:
+            score = Score(HERE / "known.yaml", options.verbose)
+            ExtensionRun(reference, kontiki, score).play(Path(folder, "certificates"))
+            holds = score.report_exactly() and holds
+    return 0 if holds else 1
 
 
 if __name__ == "__main__":

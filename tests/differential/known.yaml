@@ -51,6 +51,8 @@ excused:
     match: '^Pod \| create spec\.resources = \{\} \| object \.status\.qosClass: reference "BestEffort"'
 
   # Intended.
+  - why: Kontiki's TLS library supports neither P-521 nor RSA below 2,048 bits
+    match: '^Certificate \| key (P-521|RSA 1024) \| verdict [^:]*: reference "accepted"'
   - why: Kontiki honours lifecycle.stopSignal, which upstream drops as alpha
     match: '^[^|]*\| [^|]*\.stopSignal = '
   - why: Kontiki warns about fields of beta features that it drops

@@ -113,7 +113,7 @@ def reference(programs: Path, folder: Path):
     flags = {
         "advertise-address": "127.0.0.1",
         "allow-privileged": "true",
-        "authorization-mode": "RBAC",
+        "authorization-mode": "Node,RBAC",
         "bind-address": "127.0.0.1",
         "cert-dir": folder,
         "endpoint-reconciler-type": "none",

@@ -80,7 +80,7 @@ def causes(response):
     return {f"{cause.get('field')} {cause.get('reason')}" for cause in listed}
 
 
-def differences(reference, kontiki):
+def differences(reference, kontiki, *, with_warnings_of_errors=False):
     """How two responses differ. The wording of errors is not compared."""
     if kontiki is None:
         return [Difference("verdict", "", reference.code, "no response")]
@@ -91,7 +91,8 @@ def differences(reference, kontiki):
     if reference.code != kontiki.code or (not reference.ok and reference.body.get("reason") not in (None, kontiki.body.get("reason"))):
         return [Difference("code", "", *(f"{it.code} {it.body.get('reason')} {it.body.get('message')}" for it in (reference, kontiki)))]
     if not reference.ok:
-        return set_differences("field", causes(reference), causes(kontiki))
+        warnings = set_differences("warning", reference.warnings, kontiki.warnings) if with_warnings_of_errors else []
+        return [*set_differences("field", causes(reference), causes(kontiki)), *warnings]
     in_object = tree_differences(normalized(reference.body), normalized(kontiki.body))
     return [*in_object, *set_differences("warning", reference.warnings, kontiki.warnings)]
 
@@ -130,15 +131,26 @@ class Score:
         for counter, seen in ((self.levels, levels), (self.all_levels, {difference.level for difference in found})):
             counter.update([level for level in LIMITS if level in seen][:1])
 
-    def report(self):
-        """Prints the differences, and returns whether they are within the limits."""
-        for (level, *_), lines in sorted(self.unlisted.items(), reverse=True):
-            print(f"{'!' if level == GRAVE else ' '}{len(lines):5}  {lines[0]}")
+    def print_known(self):
         print("\nKnown differences:")
         for why, lines in sorted(self.reasons.items(), key=lambda item: -len(item[1])):
             print(f"{len(lines):6}  {why}")
             for line in lines if self.is_verbose else ():
                 print(f"{'':10}{line}")
+
+    def report_exactly(self):
+        """Prints the differences, and returns whether all of them are excused."""
+        for lines in self.unlisted.values():
+            print("\n".join(lines))
+        self.print_known()
+        print(f"\nOf {self.n_requests} exchanges with other programs, {self.levels.total()} differ without an excuse.\n")
+        return not self.levels
+
+    def report(self):
+        """Prints the differences, and returns whether they are within the limits."""
+        for (level, *_), lines in sorted(self.unlisted.items(), reverse=True):
+            print(f"{'!' if level == GRAVE else ' '}{len(lines):5}  {lines[0]}")
+        self.print_known()
         print(f"\nOf {self.n_requests} requests:")
         shares = {level: self.levels[level] / self.n_requests for level in LIMITS}
         for level, limit in LIMITS.items():
