@@ -1,6 +1,7 @@
 //! PersistentVolumes of a pod: host paths, disks that an operator has mounted, and the directories
 //! of the built-in provisioner.
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
@@ -87,7 +88,19 @@ pub(crate) async fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> R
     if let Some(host) = spec.host_path {
         return host_path::ensure(&host.path, host.type_.as_deref().unwrap_or(""));
     }
-    if path.exists() { Ok(()) } else { Err(Error::MissingPath(path)) }
+    check_local_path(path, spec.volume_mode.as_deref())
+}
+
+/// A kubelet formats and mounts a device that is meant to be a file system. We do not, and binding
+/// the device in its place would give the pod raw access to it.
+fn check_local_path(path: PathBuf, volume_mode: Option<&str>) -> Result<(), Error> {
+    let Ok(metadata) = path.metadata() else {
+        return Err(Error::MissingPath(path));
+    };
+    if metadata.file_type().is_block_device() && volume_mode != Some("Block") {
+        return Err(Error::UnmountedDevice(path));
+    }
+    Ok(())
 }
 
 /// Whether a volume of the pod is a device rather than a file system.
@@ -102,4 +115,25 @@ pub fn is_non_host_path(cache: &ObjectCache, pod: &Pod, claim: &str) -> bool {
     let volume = volume(cache, pod, claim);
     let spec = volume.ok().and_then(|volume| volume.spec);
     spec.is_some_and(|spec| spec.host_path.is_none())
+}
+
+#[cfg(all(test, system_tests))]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::testing::TempDir;
+
+    #[test]
+    fn device_is_only_accepted_as_a_block_volume() {
+        let directory = TempDir::new();
+        let device = directory.join("disk");
+        // The major number 240 is reserved for local use, so the file leads to no real device.
+        let created = Command::new("mknod").arg(&device).args(["b", "240", "0"]).status();
+        assert!(created.unwrap().success());
+        check_local_path(device.clone(), Some("Block")).unwrap();
+        check_local_path(directory.to_path_buf(), Some("Filesystem")).unwrap();
+        let error = check_local_path(device, Some("Filesystem")).unwrap_err();
+        assert!(matches!(error, Error::UnmountedDevice(_)), "{error}");
+    }
 }

@@ -52,6 +52,11 @@ pub enum Error {
     #[error("path \"{0}\" does not exist")]
     MissingPath(PathBuf),
     #[error(
+        "path \"{0}\" is a block device, which Kontiki does not format or mount. Mount it on the node and name that \
+         directory in the PersistentVolume, or set volumeMode: Block"
+    )]
+    UnmountedDevice(PathBuf),
+    #[error(
         "the directory {path} of persistentvolume \"{volume}\" is missing; mount its disk, run `kontiki volume restore`, or \
          start empty with `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
     )]
