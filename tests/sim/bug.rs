@@ -27,15 +27,15 @@ macro_rules! bugs {
 }
 
 bugs! {
-    LogNotSynced "log-not-synced" 126 ["agreement" "acknowledged" "openraft"]
+    LogNotSynced "log-not-synced" 126 ["kept_entries" "agreement" "acknowledged" "openraft"]
         "Entries are acknowledged before they are on the disk.",
     VoteNotSynced "vote-not-synced" 14 ["votes" "agreement" "acknowledged" "openraft"]
         "A vote is granted before it is on the disk.",
     VoteForgotten "vote-forgotten" 2 ["votes" "agreement" "acknowledged" "openraft"]
         "A restarted replica does not know how it voted.",
-    LogCutShort "log-cut-short" 14 ["agreement" "acknowledged" "openraft"]
+    LogCutShort "log-cut-short" 14 ["kept_entries" "agreement" "acknowledged" "openraft"]
         "The end of the log is silently lost in a crash.",
-    WipedReplicaReturns "wiped-replica-returns" 8 ["votes" "agreement" "acknowledged" "openraft"]
+    WipedReplicaReturns "wiped-replica-returns" 8 ["votes" "kept_entries" "agreement" "acknowledged" "openraft"]
         "A replica that lost its disk returns under its old id.",
     TornRecordTrusted "torn-record-trusted" 24 ["agreement"]
         "A torn record is accepted as complete.",
@@ -49,7 +49,7 @@ bugs! {
         "The applied index on the disk is behind the stored state.",
     SnapshotNotInstalled "snapshot-not-installed" 2 ["agreement" "machine"]
         "Installing a snapshot advances the index but keeps the old objects.",
-    AppendAcknowledgedUnheard "append-acknowledged-unheard" 0 ["agreement" "acknowledged" "openraft"]
+    AppendAcknowledgedUnheard "append-acknowledged-unheard" 0 ["kept_entries" "agreement" "acknowledged" "openraft"]
         "An unreachable follower counts towards the quorum.",
     VoteCountedUnheard "vote-counted-unheard" 16 ["agreement" "acknowledged" "openraft"]
         "An unreachable voter counts as having granted its vote.",

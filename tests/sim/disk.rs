@@ -22,7 +22,7 @@ use crate::process::Process;
 use crate::world::spawn;
 
 /// The contents of a disk, which survive a crash.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Durable {
     log: Records,
     state: Image,

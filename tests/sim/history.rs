@@ -141,6 +141,10 @@ pub struct History {
     pub compressed: u64,
     /// The highest term in which each replica has granted a vote.
     pub granted: BTreeMap<Id, u64>,
+    /// The replicas that have told a leader that they lack an entry that they had acknowledged.
+    pub lost_entries: BTreeSet<Id>,
+    /// The replicas whose disks were put back to an earlier copy.
+    pub restored_disks: BTreeSet<Id>,
     /// The processes in which a disk write failed, by replica and generation.
     pub failed: BTreeSet<(Id, u64)>,
 }

@@ -12,6 +12,7 @@ pub mod convergence;
 pub mod disk_errors;
 pub mod fence;
 pub mod identity;
+pub mod kept_entries;
 pub mod lists;
 pub mod lost_nodes;
 pub mod preconditions;
@@ -31,6 +32,7 @@ type Check = fn(&History);
 /// file.
 pub const INVARIANTS: &[Check] = &[
     acknowledged::check,
+    kept_entries::check,
     reads::check,
     preconditions::check,
     unknown::check,

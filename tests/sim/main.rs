@@ -3,8 +3,9 @@
 //!
 //! Time is tokio's paused clock on one thread, so a simulated minute takes well under a second.
 //! Replicas crash before and after durable writes, stall, stop, transfer leadership and are
-//! replaced. Disks are slow, fill up, fail and tear records. Messages are dropped, delayed,
-//! reordered and duplicated, partitions cut one or both directions, and wall clocks jump.
+//! replaced. Disks are slow, fill up, fail, tear records and are put back to an earlier copy.
+//! Messages are dropped, delayed, reordered and duplicated, partitions cut one or both directions,
+//! and wall clocks jump.
 //!
 //! Even seeds run clients that read and write. Odd seeds run the product's controllers, scheduler,
 //! dispatcher and agents, with failing nodes and a user (`control_plane`). The recorded history is
@@ -48,6 +49,7 @@ const FULL_SEEDS: u64 = 1400;
 const PARTS: u64 = 4;
 const ISOLATED_LEADER_SEEDS: u64 = 20;
 const DEPOSED_LEADER_SEEDS: u64 = 20;
+const RESTORED_DISK_SEEDS: u64 = 20;
 const SLOW_SEEDS: u64 = 3;
 /// Enough seeds to cover both leaders that exit and leaders that go silent.
 const LAN_FAILOVER_SEEDS: u64 = 20;
@@ -106,6 +108,34 @@ fn leader_that_receives_nothing_is_replaced() {
 fn leader_that_is_deposed_within_its_lease_serves_no_stale_read() {
     for seed in 0..DEPOSED_LEADER_SEEDS {
         block_on(seed, World::depose_leader(seed, None));
+    }
+}
+
+#[test]
+fn replica_with_a_restored_disk_catches_up_and_votes_again() {
+    for seed in 0..RESTORED_DISK_SEEDS {
+        block_on(seed, World::catch_up_after_restore(seed));
+    }
+}
+
+#[test]
+fn replica_with_a_restored_disk_elects_nobody_who_lacks_an_announced_commit() {
+    for seed in 0..RESTORED_DISK_SEEDS {
+        block_on(seed, World::lose_leader_after_restore(seed));
+    }
+}
+
+#[test]
+fn restart_of_all_replicas_with_one_restored_disk_loses_no_write() {
+    for seed in 0..RESTORED_DISK_SEEDS {
+        block_on(seed, World::restart_all_after_restore(seed));
+    }
+}
+
+#[test]
+fn voter_with_the_newest_log_that_cannot_win_only_delays_an_election() {
+    for seed in 0..RESTORED_DISK_SEEDS {
+        block_on(seed, World::restart_beside_a_voter_that_cannot_win(seed));
     }
 }
 

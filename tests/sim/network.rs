@@ -197,6 +197,9 @@ impl Transport for Network {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (world, from) = (&self.0.world, self.0.id);
         let is_vote = matches!(request.kind, RequestKind::Vote | RequestKind::PreVote);
+        if is_vote && *world.unheard_candidate.lock() == Some(from) {
+            return std::future::ready(Err(lost())).boxed();
+        }
         // A transport delivers at most once, which forwarded proposals rely on. Raft itself must
         // tolerate more.
         let may_repeat = is_vote || request.kind == RequestKind::Append;
@@ -228,6 +231,9 @@ impl Transport for Network {
                 && let Some(term) = response.as_deref().ok().and_then(wire::granted_term)
             {
                 votes::granted(&mut world.history(), to, term);
+            }
+            if kind == RequestKind::Append && response.as_deref().is_ok_and(wire::is_conflict) {
+                world.history().lost_entries.insert(to);
             }
             if trusts_lease
                 && let Ok(response) = &response

@@ -64,6 +64,13 @@ pub fn is_term(response: &[u8]) -> bool {
     matches!(postcard::from_bytes(response), Ok((None::<u64>, 1_u64..)))
 }
 
+/// Whether the response to a heartbeat says that the follower lacks the last entry that it has
+/// acknowledged.
+pub fn is_conflict(response: &[u8]) -> bool {
+    const CONFLICT: u8 = 2;
+    response == [CONFLICT]
+}
+
 /// A response that grants a vote request.
 pub fn vote_granted(request: &[u8]) -> Bytes {
     let (vote, last): (Vote, Option<LogId>) = decode(request);

@@ -29,6 +29,7 @@ mod disks;
 mod faults;
 mod isolated_leader;
 mod members;
+mod restored_disk;
 mod slow_machines;
 mod stats;
 
@@ -93,6 +94,8 @@ pub struct World {
     rejecting: Mutex<Option<Id>>,
     /// The links, as `(follower, leader)`, that hold back responses to entries before they arrive.
     held_responses: Mutex<BTreeSet<(Id, Id)>>,
+    /// The replica whose requests for votes are lost, although its other messages arrive.
+    pub unheard_candidate: Mutex<Option<Id>>,
     /// For `Bug::ReadsTrustLease`: the last term that a leader got from a follower, and when.
     pub last_terms: Mutex<BTreeMap<(Id, Id), (Instant, Bytes)>>,
     /// Until when a replica's disk and network are stalled, as if its process were paused.
@@ -181,6 +184,7 @@ impl World {
             cut: Mutex::default(),
             rejecting: Mutex::default(),
             held_responses: Mutex::default(),
+            unheard_candidate: Mutex::default(),
             last_terms: Mutex::default(),
             stalls: Mutex::default(),
             slow_until: Mutex::default(),
@@ -222,7 +226,12 @@ impl World {
             client::read_at_old_leaders(world.clone(), stop).boxed(),
         ];
         let clients: Vec<_> = work.chain(leaders).chain(readers).map(spawn_with_signal).collect();
-        world.run_faults(stop, clients).await;
+        let copy_disk = async {
+            tokio::time::sleep(FAULT_PERIOD / 2).await;
+            world.copy_disk(world.any_replica())
+        };
+        let ((), copy) = tokio::join!(biased; world.run_faults(stop, clients), copy_disk);
+        world.restore_after_faults(copy).await;
         world.finish().await
     }
 

@@ -44,6 +44,7 @@ counts! {
     refused "Proposals that a full disk refused.",
     disk_errors "Failed disk writes, each of which ended its process.",
     torn "Log records that a crash left partly written.",
+    restored_disks "Disks that were put back to an earlier copy.",
     clock_jumps "Jumps of wall clocks.",
     replaced "Replicas that left the membership, each for a new one.",
     lost_nodes "Nodes that were unreachable until their pods were evicted.",

@@ -34,9 +34,11 @@ impl Inbound for Arc<Replica> {
         if let Err(error) = check_admitted(self) {
             return futures::stream::iter([Err(error)]).boxed();
         }
+        let required_log = Arc::clone(&self.required_log);
         let decoded = stream! {
             while let Some(Ok(bytes)) = requests.next().await {
                 let Ok(request) = wire::decode_append(&bytes) else { break };
+                required_log.observe(&request);
                 yield request;
             }
         };
@@ -122,11 +124,20 @@ async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Reques
     match request.kind {
         RequestKind::Append => {
             let rpc = wire::decode_append(payload).map_err(refused)?;
-            let result = raft.append_entries(rpc).await.map_err(refused)?;
-            Ok(types::encode(&AppendResponse::new(&result)).into())
+            replica.required_log.observe(&rpc);
+            let is_heartbeat = rpc.entries.is_empty();
+            let response = AppendResponse::new(&raft.append_entries(rpc).await.map_err(refused)?);
+            // A heartbeat names the last entry that this replica has acknowledged.
+            if is_heartbeat && response == AppendResponse::Conflict {
+                replica.required_log.report_loss(from);
+            }
+            Ok(types::encode(&response).into())
         }
         RequestKind::Vote => {
             let rpc = vote_request(replica, payload)?;
+            if lacks_required_log(replica, &rpc).await {
+                return Ok(wire::encode(&pre_vote::refusal()));
+            }
             Ok(wire::encode(&raft.vote(rpc).await.map_err(refused)?))
         }
         RequestKind::PreVote if replica.pre_votes.awaits_election() => {
@@ -134,6 +145,9 @@ async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Reques
         }
         RequestKind::PreVote => {
             let rpc = vote_request(replica, payload)?;
+            if lacks_required_log(replica, &rpc).await {
+                return Ok(wire::encode(&pre_vote::refusal()));
+            }
             let response = raft.pre_vote(rpc).await.map_err(refused)?;
             if response.vote_granted {
                 replica.pre_votes.record_grant(from);
@@ -166,6 +180,13 @@ fn vote_request(
     payload: &[u8],
 ) -> Result<VoteRequest<TypeConfig>, TransportError> {
     wire::decode_vote_request(payload, replica.log.vote().map(types::vote)).map_err(refused)
+}
+
+/// Whether a candidate must be refused although this replica's own log would admit it. Raft refuses
+/// the other candidates itself, with a response that tells them its term and its last entry.
+async fn lacks_required_log(replica: &Replica, candidate: &VoteRequest<TypeConfig>) -> bool {
+    !replica.required_log.is_met_by(candidate).await
+        && candidate.last_log_id >= replica.log.last().map(types::log_id)
 }
 
 /// Writes the chunks of a snapshot to disk and verifies them, one by one and as a whole. The files

@@ -26,6 +26,7 @@ pub mod offline;
 mod proposer;
 mod reads;
 mod replica;
+mod required_log;
 mod runtime;
 mod start;
 pub mod transport;

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 
 use crate::disk::Snapshot;
 use crate::election::pre_vote::{self, PreVotes};
+use crate::required_log::RequiredLog;
 use crate::transport::{Peer, Request, RequestKind, Transport, TransportError};
 use crate::types::wire::{self, Message};
 use crate::types::{PeerNode, TypeConfig, Vote};
@@ -56,6 +57,7 @@ pub(crate) struct Network {
     /// Provides the keyring that is sent along with a snapshot.
     pub encryptor: Encryptor,
     pub pre_votes: Arc<PreVotes>,
+    pub required_log: Arc<RequiredLog>,
     pub round_trips: Arc<RoundTrips>,
     pub awaited_commits: Arc<AwaitedCommits>,
 }
@@ -161,6 +163,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        if !self.network.required_log.is_met_by(&rpc).await {
+            return Ok(pre_vote::refusal());
+        }
         self.send_request(RequestKind::Vote, wire::encode_vote_request(&rpc), VOTE_TIMEOUT).await
     }
 
@@ -176,6 +181,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let request = wire::encode_vote_request(&rpc);
         let mut response: VoteResponse<TypeConfig> =
             self.send_request(RequestKind::PreVote, request, REQUEST_TIMEOUT).await?;
+        // The request is sent in any case, because the response may report a later term.
+        response.vote_granted &= self.network.required_log.is_met_by(&rpc).await;
         response.vote_granted &= !pre_votes.has_yielded_since(sent_at);
         Ok(response)
     }

@@ -21,6 +21,7 @@ use crate::election::pre_vote::PreVotes;
 use crate::machine::{self, Progress, Waiter};
 use crate::network::{AwaitedCommits, RoundTrips};
 use crate::proposer::{EncodedProposal, Lanes, Outcome, forward};
+use crate::required_log::RequiredLog;
 use crate::runtime::random::ThreadRandom;
 use crate::runtime::watch;
 use crate::transport::{Peer, Transport};
@@ -42,6 +43,7 @@ pub(crate) struct Replica {
     pub forwards: mpsc::Sender<forward::Item>,
     pub awaited_commits: Arc<AwaitedCommits>,
     pub pre_votes: Arc<PreVotes>,
+    pub required_log: Arc<RequiredLog>,
     pub round_trips: Arc<RoundTrips>,
     pub leadership: watch::Sender<Leadership>,
     pub calls: RwLock<HashMap<String, Arc<dyn CallHandler>>>,

@@ -22,6 +22,7 @@ use crate::machine::Machine;
 use crate::network::{AwaitedCommits, Network, RoundTrips};
 use crate::proposer::{self, Lanes, forward};
 use crate::replica::Replica;
+use crate::required_log::{self, RequiredLog};
 use crate::runtime::random::ThreadRandom;
 use crate::runtime::watch;
 use crate::transport::Transport;
@@ -58,11 +59,13 @@ async fn start(
     let id = config.replica_id;
     let election_min = config.timing.leaderless_election.unwrap_or(config.timing.election_min);
     let pre_votes = Arc::new(PreVotes::new(id, election_min));
+    let required_log = Arc::new(RequiredLog::new());
     let round_trips = Arc::new(RoundTrips::default());
     let network = Network {
         transport: Arc::clone(&transport),
         encryptor,
         pre_votes: Arc::clone(&pre_votes),
+        required_log: Arc::clone(&required_log),
         round_trips: Arc::clone(&round_trips),
         awaited_commits: Arc::clone(&awaited_commits),
     };
@@ -84,6 +87,7 @@ async fn start(
         forwards,
         awaited_commits,
         pre_votes,
+        required_log,
         round_trips,
         leadership: watch::Sender::new(Leadership::default()),
         calls: RwLock::new(HashMap::new()),
@@ -119,6 +123,7 @@ fn start_tasks(
     until_stopped(replica, TaskKind::Peer, leadership);
     until_stopped(replica, TaskKind::Peer, fast_failover::run(handle(), broken_connections));
     until_stopped(replica, TaskKind::Peer, lease_release::run(handle()));
+    until_stopped(replica, TaskKind::Peer, required_log::poll_voters(handle()));
     let restarted = handle();
     until_stopped(replica, TaskKind::Peer, async move {
         restart::end_stale_lease(&restarted).await;
@@ -187,6 +192,9 @@ fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
         // `lease_release` stops the heartbeats of a leader without a quorum.
         quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
+        // Without this, a leader never sends entries again that a follower has lost, as when its
+        // disk was put back to an older state. `required_log` guards that follower's vote.
+        allow_log_reversion: Some(true),
         // A restarted leader would become a candidate at once, without a pre-vote.
         enable_leader_restore: Some(false),
         // `reads` confirms reads itself, and expects followers to apply all committed entries.
