@@ -46,7 +46,7 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
 
 fn check_replicas(replicas: &[Replica], machines: &Machines<'_>, report: &mut Report) {
     let voters = replicas.iter().filter(|it| it.is_voter);
-    let n_up = voters.clone().filter(|it| it.answer.is_ok()).count();
+    let n_up = voters.clone().filter(|it| it.answer.is_ok() && it.lag.is_some()).count();
     let quorum = Quorum { n_voters: voters.count(), n_up };
     report.add_check(Check::REPLICAS, quorum.to_string().trim_start_matches("replicas "));
     for replica in replicas {
@@ -62,7 +62,11 @@ fn check_replicas(replicas: &[Replica], machines: &Machines<'_>, report: &mut Re
             let cause = format!("The replica {name} is a learner and has no vote.");
             let finding = warning("ReplicaHasNoVote", cause, format!("Run `{command}`."));
             report.findings.push(finding.with_command(command).with_hold(LEARNER_HOLD));
-        } else if *lag > MAX_LAG_ENTRIES {
+        } else if lag.is_none() {
+            let cause = format!("The replica {name} answers, but takes no writes ({quorum}).");
+            let remedy = "It may be receiving a snapshot. If this lasts, look for errors in its log and the leader's, and for a slow disk or network.".to_owned();
+            report.findings.push(warning("ReplicaLagging", cause, remedy).with_hold(LAG_HOLD));
+        } else if let Some(lag) = lag.filter(|lag| *lag > MAX_LAG_ENTRIES) {
             let cause = format!("The replica {name} is {lag} log entries behind the leader.");
             let remedy = "Look for a slow disk or network on its machine.".to_owned();
             report.findings.push(warning("ReplicaLagging", cause, remedy).with_hold(LAG_HOLD));

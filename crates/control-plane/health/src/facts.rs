@@ -48,8 +48,9 @@ pub struct Replica {
     pub name: String,
     pub peer_endpoint: String,
     pub is_voter: bool,
-    /// How many log entries it is behind the leader.
-    pub lag: u64,
+    /// How many log entries it is behind the leader; `None` while it has stored none of this
+    /// leader's entries, or none since it lost some.
+    pub lag: Option<u64>,
     pub answer: Answer<ReplicaStatus>,
 }
 

@@ -22,7 +22,7 @@ impl Quorum {
         let voters = members.iter().filter(|member| member.voter);
         Self {
             n_voters: voters.clone().count(),
-            n_up: voters.filter(|member| !member.away).count(),
+            n_up: voters.filter(|member| !member.away && !is_catching_up(member, members)).count(),
         }
     }
 
@@ -47,6 +47,13 @@ impl fmt::Display for Quorum {
             Some(spare) => write!(f, "{spare} may fail"),
         }
     }
+}
+
+/// Whether a member answers, but has stored none of the leader's entries since that leader was
+/// elected or found that the member had lost entries. It cannot help to commit a write yet.
+pub fn is_catching_up(member: &Member, members: &[Member]) -> bool {
+    let has_leader_reported = members.iter().any(|it| it.matched_index.is_some());
+    has_leader_reported && !member.away && member.matched_index.is_none()
 }
 
 /// How many log entries a member is behind the most advanced one; `None` if no leader reports that.
@@ -136,6 +143,16 @@ mod tests {
         ] {
             assert_eq!(Quorum::of(&members(up, away)).to_string(), format!("replicas {expected}"));
         }
+    }
+
+    #[test]
+    fn voter_that_has_matched_no_entry_is_not_up() {
+        let n_up = |indexes: [Option<u64>; 3]| {
+            let voter = |matched_index| Member { voter: true, matched_index, ..Member::default() };
+            Quorum::of(&indexes.map(voter)).n_up
+        };
+        assert_eq!(n_up([Some(90), Some(83), None]), 2);
+        assert_eq!(n_up([None, None, None]), 3, "without a leader, nobody reports progress");
     }
 
     #[test]

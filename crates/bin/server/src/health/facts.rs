@@ -121,7 +121,7 @@ impl FactSource {
             name: member.name,
             peer_endpoint: member.peer_endpoint,
             is_voter: member.voter,
-            lag: member.matched_index.map_or(0, |matched| newest - matched),
+            lag: member.matched_index.map(|matched| newest - matched),
         };
         members.into_values().map(describe).collect()
     }

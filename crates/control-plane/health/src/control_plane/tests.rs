@@ -56,11 +56,21 @@ fn replica_is_no_effect_of_a_node_that_still_answers() {
 #[test]
 fn learners_and_lagging_replicas_are_warnings() {
     let mut cluster = Cluster::new();
-    cluster.facts.replicas[0].lag = MAX_LAG_ENTRIES;
-    cluster.facts.replicas[1].lag = MAX_LAG_ENTRIES + 1;
+    cluster.facts.replicas[0].lag = Some(MAX_LAG_ENTRIES);
+    cluster.facts.replicas[1].lag = Some(MAX_LAG_ENTRIES + 1);
     cluster.facts.replicas[2].is_voter = false;
     assert_eq!(cluster.reasons(), ["ReplicaLagging", "ReplicaHasNoVote"]);
     assert_eq!(cluster.causes()[1].remedy.command.as_deref(), Some("kontiki member promote 3"));
+}
+
+#[test]
+fn replica_that_takes_no_writes_is_named_and_does_not_count_as_up() {
+    let mut cluster = Cluster::new();
+    cluster.facts.replicas[1].lag = None;
+    assert_eq!(cluster.report().checks[0].summary, "2 of 3 up, none may fail");
+    let finding = cluster.only_cause();
+    assert_eq!(&*finding.reason, "ReplicaLagging");
+    assert!(finding.cause.contains("cp2 answers, but takes no writes"), "{finding:?}");
 }
 
 #[test]

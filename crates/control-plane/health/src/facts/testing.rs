@@ -54,7 +54,7 @@ impl Cluster {
                 settings: Some(settings),
             };
             let (peer_endpoint, answer) = (format!("10.0.0.{id}:6444"), Ok(Arc::new(status)));
-            let replica = Replica { id, name, peer_endpoint, is_voter: true, lag: 0, answer };
+            let replica = Replica { id, name, peer_endpoint, is_voter: true, lag: Some(0), answer };
             this.facts.replicas.push(replica);
             this.set_node(id, "True", "containerd://2");
             this.set_storage(id, 50 * GIB, json!([]));

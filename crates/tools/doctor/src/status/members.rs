@@ -27,7 +27,13 @@ pub fn print_members(members: &[Member], free: &FreeBytes) {
             (false, false) => "learner",
         };
         let matched = member.matched_index;
-        let state = if member.away { Style::Bad.of("away") } else { Style::Good.of("up") };
+        let state = if member.away {
+            Style::Bad.of("away")
+        } else if health::is_catching_up(member, members) {
+            Style::Warning.of("behind")
+        } else {
+            Style::Good.of("up")
+        };
         let free = match free.get(&member.id) {
             Some(&bytes @ ..LOW_DISK_BYTES) => Style::Warning.of(output::size(bytes)),
             Some(&bytes) => output::size(bytes).into(),
@@ -49,10 +55,11 @@ pub fn print_members(members: &[Member], free: &FreeBytes) {
     output::styled_table(&headers, &rows);
 }
 
-/// Red without a quorum, and yellow if a voter is away.
+/// Red without a quorum, and yellow if a voter is away or catching up.
 pub fn quorum_style(members: &[Member]) -> Style {
     let voters = members.iter().filter(|member| member.voter);
     match voters.clone().filter(|member| member.away).count() {
+        0 if voters.clone().any(|it| health::is_catching_up(it, members)) => Style::Warning,
         0 => Style::Good,
         n_away if n_away * 2 < voters.count() => Style::Warning,
         _ => Style::Bad,
