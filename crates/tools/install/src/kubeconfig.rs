@@ -137,7 +137,13 @@ fn add(all: &mut Value, own: &Value) -> String {
     let is_usable = |name: &str| {
         let names = [name, name, &user_of(name)];
         let mut entries = LISTS.iter().zip(names);
-        is_own(all, name, own) || entries.all(|(list, name)| entry_of(all, list, name).is_null())
+        // A context of another cluster may have this name or this user.
+        let is_shared = items(&all["contexts"]).iter().any(|it| {
+            let has_name = it["name"] == name || it["context"]["user"] == user_of(name);
+            has_name && !is_own(all, text(&it["context"]["cluster"]), own)
+        });
+        (is_own(all, name, own) && !is_shared)
+            || entries.all(|(list, name)| entry_of(all, list, name).is_null())
     };
     let (mut name, mut number) = (NAME.to_owned(), 1);
     while !is_usable(&name) {
@@ -223,6 +229,19 @@ mod tests {
         edit(&file, &own, |all| remove(all, &config)).unwrap();
         before[CURRENT] = "".into();
         assert_eq!(read(&file).unwrap(), before);
+    }
+
+    #[test]
+    fn context_or_user_of_another_cluster_is_not_reused() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::generate("a").unwrap();
+        let own = kubeconfig(&dir.path().join("own"), "https://10.0.0.1:6443", &authority);
+        for (context, user) in [("kontiki", "anna"), ("prod", "kontiki-admin")] {
+            let mut all = own.clone();
+            all["contexts"] =
+                json!([{"name": context, "context": {"cluster": "prod", "user": user}}]);
+            assert_eq!(add(&mut all, &own), "kontiki-2", "{context}");
+        }
     }
 
     #[test]
