@@ -146,6 +146,36 @@ async fn delete_names_its_cluster_and_never_guesses() {
 }
 
 #[test]
+fn start_never_leaves_another_cluster_current_under_its_own_name() {
+    let home = Home(tempfile::tempdir().unwrap());
+    home.run("start --name one --servers 1 --nodes 0");
+    // Like the kubeconfig of any other cluster, this one calls its context `kontiki`.
+    let file = home.0.path().join(".kube/config");
+    std::fs::write(&file, home.run("kubeconfig --name one")).unwrap();
+    let cluster_id = |flags: &str| {
+        let status: Value =
+            serde_json::from_str(&home.run(&format!("status --json{flags}"))).unwrap();
+        status["clusterId"].as_str().unwrap().to_owned()
+    };
+    let other = cluster_id("");
+
+    let started = home.run("start --port 0 --servers 1 --nodes 0");
+    assert!(started.contains("Added the context kontiki.local"), "{started}");
+    assert_ne!(cluster_id(""), other);
+    assert_eq!(cluster_id(" --context kontiki"), other);
+
+    let generated = home.0.path().join(".kontiki-clusters/one/kubeconfig");
+    let refused = home.command("start").env("KUBECONFIG", generated).output().unwrap();
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && error.contains("leads to another cluster"), "{error}");
+
+    home.run("stop");
+    home.run("delete");
+    assert_eq!(cluster_id(" --context kontiki"), other);
+    assert!(!std::fs::read_to_string(&file).unwrap().contains("kontiki.local"));
+}
+
+#[test]
 fn context_selects_a_local_cluster_as_it_does_any_other() {
     let home = Home(tempfile::tempdir().unwrap());
     home.run("start --port 0 --servers 1 --nodes 0");

@@ -3,12 +3,14 @@
 //! Under sudo, the caller cannot read the cluster's own file, so the caller gets a copy in
 //! `~/.kube`.
 
+mod callers_copy;
 mod file_list;
 mod lock;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
+use callers_copy::CallersCopy;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::kubeconfig::{self, KubeconfigArgs, shared};
 use kontiki_io::files;
@@ -61,11 +63,11 @@ impl Delivery {
         let Some(context) = context else {
             return Ok(());
         };
-        let Some(file) = file_list::add(files, &self.own, context)? else {
+        let Some((name, file)) = file_list::add(files, &self.own, context)? else {
             return Ok(());
         };
-        self.shared = Some((context.to_owned(), file.clone()));
-        file_list::ensure_current(files, &file, &self.own, context)
+        self.shared = Some((name.clone(), file.clone()));
+        file_list::ensure_current(files, &file, &self.own, &name)
     }
 
     /// Remembers the file with the context, because `KUBECONFIG` may differ at the deletion.
@@ -85,12 +87,10 @@ impl Delivery {
         mut listed: Vec<PathBuf>,
         context: Option<&str>,
     ) -> Result<()> {
-        let (content, copy) = (files::read(&layout.kubeconfig())?, copy_path(caller, layout)?);
-        let copied = caller.act(|| {
-            files::create_private_dir(&caller.home.join(".kube"))?;
-            files::write_private(&copy, content.as_bytes())
-        });
-        copied.context("the user who called sudo did not get the kubeconfig")?;
+        let copy = CallersCopy::new(&caller.home, layout)?;
+        let content = files::read(&layout.kubeconfig())?;
+        let copied = caller.act(|| copy.write(&content));
+        let copy = copied.context("the user who called sudo did not get the kubeconfig")?;
         // A later copy would be chosen if the files before it are missing, and then be overwritten.
         if listed.iter().position(|it| *it == copy).is_some_and(|idx| idx > 0) {
             listed.retain(|it| *it != copy);
@@ -124,17 +124,19 @@ fn possible_files(layout: &Layout, home: &Path) -> Vec<PathBuf> {
 /// caller's files.
 pub fn added_context(layout: &Layout) -> Option<String> {
     let context = clusters::context(layout)?;
-    let is_in = |files: &[PathBuf], own: &Path| {
-        files.iter().any(|it| it.is_file() && shared::contains(it, own, &context).unwrap_or(false))
+    let find_in = |files: &[PathBuf], own: &Path| {
+        shared::possible_names(&context).into_iter().find(|name| {
+            files.iter().any(|it| it.is_file() && shared::contains(it, own, name).unwrap_or(false))
+        })
     };
-    let is_added = match Caller::find() {
+    match Caller::find() {
         Some(caller) => {
             let files = possible_files(layout, &caller.home);
-            caller.act(|| Ok(is_in(&files, &copy_in(&caller.home, &context)))).ok()?
+            let copy = CallersCopy::new(&caller.home, layout).ok()?;
+            caller.act(|| Ok(copy.find().and_then(|copy| find_in(&files, &copy)))).ok()?
         }
-        None => is_in(&possible_files(layout, &clusters::home()), &layout.kubeconfig()),
-    };
-    is_added.then_some(context)
+        None => find_in(&possible_files(layout, &clusters::home()), &layout.kubeconfig()),
+    }
 }
 
 /// The user's current context, if `kontiki status` would show another cluster than this one. Under
@@ -147,9 +149,14 @@ pub fn other_current_context(layout: &Layout) -> Option<String> {
         None => kubeconfig::current_kontiki_context(&clusters::home()),
     }?;
     // If the cluster's files are damaged, only the context's name can be compared.
-    let is_same = leads_to(&current, layout)
-        .unwrap_or_else(|| clusters::context(layout).as_ref() == Some(&name));
+    let is_same = leads_to(&current, layout).unwrap_or_else(|| is_possible_context(layout, &name));
     (!is_same).then_some(name)
+}
+
+/// Whether the cluster's context may have this name.
+pub fn is_possible_context(layout: &Layout, name: &str) -> bool {
+    let usual = clusters::context(layout);
+    usual.is_some_and(|usual| shared::possible_names(&usual).iter().any(|it| it == name))
 }
 
 /// The local clusters that a kubeconfig may lead to: those whose directory holds one of its files,
@@ -193,9 +200,11 @@ fn leads_to(server: &ClientConfig, layout: &Layout) -> Option<bool> {
     let own = kubeconfig::read(&layout.kubeconfig()).ok()?;
     let mut ports = settings.server_ports.iter().map(|(api, _)| *api).chain([settings.port]);
     let has_port = ports.any(|port| loopback(port).to_string() == server.endpoint());
-    let has_authority =
-        kontiki_pki::each_pem(&own.ca_pem).any(|it| server.ca_pem.contains(it.trim()));
-    Some(has_port && has_authority)
+    Some(has_port && shares_authority(&own, server))
+}
+
+fn shares_authority(own: &ClientConfig, other: &ClientConfig) -> bool {
+    kontiki_pki::each_pem(&own.ca_pem).any(|it| other.ca_pem.contains(it.trim()))
 }
 
 /// Undoes [`deliver`].
@@ -218,14 +227,14 @@ pub fn withdraw(layout: &Layout) -> Result<()> {
 
 fn withdraw_from(caller: &Caller, layout: &Layout, context: Option<&str>) -> Result<()> {
     // A cluster without settings has never been started.
-    let Ok(copy) = copy_path(caller, layout) else {
+    let Ok(copy) = CallersCopy::new(&caller.home, layout) else {
         return Ok(());
     };
     let files = possible_files(layout, &caller.home);
     caller.act(|| {
-        if !copy.exists() {
+        let Some(copy) = copy.find() else {
             return Ok(());
-        }
+        };
         let removed = context.map_or(Ok(()), |context| file_list::remove(&files, &copy, context));
         std::fs::remove_file(&copy).with_context(|| format!("cannot remove {}", copy.display()))?;
         remove_empty_dir(&caller.home);
@@ -237,24 +246,11 @@ fn remove_empty_dir(home: &Path) {
     let _ = std::fs::remove_dir(home.join(".kube"));
 }
 
-fn copy_path(caller: &Caller, layout: &Layout) -> Result<PathBuf> {
-    let name = match clusters::context(layout) {
-        Some(context) => context,
-        None => {
-            let settings: Settings = kontiki_config::load(&layout.settings())?;
-            format!("kontiki-{}", settings.cluster_id)
-        }
-    };
-    Ok(copy_in(&caller.home, &name))
-}
-
-fn copy_in(home: &Path, name: &str) -> PathBuf {
-    home.join(format!(".kube/{name}.yaml"))
-}
-
 /// Whether this user has started a cluster of that name with sudo, so that it belongs to root.
 pub fn was_started_with_sudo(layout: &Layout) -> bool {
-    clusters::context(layout).is_some_and(|name| copy_in(&clusters::home(), &name).exists())
+    let has_copy =
+        |name: String| callers_copy::paths(&clusters::home(), &name).iter().any(|it| it.exists());
+    clusters::context(layout).is_some_and(has_copy)
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
     let command = if args.purge { "delete" } else { "stop" };
     let mut named = clusters::all().into_iter();
     let current = named.find(|it| {
-        clusters::context(it).as_ref() == Some(&context)
+        kubeconfigs::is_possible_context(it, &context)
             && kubeconfigs::other_current_context(it).is_none()
     });
     let for_current = match current {

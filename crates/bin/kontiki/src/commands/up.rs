@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use kontiki_containerd::Containerd;
 use kontiki_daemon::preflight;
-use kontiki_io::output::Progress;
+use kontiki_io::output::{self, Progress};
 use kontiki_io::signal::shutdown_signal;
 use kontiki_local::layout::Layout;
 use kontiki_local::networks::UsedNetworks;
@@ -176,6 +176,7 @@ pub async fn run(args: Args) -> Result<()> {
         );
     }
     print_next_steps(&layout, &settings);
+    check_current_context(&layout, args.detach)?;
     if !args.detach {
         println!(
             "\nPress Ctrl-C to stop the cluster (or start it with --detach to leave it running)."
@@ -412,6 +413,9 @@ fn print_next_steps(layout: &Layout, settings: &Settings) {
     let delivery = kubeconfigs::deliver(layout);
     if let Some((context, file)) = &delivery.shared {
         println!("Added the context {context} to {}.", file.display());
+        if let Some(usual) = clusters::context(layout).filter(|usual| usual != context) {
+            println!("It is not called {usual}, because another cluster had that name.");
+        }
     }
     if let Some(problem) = &delivery.problem {
         eprintln!("note: {problem:#}");
@@ -425,6 +429,22 @@ fn print_next_steps(layout: &Layout, settings: &Settings) {
     println!("\n  export KUBECONFIG={}", delivery.own.display());
     println!("  kubectl get nodes");
     println!("  kontiki status");
+}
+
+/// Reports that commands would still reach another Kontiki cluster. If that cluster's context has
+/// the name of this one's, nothing else would show the difference, so a detached start fails.
+fn check_current_context(layout: &Layout, is_detached: bool) -> Result<()> {
+    let Some(context) = kubeconfigs::other_current_context(layout) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the cluster is running, but the current context {context:?} still leads to another cluster; export KUBECONFIG as shown above before you run other commands"
+    );
+    if is_detached && kubeconfigs::is_possible_context(layout, &context) {
+        bail!(message);
+    }
+    output::warn(&message);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result};
 use kontiki_io::files;
 
 use super::merge::{self, MergedKubeconfig};
+use super::shared::FALLBACK_SUFFIX;
 use super::{CONTEXT, NAMED_CLUSTERS, recognize};
 
 /// The kubeconfig files and the context that a command uses.
@@ -138,6 +139,7 @@ impl DefaultFiles {
     /// The `--name` of the local cluster, if `up` has added the selected entry to kubectl's file.
     pub fn local_name<'a>(&self, merged: &'a MergedKubeconfig) -> Option<&'a str> {
         let name = merged.cluster_name().strip_prefix(CONTEXT)?.strip_prefix('-')?;
+        let name = name.strip_suffix(FALLBACK_SUFFIX).unwrap_or(name);
         self.named_file(name).exists().then_some(name)
     }
 

@@ -1,21 +1,34 @@
 //! Maintains a kubeconfig such as `~/.kube/config`: `up` adds its cluster to the existing
 //! ones, and `down --purge` removes it.
 //!
-//! This only applies to the default cluster and to named ones. An entry with the same name for
-//! another machine is not changed.
+//! This only applies to the default cluster and to named ones. Every Kontiki cluster calls its
+//! entries `kontiki`, so a name does not tell whose an entry is. Neither does a loopback address,
+//! which may be a tunnel or a gateway. Entries of other clusters are never changed.
 
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kontiki_io::files;
 use serde_json::{Value, json};
 
 use super::{CONTEXT, USER};
+use crate::json::{items, text};
 
 const CURRENT: &str = "current-context";
-/// The addresses of clusters that `up` creates. Entries with the same name and another address
-/// belong to somebody else.
-const LOCAL: &str = "https://127.0.0.1:";
+const AUTHORITIES: &str = "certificate-authority-data";
+/// The extension that marks a cluster entry as written by `up`, so that the next cluster of that
+/// name may replace it. It repeats the address, and so expires if the user changes that.
+const LOCAL_EXTENSION: &str = "kontiki.io/local-cluster";
+/// Appended to the name of a local cluster's context if another cluster has that name. The name of
+/// a local cluster has no dot, so the result is not the usual context of another one.
+pub(super) const FALLBACK_SUFFIX: &str = ".local";
+
+/// The names that a local cluster's context may have: the usual one, and then the fallback.
+pub fn possible_names(context: &str) -> [String; 2] {
+    [context.to_owned(), format!("{context}{FALLBACK_SUFFIX}")]
+}
 
 /// The entries of a cluster in a kubeconfig: the name of the list, and the name of the entry.
 fn entries(context: &str) -> [(&'static str, String); 3] {
@@ -47,7 +60,7 @@ pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
     }
     ensure!(all.is_object(), "{} is not a kubeconfig", file.display());
     let before = all.clone();
-    if is_remote(&all, context) {
+    if is_taken_in(std::slice::from_ref(&all), &own, context) {
         return Ok(false);
     }
     let user = keys[2].1.clone();
@@ -56,6 +69,9 @@ pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
         new["name"] = name.as_str().into();
         if list == "contexts" {
             new["context"] = json!({"cluster": context, "user": user});
+        }
+        if list == "clusters" {
+            mark_as_local(&mut new["cluster"]);
         }
         if !all[list].is_array() {
             all[list] = json!([]);
@@ -87,22 +103,24 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
         return Ok(());
     }
     let (own, mut all) = (read(own)?, read(file)?);
-    // The authorities are not compared, because a rotation only updates the kubeconfig with which
-    // it is run.
-    if server(&own, CONTEXT).is_none_or(|own| server(&all, context) != Some(own)) {
+    if !has_own_cluster(&all, &own, context) {
         return Ok(());
     }
+    let keeps_context = is_context_taken(&all, context);
+    let keeps_user = is_user_taken(std::slice::from_ref(&all), context);
     let mut n_left = 0;
-    for (list, name) in entries(context) {
+    for ((list, name), is_kept) in
+        entries(context).into_iter().zip([false, keeps_context, keeps_user])
+    {
         if let Some(entries) = all[list].as_array_mut() {
-            entries.retain(|entry| entry["name"] != name);
+            entries.retain(|entry| is_kept || entry["name"] != name);
             n_left += entries.len();
         }
     }
     if n_left == 0 && !file.is_symlink() {
         return Ok(std::fs::remove_file(file)?);
     }
-    if all[CURRENT] == context {
+    if all[CURRENT] == context && !keeps_context {
         all[CURRENT] = "".into();
     }
     // The file is replaced by a rename, so a symbolic link has to be resolved first.
@@ -112,13 +130,15 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
 /// Whether `file` has the cluster of the kubeconfig `own` under the name `context`.
 pub fn contains(file: &Path, own: &Path, context: &str) -> Result<bool> {
     let (own, all) = (read(own)?, read(file)?);
-    let is_same = server(&own, CONTEXT).is_some_and(|own| server(&all, context) == Some(own));
-    Ok(is_same && !entry_of(&all, "contexts", context).is_null())
+    let has_context = entry_of(&all, "contexts", context)["context"]["cluster"] == context;
+    Ok(has_context && has_own_cluster(&all, &own, context))
 }
 
-/// Whether `file` has a cluster of this name that is not a local one.
-pub fn is_taken(file: &Path, context: &str) -> Result<bool> {
-    Ok(is_remote(&read(file)?, context))
+/// Whether another cluster than that of `own` uses one of the entries that `context` needs. kubectl
+/// merges the files, so a context may use the entries of another file.
+pub fn is_taken(files: &[&Path], own: &Path, context: &str) -> Result<bool> {
+    let configs: Vec<Value> = files.iter().map(|file| read(file)).collect::<Result<_>>()?;
+    Ok(is_taken_in(&configs, &read(own)?, context))
 }
 
 pub fn has_cluster(file: &Path, name: &str) -> Result<bool> {
@@ -129,17 +149,81 @@ pub fn current_context(file: &Path) -> Result<Option<String>> {
     Ok(read(file)?[CURRENT].as_str().filter(|name| !name.is_empty()).map(String::from))
 }
 
-fn is_remote(config: &Value, cluster: &str) -> bool {
-    server(config, cluster).is_some_and(|server| !server.starts_with(LOCAL))
+fn is_taken_in(configs: &[Value], own: &Value, name: &str) -> bool {
+    let is_cluster_taken = |config: &Value| {
+        let cluster = cluster(config, name);
+        !cluster.is_null() && !is_marked_as_local(cluster) && !has_own_cluster(config, own, name)
+    };
+    configs.iter().any(|config| is_cluster_taken(config) || is_context_taken(config, name))
+        || is_user_taken(configs, name)
 }
 
-fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {
-    entry_of(config, "clusters", cluster)["cluster"]["server"].as_str()
+/// Whether the context `name` leads to a cluster of another name.
+fn is_context_taken(config: &Value, name: &str) -> bool {
+    let cluster = text(&entry_of(config, "contexts", name)["context"]["cluster"]);
+    !cluster.is_empty() && cluster != name
+}
+
+/// Whether a context of another cluster has the user that belongs to the context `name`. Entries
+/// with the same authorities, such as those for single replicas, are the same cluster.
+fn is_user_taken(configs: &[Value], name: &str) -> bool {
+    let user = USER.replace(CONTEXT, name);
+    let merged_cluster = |name: &str| {
+        let mut entries = configs.iter().map(|config| cluster(config, name));
+        entries.find(|it| !it.is_null()).unwrap_or(&Value::Null)
+    };
+    let contexts = configs.iter().flat_map(|config| items(&config["contexts"]));
+    contexts
+        .filter(|entry| entry["context"]["user"] == user)
+        .map(|entry| text(&entry["context"]["cluster"]))
+        .any(|other| other != name && !share_authority(merged_cluster(other), merged_cluster(name)))
+}
+
+/// Whether the cluster `name` is that of `own`. The mark stands in for the authorities, because a
+/// rotation only updates the kubeconfig with which it is run.
+fn has_own_cluster(config: &Value, own: &Value, name: &str) -> bool {
+    let entry = cluster(config, name);
+    server(own, CONTEXT).is_some_and(|own| entry["server"] == own)
+        && (is_marked_as_local(entry) || share_authority(entry, cluster(own, CONTEXT)))
+}
+
+fn share_authority(first: &Value, second: &Value) -> bool {
+    let pem = |cluster: &Value| {
+        // An entry that cannot be decoded has no authority.
+        let bytes = STANDARD.decode(text(&cluster[AUTHORITIES])).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
+    };
+    let second = pem(second);
+    kontiki_pki::each_pem(&pem(first))
+        .map(str::trim)
+        .any(|authority| !authority.is_empty() && second.contains(authority))
+}
+
+fn local_mark(cluster: &Value) -> Value {
+    json!({"name": LOCAL_EXTENSION, "extension": {"server": cluster["server"]}})
+}
+
+fn mark_as_local(cluster: &mut Value) {
+    let mut extensions = items(&cluster["extensions"]).to_vec();
+    extensions.push(local_mark(cluster));
+    cluster["extensions"] = extensions.into();
+}
+
+fn is_marked_as_local(cluster: &Value) -> bool {
+    items(&cluster["extensions"]).contains(&local_mark(cluster))
+}
+
+fn cluster<'a>(config: &'a Value, name: &str) -> &'a Value {
+    &entry_of(config, "clusters", name)["cluster"]
+}
+
+fn server<'a>(config: &'a Value, name: &str) -> Option<&'a str> {
+    cluster(config, name)["server"].as_str()
 }
 
 /// The entry `name` in a kubeconfig's list of clusters, contexts or users; null if there is none.
 pub fn entry_of<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
-    crate::json::items(&config[list]).iter().find(|it| it["name"] == name).unwrap_or(&Value::Null)
+    items(&config[list]).iter().find(|it| it["name"] == name).unwrap_or(&Value::Null)
 }
 
 pub(super) fn read(path: &Path) -> Result<Value> {
@@ -160,7 +244,7 @@ mod tests {
     fn own(folder: &Path, port: u16) -> PathBuf {
         let path = folder.join("own");
         let pair = crate::kubeconfig::tests::pair(&"C".repeat(1500));
-        let server = format!("{LOCAL}{port}");
+        let server = format!("https://127.0.0.1:{port}");
         super::super::write(&path, &server, "CA\n", &pair).unwrap();
         path
     }
@@ -227,6 +311,66 @@ mod tests {
     }
 
     #[test]
+    fn entries_of_other_clusters_survive_whichever_name_they_share() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config");
+        let own = own(dir.path(), 1);
+        // The address is that of the local cluster, as with a tunnel.
+        let other = |cluster: &str, context: &str, user: &str| {
+            json!({
+                "current-context": context,
+                "clusters": [{"name": cluster, "cluster": {"server": "https://127.0.0.1:1", AUTHORITIES: "T1RIRVI="}}],
+                "contexts": [{"name": context, "context": {"cluster": cluster, "user": user}}],
+                "users": [{"name": user, "user": {"token": "secret"}}],
+            })
+        };
+        for mut before in [
+            other(CONTEXT, "prod", "anna"),
+            other("prod", CONTEXT, "anna"),
+            other("prod", "prod", USER),
+        ] {
+            write(&file, &before).unwrap();
+            assert!(!add(&file, &own).unwrap(), "{before}");
+            remove(&file, &own).unwrap();
+            assert_eq!(read(&file).unwrap(), before);
+
+            assert!(add_as(&file, &own, "kontiki.local").unwrap());
+            assert_eq!(super::super::read(&file).unwrap().ca_pem, "CA\n");
+            remove_as(&file, &own, "kontiki.local").unwrap();
+            before[CURRENT] = "".into();
+            assert_eq!(read(&file).unwrap(), before);
+        }
+    }
+
+    #[test]
+    fn removal_keeps_the_context_and_user_that_another_cluster_has_taken_over() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config");
+        let own = own(dir.path(), 1);
+        assert!(add(&file, &own).unwrap());
+        let mut config = read(&file).unwrap();
+        let prod = json!({"name": "prod", "cluster": {"server": "https://prod"}});
+        config["clusters"].as_array_mut().unwrap().push(prod.clone());
+        config["contexts"][0]["context"]["cluster"] = "prod".into();
+        write(&file, &config).unwrap();
+        remove(&file, &own).unwrap();
+        config["clusters"] = json!([prod]);
+        assert_eq!(read(&file).unwrap(), config);
+    }
+
+    #[test]
+    fn unmarked_entry_of_the_same_cluster_is_recognized() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config");
+        let own = own(dir.path(), 1);
+        // Earlier releases wrote these entries too.
+        std::fs::copy(&own, &file).unwrap();
+        assert!(!is_taken(&[&file], &own, CONTEXT).unwrap());
+        remove(&file, &own).unwrap();
+        assert!(!file.exists());
+    }
+
+    #[test]
     fn target_of_a_link_is_emptied_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         let (link, target) = (dir.path().join("link"), dir.path().join("target"));
@@ -234,6 +378,6 @@ mod tests {
         std::os::unix::fs::symlink(&target, &link).unwrap();
         remove(&link, &own(dir.path(), 1)).unwrap();
         assert!(link.is_symlink());
-        assert!(crate::json::items(&read(&link).unwrap()["users"]).is_empty());
+        assert!(items(&read(&link).unwrap()["users"]).is_empty());
     }
 }

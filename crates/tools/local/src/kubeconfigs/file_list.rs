@@ -22,9 +22,9 @@ pub fn listed() -> Vec<PathBuf> {
     std::env::split_paths(&variable).filter_map(|path| std::path::absolute(path).ok()).collect()
 }
 
-/// Makes the cluster of the kubeconfig `own` the current context of `files`. Returns the file that
-/// has got the context; `None` if kubectl reads `own` first anyway.
-pub fn add(files: &[PathBuf], own: &Path, context: &str) -> Result<Option<PathBuf>> {
+/// Makes the cluster of the kubeconfig `own` the current context of `files`. Returns the context's
+/// name and the file that has got it; `None` if kubectl reads `own` first anyway.
+pub fn add(files: &[PathBuf], own: &Path, context: &str) -> Result<Option<(String, PathBuf)>> {
     let existing: Vec<&PathBuf> = files.iter().filter(|it| it.exists()).collect();
     if existing.first().is_some_and(|first| first.canonicalize().ok() == own.canonicalize().ok()) {
         return Ok(None);
@@ -39,13 +39,32 @@ pub fn add(files: &[PathBuf], own: &Path, context: &str) -> Result<Option<PathBu
     };
     let not_added = || format!("the context {context} was not added to {}", target.display());
     let _locks = acquire_locks(target).with_context(not_added)?;
-    // An entry of a later file is not replaced, but it would be hidden.
-    for file in existing.iter().filter(|it| it.is_file()) {
-        let is_taken = shared::is_taken(file, context).with_context(not_added)?;
-        ensure!(!is_taken, "{}: another cluster in {} has that name", not_added(), file.display());
+    let name = choose_name(files, own, context).with_context(not_added)?;
+    let is_added = shared::add_as(&resolve(target), own, &name).with_context(not_added)?;
+    ensure!(is_added, "{}: another cluster there has the name {name}", not_added());
+    Ok(Some((name, target.clone())))
+}
+
+/// The name that the cluster already has in `files`, or else the first one that is free. All files
+/// count, because a new entry would hide the entry of a later file.
+fn choose_name(files: &[PathBuf], own: &Path, context: &str) -> Result<String> {
+    let files: Vec<&Path> = files.iter().map(PathBuf::as_path).filter(|it| it.is_file()).collect();
+    let names = shared::possible_names(context);
+    let mut first_free = None;
+    for name in &names {
+        if shared::is_taken(&files, own, name)? {
+            continue;
+        }
+        for file in &files {
+            if shared::contains(file, own, name)? {
+                return Ok(name.clone());
+            }
+        }
+        first_free.get_or_insert(name);
     }
-    shared::add_as(&resolve(target), own, context).with_context(not_added)?;
-    Ok(Some(target.clone()))
+    first_free
+        .cloned()
+        .with_context(|| format!("other clusters have the names {}", names.join(" and ")))
 }
 
 /// Fails if a file before `target` leads kubectl to another cluster than that of `own`.
@@ -64,9 +83,10 @@ pub fn ensure_current(files: &[PathBuf], target: &Path, own: &Path, context: &st
     Ok(())
 }
 
-/// Removes the context from all of the files that have it, even if that fails for some.
+/// Removes the context, under either of its names, from all of the files that have it, even if that
+/// fails for some.
 pub fn remove(files: &[PathBuf], own: &Path, context: &str) -> Result<()> {
-    let remove_from = |file: &PathBuf| -> Result<()> {
+    let remove_from = |file: &PathBuf, context: &str| -> Result<()> {
         let is_own = file.canonicalize().ok() == own.canonicalize().ok();
         if !file.is_file() || !own.exists() || is_own || is_generated(file) {
             return Ok(());
@@ -80,7 +100,10 @@ pub fn remove(files: &[PathBuf], own: &Path, context: &str) -> Result<()> {
         ensure!(!has_context, "{} is read-only", file.display());
         Ok(())
     };
-    let results: Vec<Result<()>> = files.iter().map(remove_from).collect();
+    let mut results = Vec::new();
+    for name in shared::possible_names(context) {
+        results.extend(files.iter().map(|file| remove_from(file, &name)));
+    }
     results.into_iter().collect()
 }
 
@@ -147,19 +170,37 @@ mod tests {
         let files = ["missing", "work", "link"].map(|name| dir.path().join(name));
         let [missing, work, link] = &files;
         symlink("target", link).unwrap();
-        assert_eq!(add(&files, &own, CONTEXT).unwrap().as_ref(), Some(link));
+        assert_eq!(add(&files, &own, CONTEXT).unwrap(), Some((CONTEXT.into(), link.clone())));
         assert!(link.is_symlink() && shared::contains(link, &own, CONTEXT).unwrap());
 
         fs::write(work, WORK).unwrap();
-        assert_eq!(add(&files, &own, CONTEXT).unwrap().as_ref(), Some(work));
+        assert_eq!(add(&files, &own, CONTEXT).unwrap(), Some((CONTEXT.into(), work.clone())));
         assert_eq!(shared::current_context(work).unwrap().as_deref(), Some(CONTEXT));
         remove(&files, &own, CONTEXT).unwrap();
         assert!(!missing.exists() && shared::has_cluster(work, "work").unwrap());
         assert!(![work, link].iter().any(|it| shared::has_cluster(it, CONTEXT).unwrap()));
+    }
 
-        fs::write(link, WORK.replace("name: work", "name: kontiki")).unwrap();
-        let error = add(&files, &own, CONTEXT).unwrap_err().to_string();
-        assert!(error.contains("another cluster"), "{error}");
+    #[test]
+    fn context_gets_another_name_if_any_file_has_another_cluster_under_the_usual_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = cluster(&dir.path().join("cluster"));
+        let files = ["first", "second"].map(|name| dir.path().join(name));
+        let [first, second] = &files;
+        let production = WORK.replace("work", CONTEXT);
+        fs::write(first, WORK).unwrap();
+        fs::write(second, &production).unwrap();
+        let added = Some(("kontiki.local".to_owned(), first.clone()));
+        assert_eq!(add(&files, &own, CONTEXT).unwrap(), added);
+        assert_eq!(shared::current_context(first).unwrap().as_deref(), Some("kontiki.local"));
+        assert_eq!(add(&files[..1], &own, CONTEXT).unwrap(), added, "the name stays");
+        remove(&files, &own, CONTEXT).unwrap();
+        assert!(!shared::has_cluster(first, "kontiki.local").unwrap());
+        assert_eq!(fs::read_to_string(second).unwrap(), production);
+
+        fs::write(first, WORK.replace("work", "kontiki.local")).unwrap();
+        let error = format!("{:#}", add(&files, &own, CONTEXT).unwrap_err());
+        assert!(error.contains("other clusters"), "{error}");
     }
 
     #[test]
@@ -193,8 +234,9 @@ mod tests {
         for first in [&read_only, &other] {
             let (before, files) = (fs::read(first).unwrap(), [first.clone(), spare.clone()]);
             assert!(add(&files[..1], &own, CONTEXT).is_err());
-            assert_eq!(add(&files, &own, CONTEXT).unwrap(), Some(spare.clone()));
-            assert!(ensure_current(&files, &spare, &own, CONTEXT).is_err());
+            let (name, file) = add(&files, &own, CONTEXT).unwrap().unwrap();
+            assert_eq!(file, spare);
+            assert!(ensure_current(&files, &spare, &own, &name).is_err());
             remove(&files, &own, CONTEXT).unwrap();
             assert_eq!(fs::read(first).unwrap(), before);
         }
