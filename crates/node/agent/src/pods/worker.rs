@@ -119,6 +119,8 @@ pub struct Worker {
     pod: Arc<Pod>,
     /// The pod with its desired resources, while the node has no room for the resize.
     desired: Option<Arc<Pod>>,
+    /// The node has accepted a resize, and its completion has not been reported yet.
+    is_resizing: bool,
     removed: bool,
     /// The node is being stopped.
     is_halting: bool,
@@ -205,6 +207,7 @@ impl Worker {
             reported_uid: pod.uid().to_owned(),
             last,
             desired: None,
+            is_resizing: false,
             pod: resize::allocated(&pod),
         };
         worker.restore();
@@ -277,6 +280,7 @@ impl Worker {
         }
         self.check_deadline();
         self.retry_resize();
+        self.note_completed_resize();
         if let Some(wait) = self.provision().await {
             // A new pod is not reported, because it can only be rejected while it has no start
             // time.

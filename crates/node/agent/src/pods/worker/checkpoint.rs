@@ -39,6 +39,10 @@ pub struct Checkpoint {
     /// Only containers with a lifecycle have these. Earlier agents ignore them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) runs: Runs,
+    /// The ids of containers that were stopped because their spec has changed, by name. Earlier
+    /// agents ignore them too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) replaced: BTreeMap<String, String>,
 }
 
 /// The node's decision that a pod has failed, whatever its containers do.
@@ -132,6 +136,7 @@ impl Checkpoint {
             failure,
             attempts: attempts.collect(),
             runs: Runs::new(),
+            replaced: BTreeMap::new(),
         }
     }
 

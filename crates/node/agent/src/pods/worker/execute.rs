@@ -52,6 +52,13 @@ impl Worker {
                 self.stop_container(&id, grace_s, &reason.message);
                 Ok(())
             }
+            Step::Replace { name, id, message } => {
+                // Saved first, so that the next agent does not take the exit for the result.
+                self.state.replaced.insert(name, id.clone());
+                self.save().await;
+                self.stop_container(&id, self.pod.grace_seconds(), &message);
+                Ok(())
+            }
             Step::Resize { id, resources } => self.resize(&id, resources).await,
             Step::StopSandbox { id } => {
                 self.stop_sandbox(&id).await?;

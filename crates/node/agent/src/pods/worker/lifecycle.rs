@@ -80,7 +80,8 @@ pub fn action(
     let run = state.runs.get(name).copied().unwrap_or_default();
     let is_requested = lifecycle.generation != run.generation;
     let may_complete = pod.restart_policy() != "Always";
-    let has_ended = has_ended(containers, name, lifecycle, run);
+    let is_replaced = state.is_replaced(containers, name);
+    let has_ended = !is_replaced && has_ended(containers, name, lifecycle, run);
     Some(match containers.newest(name).map(|found| &found.state) {
         Some(ContainerState::Running { .. }) if lifecycle.stopped || is_requested => {
             Action::Stop { grace_s: lifecycle.timeout_seconds }
@@ -89,7 +90,7 @@ pub fn action(
         _ if has_ended && may_complete => Action::Complete,
         _ if lifecycle.stopped => Action::Hold(STOPPED),
         None | Some(ContainerState::Created) => Action::Start,
-        _ if is_requested => Action::Start,
+        _ if is_requested || is_replaced => Action::Start,
         _ if has_ended => Action::Hold(EXITED),
         // A service that has ended together with its node comes back, but a task does not.
         Some(ContainerState::Exited { code, .. })
@@ -140,8 +141,9 @@ impl Worker {
             return;
         }
         for (name, lifecycle) in self.state.options.lifecycles() {
+            let is_replaced = self.state.is_replaced(&self.containers, name);
             let run = self.state.runs.entry(name.clone()).or_default();
-            run.has_ended = has_ended(&self.containers, name, lifecycle, *run);
+            run.has_ended = !is_replaced && has_ended(&self.containers, name, lifecycle, *run);
         }
     }
 

@@ -80,6 +80,9 @@ pub struct WorkerState {
     pub ready: BTreeSet<String>,
     /// Containers to stop because a probe or hook failed, by id.
     pub kill_requests: BTreeMap<String, KillRequest>,
+    /// The ids of containers that are stopped because their spec has changed, by name. Each gets
+    /// one attempt to start again, whatever its restart policy (upstream `computePodActions`).
+    pub replaced: BTreeMap<String, String>,
     /// The pod has failed, whatever its containers do: reason and message.
     pub failed: Option<(String, String)>,
     /// The node has rejected the pod, so it never ran here.
@@ -110,6 +113,12 @@ pub enum Step {
     Stop {
         id: String,
         reason: KillRequest,
+    },
+    /// Stop a container whose spec has changed, so that a new one takes its place.
+    Replace {
+        name: String,
+        id: String,
+        message: String,
     },
     /// Change the resources of a running container in place.
     Resize {
@@ -146,6 +155,7 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
     let mut inits = pod.init_containers().iter();
     let is_over = |spec: &Spec| match action(pod, pod_containers, state, &spec.name) {
         Some(action) => action == Action::Complete,
+        None if state.is_replaced(pod_containers, &spec.name) => false,
         None => code(spec).is_some_and(|code| !should_restart(spec, pod.restart_policy(), code)),
     };
     inits.any(|init| !is_sidecar(init) && code(init) != Some(0) && is_over(init))
@@ -208,11 +218,8 @@ impl Planner<'_> {
             } else if let Some(Action::Stop { grace_s }) = self.action(name) {
                 let reason = KillRequest { message: format!("Stopping container {name}"), grace_s };
                 self.plan.steps.push(Step::Stop { id: running.id.clone(), reason });
-            } else if self.image_changed(running) {
-                let message = format!("Container {name} definition changed, will be restarted");
-                self.stop(running, message);
             } else {
-                self.resize(running);
+                self.follow_spec(running);
             }
         }
         for spec in self.pod.ephemeral_containers() {
@@ -252,9 +259,42 @@ impl Planner<'_> {
         });
     }
 
+    /// Applies a changed image or changed resources to a running container.
+    fn follow_spec(&mut self, running: &Container) {
+        let name = running.container();
+        // Ephemeral containers never change.
+        let Some(spec) = self.pod.container(name) else {
+            return;
+        };
+        let is_init = self.pod.init_containers().iter().any(|it| it.name == name);
+        let is_sidecar = is_init && is_sidecar(spec);
+        if is_sidecar && !is_started(spec, running, self.state) {
+            // The kubelet lets the startup probe of a sidecar finish first.
+            return;
+        }
+        let has_new_image =
+            spec.image.is_some() && running.labels.get(labels::IMAGE) != spec.image.as_ref();
+        // Any other init container runs to its end with the old image.
+        if has_new_image && is_sidecar {
+            self.replace(running, format!("Init container {name} definition changed"));
+        } else if has_new_image && !is_init {
+            let message = format!("Container {name} definition changed, will be restarted");
+            self.replace(running, message);
+        } else if self.state.is_replaced(self.containers, name) {
+            self.replace(running, resize_restart_message(name));
+        } else {
+            self.resize(spec, running);
+        }
+    }
+
+    fn replace(&mut self, running: &Container, message: String) {
+        let name = running.container().to_owned();
+        self.plan.steps.push(Step::Replace { name, id: running.id.clone(), message });
+    }
+
     /// Updates the resources of a container to its spec, by a restart if its resize policy demands
     /// that.
-    fn resize(&mut self, running: &Container) {
+    fn resize(&mut self, spec: &Spec, running: &Container) {
         let Some(desired) = desired_resources(self.pod, running, self.state) else {
             return;
         };
@@ -262,29 +302,19 @@ impl Planner<'_> {
         if backoff.is_some_and(|resize| self.now_ms < resize.retry_ms) {
             return;
         }
-        let (name, current) = (running.container(), running.resources);
-        let cpu = (desired.cpu_shares, desired.cpu_quota_us)
+        let current = running.resources;
+        let changes_cpu = (desired.cpu_shares, desired.cpu_quota_us)
             != (current.cpu_shares, current.cpu_quota_us);
-        let memory = desired.memory_bytes != current.memory_bytes;
-        let spec = self.pod.container(name);
-        let policies = spec.and_then(|spec| spec.resize_policy.as_ref());
-        let restarts = policies.into_iter().flatten().any(|policy| {
-            let changes = (policy.resource_name == "cpu" && cpu)
-                || (policy.resource_name == "memory" && memory);
-            changes && policy.restart_policy == "RestartContainer"
+        let changes_memory = desired.memory_bytes != current.memory_bytes;
+        let restarts = resources_that_need_restart(spec).any(|resource| {
+            (resource == "cpu" && changes_cpu) || (resource == "memory" && changes_memory)
         });
         if restarts {
-            self.stop(running, format!("Container {name} resize requires restart"));
+            self.replace(running, resize_restart_message(&spec.name));
         } else {
             let (id, resources) = (running.id.clone(), desired);
             self.plan.steps.push(Step::Resize { id, resources });
         }
-    }
-
-    fn image_changed(&self, running: &Container) -> bool {
-        let spec = self.pod.container(running.container());
-        let desired = spec.and_then(|spec| spec.image.as_ref());
-        desired.is_some() && running.labels.get(labels::IMAGE) != desired
     }
 
     /// Runs init containers in order. Returns whether the regular containers may run.
@@ -353,7 +383,9 @@ impl Planner<'_> {
         match self.containers.newest(&spec.name).map(|found| &found.state) {
             Some(ContainerState::Running { .. }) => {}
             Some(ContainerState::Exited { code, .. }) => {
-                if should_restart(spec, self.pod.restart_policy(), *code) {
+                if self.state.is_replaced(self.containers, &spec.name) {
+                    self.start(spec);
+                } else if should_restart(spec, self.pod.restart_policy(), *code) {
                     self.restart(spec);
                 }
             }
@@ -406,6 +438,18 @@ impl Planner<'_> {
     }
 }
 
+fn resize_restart_message(name: &str) -> String {
+    format!("Container {name} resize requires restart")
+}
+
+/// The resources that a container's resize policy only lets change by a restart.
+pub fn resources_that_need_restart(spec: &Spec) -> impl Iterator<Item = &str> {
+    let policies = spec.resize_policy.iter().flatten();
+    policies
+        .filter(|policy| policy.restart_policy == "RestartContainer")
+        .map(|policy| policy.resource_name.as_str())
+}
+
 /// The desired resources of a running container, if they differ from its current ones.
 pub fn desired_resources(
     pod: &Pod,
@@ -443,7 +487,15 @@ pub fn probe_kill_message(pod: &Pod, containers: &PodContainers, name: &str, kin
 }
 
 impl WorkerState {
+    /// Whether the latest attempt of a container is to be replaced because its spec has changed.
+    pub fn is_replaced(&self, containers: &PodContainers, name: &str) -> bool {
+        let replaced = self.replaced.get(name);
+        replaced.is_some_and(|id| containers.newest(name).is_some_and(|newest| newest.id == *id))
+    }
+
+    /// Records a failed start. From now on, the restart policy decides whether there is another.
     pub fn delay_start(&mut self, spec: &Spec, waiting: Waiting, retry_ms: u64) {
+        self.replaced.remove(&spec.name);
         self.failed_starts.insert(spec.name.clone(), (waiting, retry_ms));
     }
 }

@@ -35,6 +35,7 @@ impl Worker {
             self.containers = saved.containers();
             self.termination_messages = saved.termination_messages();
             self.state.runs = saved.runs.clone();
+            self.state.replaced = saved.replaced.clone();
             if self.last.start_time.is_none() {
                 self.last.start_time = saved.start_ms.map(time::time);
             }
@@ -237,6 +238,7 @@ impl Worker {
         let (containers, messages) = (&self.containers, &self.termination_messages);
         let mut current = Checkpoint::new(containers, messages, start_ms, self.lasting_failure());
         current.runs = self.state.runs.clone();
+        current.replaced = self.state.replaced.clone();
         let is_saved = match &self.record.saved {
             Some(saved) => *saved == current,
             None => current.is_empty(),

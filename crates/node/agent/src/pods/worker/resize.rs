@@ -5,14 +5,17 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_agent_cgroups as cgroups;
-use kontiki_agent_core::pod::PodExt as _;
 use kontiki_agent_core::pod::options::ParsedOptions;
+use kontiki_agent_core::pod::{PodExt as _, runtime_id};
 use kontiki_runtime::{ContainerResources, Error as RuntimeError};
+use serde::Serialize;
 
 use super::Worker;
-use super::plan::Resize;
+use super::history::container_statuses;
+use super::plan::{Resize, desired_resources, resources_that_need_restart};
 use super::pod_containers::ContainerExt as _;
 
 const DEFERRED_MS: u64 = 10_000;
@@ -28,12 +31,15 @@ impl Worker {
         let (old, failed) = (&self.pod, &mut self.state.failed_starts);
         failed.retain(|name, _| image(old, name) == image(&pod, name));
         self.desired = None;
-        self.state.resize = None;
+        let previous = self.state.resize.take();
         if self.state.is_terminal || has_same_resources(&self.pod, &pod) {
             self.replace_pod(pod);
             return;
         }
         let Err(shortfall) = self.deps.admitter.resize(&pod) else {
+            self.record_normal(None, "ResizeStarted", &event_message("started", &pod, None));
+            self.is_resizing = true;
+            self.replace_resized_containers(&pod);
             self.replace_pod(pod);
             return;
         };
@@ -46,14 +52,51 @@ impl Worker {
         } else {
             ("Deferred", "ResizeDeferred", shortfall.to_string())
         };
-        self.deps.events.warning(&pod, None, event, &message);
-        self.state.resize = Some(Resize {
-            condition: ("PodResizePending", reason),
-            message,
-            retry_ms: self.now_ms() + DEFERRED_MS,
-        });
+        let condition = ("PodResizePending", reason);
+        if previous.is_none_or(|it| it.condition != condition || it.message != message) {
+            self.record_warning(None, event, &event_message(reason, &pod, Some(&message)));
+        }
+        self.state.resize =
+            Some(Resize { condition, message, retry_ms: self.now_ms() + DEFERRED_MS });
         self.replace_pod(Arc::new(with_resources_of(&pod, &self.pod)));
         self.desired = Some(pod);
+    }
+
+    /// Marks the running containers that the resize to `new` must restart. The planner only sees
+    /// the resources that the runtime knows, and a memory request is not among them.
+    fn replace_resized_containers(&mut self, new: &Pod) {
+        for status in container_statuses(&self.last) {
+            let (Some(old), Some(new)) =
+                (self.pod.container(&status.name), new.container(&status.name))
+            else {
+                continue;
+            };
+            let is_changed = |resource| request(old, resource) != request(new, resource);
+            // An outdated status may name a container that was already replaced.
+            let id = status.container_id.as_deref().and_then(runtime_id);
+            let running = self.containers.running().find(|it| Some(it.id.as_str()) == id);
+            if let Some(running) = running
+                && resources_that_need_restart(new).any(is_changed)
+            {
+                self.state.replaced.insert(status.name.clone(), running.id.clone());
+            }
+        }
+    }
+
+    /// Records an event once all containers have the resources of an accepted resize.
+    pub(super) fn note_completed_resize(&mut self) {
+        if !self.is_resizing {
+            return;
+        }
+        let is_outdated = |running| desired_resources(&self.pod, running, &self.state).is_some();
+        let is_replaced = |name: &String| self.state.is_replaced(&self.containers, name);
+        if !self.containers.running().any(is_outdated)
+            && !self.state.replaced.keys().any(is_replaced)
+        {
+            self.is_resizing = false;
+            let message = event_message("completed", &self.pod, None);
+            self.record_normal(None, "ResizeCompleted", &message);
+        }
     }
 
     /// Replaces the pod. A changed image or changed resources may fix a crashing container, so they
@@ -101,14 +144,12 @@ impl Worker {
             self.deps.runtime.update(id, resources).await
         };
         match updated.await {
-            Ok(()) => {
-                self.state.resize = None;
-                self.record_normal(None, "ResizeCompleted", "Pod resize completed");
-            }
+            Ok(()) => self.state.resize = None,
             Err(error @ RuntimeError::Unreachable(_)) => return Err(error),
             Err(error) => {
                 let message = error.to_string();
-                self.record_warning(None, "ResizeError", &message);
+                let text = event_message("error", &self.pod, Some(&message));
+                self.record_warning(None, "ResizeError", &text);
                 self.state.resize = Some(Resize {
                     condition: ("PodResizeInProgress", "Error"),
                     message,
@@ -142,6 +183,45 @@ impl Worker {
             found.container()
         )))
     }
+}
+
+/// What the events of a resize say about the pod (upstream `podResourceSummary`).
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Summary<'a> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    init_containers: Vec<ContainerSummary<'a>>,
+    containers: Vec<ContainerSummary<'a>>,
+    generation: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct ContainerSummary<'a> {
+    name: &'a str,
+    resources: ResourceRequirements,
+}
+
+impl<'a> From<&'a Container> for ContainerSummary<'a> {
+    fn from(container: &'a Container) -> Self {
+        Self { name: &container.name, resources: container.resources.clone().unwrap_or_default() }
+    }
+}
+
+fn event_message(stage: &str, pod: &Pod, error: Option<&str>) -> String {
+    let summary = Summary {
+        init_containers: pod.init_containers().iter().map(ContainerSummary::from).collect(),
+        containers: pod.spec().containers.iter().map(ContainerSummary::from).collect(),
+        generation: pod.metadata.generation.unwrap_or(0),
+        error,
+    };
+    let summary = serde_json::to_string(&summary).expect("a summary has only strings as keys");
+    format!("Pod resize {stage}: {summary}")
+}
+
+fn request<'a>(container: &'a Container, resource: &str) -> Option<&'a Quantity> {
+    container.resources.as_ref()?.requests.as_ref()?.get(resource)
 }
 
 /// The pod with the resources in its status, which are those allocated before the agent restarted.

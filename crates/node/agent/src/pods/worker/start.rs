@@ -254,6 +254,7 @@ impl Worker {
         let text = format!("Started container {}", spec.name);
         self.record_normal(Some(&spec.name), "Started", &text);
         self.state.failed_starts.remove(&spec.name);
+        self.state.replaced.remove(&spec.name);
         let now_ms = self.now_ms();
         self.state.launched_ms.insert(spec.name.clone(), now_ms);
         self.inspect(id).await?;

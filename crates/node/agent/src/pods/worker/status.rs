@@ -181,13 +181,42 @@ fn lifecycle_action(inputs: &StatusInputs<'_>, name: &str) -> Option<Action> {
     lifecycle::action(pod, containers, state, name).filter(|_| !is_ending)
 }
 
+/// The state of a container that has exited because it is being replaced. It is not reported as
+/// terminated, because the API would take that for its final result.
+fn awaited_replacement(inputs: &StatusInputs<'_>, name: &str) -> Option<Waiting> {
+    let StatusInputs { pod, containers, state, is_terminating, .. } = *inputs;
+    containers.newest(name)?.exit_code()?;
+    let is_awaited = state.is_replaced(containers, name)
+        && !is_terminating
+        && !is_finished(pod, containers, state);
+    is_awaited.then(|| Waiting { reason: "ContainerCreating", message: String::new() })
+}
+
+/// The image that the latest attempt of a container has run. It differs from the one in the spec
+/// until a changed image is started.
+fn image(spec: &Spec, newest: Option<&Container>, before: Option<&ContainerStatus>) -> String {
+    let of_attempt = newest.and_then(|found| {
+        // A container that is only known from the record has no such label.
+        let is_same = |it: &&ContainerStatus| {
+            it.container_id.as_deref().and_then(runtime_id) == Some(found.id.as_str())
+        };
+        found.labels.get(labels::IMAGE).or(before.filter(is_same).map(|it| &it.image))
+    });
+    of_attempt.or(spec.image.as_ref()).cloned().unwrap_or_default()
+}
+
 fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> ContainerStatus {
     let newest = inputs.containers.newest(&spec.name);
-    let held = lifecycle_action(inputs, &spec.name).and_then(lifecycle::waiting);
-    // A failed start that is not retried is the container's result, and nothing to wait for.
+    let held = lifecycle_action(inputs, &spec.name)
+        .and_then(lifecycle::waiting)
+        .or_else(|| awaited_replacement(inputs, &spec.name));
+    // A failed start that is not retried is nothing to wait for. A container with a lifecycle that
+    // has run is retried whatever the restart policy says.
+    let has_lifecycle = inputs.state.options.lifecycles().contains_key(&spec.name);
     let is_over = newest.is_some_and(|found| {
-        matches!(found.state, RuntimeState::Exited { started_ms: 0, code, .. }
-            if !should_restart(spec, inputs.pod.restart_policy(), code))
+        matches!(found.state, RuntimeState::Exited { started_ms, code, .. }
+            if (started_ms == 0 || !has_lifecycle)
+                && !should_restart(spec, inputs.pod.restart_policy(), code))
     });
     let waiting = inputs.waiting.get(&spec.name).filter(|_| !is_over).or(held.as_ref());
     let running = newest.filter(|found| found.state.is_running());
@@ -247,7 +276,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         allocated_resources: allocated.as_ref().and_then(|it| it.requests.clone()),
         resources: reported.or(allocated),
         name: spec.name.clone(),
-        image: spec.image.clone().unwrap_or_default(),
+        image: image(spec, newest, before),
         image_id: newest.map_or_else(String::new, |found| found.reported_image_id().to_owned()),
         container_id,
         ready,

@@ -73,6 +73,7 @@ impl Worker {
                 stop_signal: found.stop_signal.clone(),
                 pod_ip: self.addresses.pod_ip_text(),
                 spec,
+                is_replaced: self.state.is_replaced(&self.containers, &name),
                 deadline: receiver,
                 may_signal: may_signal_rx,
             }),
@@ -258,15 +259,16 @@ struct StopTask {
     stop_signal: String,
     pod_ip: String,
     spec: Option<Spec>,
+    is_replaced: bool,
     deadline: watch::Receiver<Instant>,
     may_signal: watch::Receiver<bool>,
 }
 
 /// Stops a container. The worker aborts this task when the container has exited.
 async fn stop(mut task: StopTask) {
-    // A container that has to wait for sidecar order or for its hook gets a minimum time to handle
-    // its signal.
-    let mut needs_min_grace = !*task.may_signal.borrow();
+    // A container that is replaced, or has to wait for sidecar order or for its hook, gets a
+    // minimum time to handle its signal.
+    let mut needs_min_grace = task.is_replaced || !*task.may_signal.borrow();
     if let Some(hook) = pre_stop(task.spec.as_ref()) {
         needs_min_grace = true;
         let spec = task.spec.clone().unwrap_or_default();

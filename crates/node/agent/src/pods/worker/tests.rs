@@ -38,6 +38,7 @@ mod runtime_restarts;
 mod sandboxes;
 mod starts;
 mod termination;
+mod updates;
 mod volumes;
 
 /// The executor's time as a wall clock, so that pausing it pauses everything.

@@ -200,7 +200,7 @@ fn resize_is_in_place_or_by_restart() {
         let existing = vec![sandbox(0), running.clone()];
         steps(&pod, existing, &WorkerState::default(), 40).pop()
     };
-    assert!(matches!(step(&running), Some(Step::Stop { .. })));
+    assert!(matches!(step(&running), Some(Step::Replace { .. })));
     running.resources.memory_bytes = desired.memory_bytes;
     let (id, resources) = (running.id.clone(), desired);
     assert_eq!(step(&running), Some(Step::Resize { id, resources }));

@@ -66,6 +66,17 @@ async fn stopped_service_keeps_its_pod_and_on_docker_its_container() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn changed_image_replaces_a_service_that_does_not_restart() {
+    let mut rig = Rig::new(service("Always", json!({}))).await;
+    rig.advance(SECOND).await;
+    rig.pod["spec"]["containers"][0]["image"] = "img:2".into();
+    rig.update_pod();
+    rig.advance(SECOND).await;
+    let status = rig.container_status(0);
+    assert_eq!((status.ready, status.image.as_str()), (true, "img:2"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_agent_keeps_a_container_whose_status_describes_an_earlier_run() {
     let (mut rig, _dir) = with_files(service("Always", json!({}))).await;
     request(&mut rig, json!({"stopped": true})).await;

@@ -35,6 +35,10 @@ async fn resize_is_deferred_until_the_node_has_room() {
     rig.advance(SECOND).await;
     assert_eq!((shares(&rig), rig.count("start kontiki_main")), (1024, 1));
     assert_eq!((reported(&rig), condition(&rig)), (cpu("1"), None));
+    let summary =
+        r#"{"containers":[{"name":"main","resources":{"requests":{"cpu":"1"}}}],"generation":0}"#;
+    assert_eq!(rig.messages("ResizeStarted"), [format!("Pod resize started: {summary}")]);
+    assert_eq!(rig.messages("ResizeCompleted"), [format!("Pod resize completed: {summary}")]);
 
     let other = json!({"metadata": {"uid": "other"}, "spec": {"containers": [
         {"name": "c", "resources": {"requests": {"cpu": "500m"}}},
