@@ -157,6 +157,7 @@ async fn kubelet_port_serves_metrics_to_authorized_clients_only() {
 
     let proxied = kubectl.api_get("/api/v1/nodes/node-1/proxy/configz").await.unwrap();
     assert!(endpoint.ends_with(&format!(":{}", proxied["kubeletconfig"]["port"])), "{proxied}");
+    assert_eq!(proxied["kubeletconfig"]["imageMaximumGCAge"], "0s");
     check_client_certificate(&cluster, &endpoint);
 }
 

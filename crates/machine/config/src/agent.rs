@@ -3,11 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
+use std::time::Duration;
 
+use anyhow::{Context as _, Result, ensure};
 use kontiki_io::files::DEFAULT_DOCKER_HOST;
 use serde::{Deserialize, Serialize};
 
-use crate::JoinConfig;
+use crate::{JoinConfig, parse_duration};
+
+/// A node keeps an image at least this long after its last use (kubelet's `imageMinimumGCAge`).
+const IMAGE_MINIMUM_GC_AGE: Duration = Duration::from_secs(120);
 
 /// The configuration of `kontiki agent`, one node.
 #[derive(Debug, Clone, Deserialize, Serialize)]
@@ -71,6 +76,9 @@ pub struct AgentConfig {
     pub eviction_hard: BTreeMap<String, String>,
     /// When unused images that the node has pulled are removed; defaults to `disk-usage`.
     pub image_gc: Option<ImageGc>,
+    /// How long a pulled image may stay unused before it is removed, such as `12h` (kubelet's
+    /// `imageMaximumGCAge`). By default, its age does not matter.
+    pub image_maximum_gc_age: Option<String>,
     /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches
     /// any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
@@ -139,6 +147,26 @@ pub enum ImageGc {
     Off,
 }
 
+impl AgentConfig {
+    /// Parses and checks `image-maximum-gc-age`. As for a kubelet, `0s` turns it off.
+    pub fn max_unused_image_age(&self) -> Result<Option<Duration>> {
+        let Some(text) = self.image_maximum_gc_age.as_deref().filter(|text| *text != "0s") else {
+            return Ok(None);
+        };
+        let age = parse_duration(text).context("invalid `image-maximum-gc-age`")?;
+        ensure!(
+            age > IMAGE_MINIMUM_GC_AGE,
+            "`image-maximum-gc-age` must be longer than two minutes"
+        );
+        ensure!(
+            self.image_gc != Some(ImageGc::Off),
+            "`image-maximum-gc-age` has no effect while `image-gc` is `off`. Remove it, or set \
+             `image-gc` to `disk-pressure` or `disk-usage`"
+        );
+        Ok(Some(age))
+    }
+}
+
 impl Default for AgentConfig {
     fn default() -> Self {
         Self {
@@ -166,6 +194,7 @@ impl Default for AgentConfig {
             system_reserved: BTreeMap::new(),
             eviction_hard: BTreeMap::new(),
             image_gc: None,
+            image_maximum_gc_age: None,
             allowed_unsafe_sysctls: Vec::new(),
             resolv_conf: None,
             container_open_files: None,
@@ -187,6 +216,28 @@ impl Default for AgentConfig {
             hollow_start_ms: None,
             remote_upgrade: None,
             log: "info".into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn maximum_age_of_images_is_checked() {
+        let age = |text: &str| toml::from_str::<AgentConfig>(text).unwrap().max_unused_image_age();
+        assert_eq!(age("").unwrap(), None);
+        assert_eq!(age("image-maximum-gc-age = '0s'").unwrap(), None);
+        let half_day = Duration::from_secs(12 * 3600);
+        assert_eq!(age("image-maximum-gc-age = '12h'").unwrap(), Some(half_day));
+        for (text, cause) in [
+            ("image-maximum-gc-age = '2m'", "longer than two minutes"),
+            ("image-maximum-gc-age = '-1h'", "invalid `image-maximum-gc-age`"),
+            ("image-maximum-gc-age = '1h'\nimage-gc = 'off'", "no effect"),
+        ] {
+            let error = age(text).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
         }
     }
 }

@@ -69,6 +69,8 @@ pub struct NodeInfo {
     /// Hard eviction thresholds for memory and disk.
     pub thresholds: Thresholds,
     pub image_gc: ImageGc,
+    /// Pulled images that are unused for this long are removed (kubelet's `imageMaximumGCAge`).
+    pub max_unused_image_age: Option<std::time::Duration>,
     /// DNS names by which pods reach this machine.
     pub host_gateway_names: Vec<String>,
     pub unsafe_sysctls: Vec<String>,

@@ -42,6 +42,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         allocatable: capacity,
         thresholds: Thresholds::default(),
         image_gc: ImageGc::DiskUsage,
+        max_unused_image_age: None,
         host_gateway_names: Vec::new(),
         unsafe_sysctls: Vec::new(),
         host_gateway: None,

@@ -1,8 +1,11 @@
-//! Deletes unused images when the disk fills up (kubelet's image garbage collection).
+//! Deletes unused images when the disk fills up, or when they reach their maximum age (kubelet's
+//! image garbage collection).
 //!
 //! Only images that this node has pulled are removed, and those that it has loaded once a newer
 //! version has taken their tags. The engine's store may also contain images of the machine's users.
 //! Images that are held for a cluster are left to its replicas.
+
+mod age;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,6 +16,7 @@ use kontiki_agent_core::resources::ImageGc;
 use kontiki_apimachinery::pod::image::Reference;
 use kontiki_runtime::{Image, Result};
 
+use self::age::AgeLimit;
 use crate::{ImageManager, archives, cluster};
 
 /// Disk usage at which collection starts (`imageGCHighThresholdPercent`).
@@ -30,6 +34,7 @@ type Candidate = (String, BTreeSet<String>);
 #[derive(Default)]
 pub struct ImageCollector {
     last_ms: u64,
+    age_limit: AgeLimit,
 }
 
 impl ImageCollector {
@@ -46,8 +51,12 @@ impl ImageCollector {
         }
     }
 
-    /// Removes unused images down to the low threshold, or all of them if disk space `is_low`.
+    /// Removes the images that have been unused for too long. Then removes unused images down to
+    /// the low threshold, or all of them if disk space `is_low`.
     pub async fn collect(&mut self, images: &ImageManager, is_low: bool) {
+        if let Err(error) = self.age_limit.enforce(images).await {
+            tracing::warn!(%error, "failed to remove images that have reached their maximum age");
+        }
         let now_ms = images.node.now_ms();
         if !self.should_collect(images.node.image_gc, is_low, now_ms) {
             return;
@@ -187,7 +196,7 @@ mod tests {
 
     #[test]
     fn collection_is_due_after_a_period_or_when_the_clock_is_set_back() {
-        let collector = ImageCollector { last_ms: EPOCH_MS };
+        let collector = ImageCollector { last_ms: EPOCH_MS, ..ImageCollector::default() };
         assert!(!collector.is_due(EPOCH_MS + PERIOD_MS - 1));
         assert!(collector.is_due(EPOCH_MS + PERIOD_MS));
         assert!(collector.is_due(EPOCH_MS - 3_600_000));

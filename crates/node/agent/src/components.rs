@@ -490,6 +490,7 @@ pub async fn node_info(
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,
         image_gc: config.image_gc,
+        max_unused_image_age: config.max_unused_image_age,
         host_gateway_names: config.host_gateway_names.clone(),
         unsafe_sysctls: config.unsafe_sysctls.clone(),
         host_gateway: config.host_gateway,

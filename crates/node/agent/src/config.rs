@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_agent_core::resources::{Capacity, ImageGc, Thresholds};
 use kontiki_agent_images::CredentialSources;
@@ -59,6 +60,8 @@ pub struct AgentConfig {
     pub shutdown_grace_s: u64,
     pub thresholds: Thresholds,
     pub image_gc: ImageGc,
+    /// Pulled images that are unused for this long are removed (kubelet's `imageMaximumGCAge`).
+    pub max_unused_image_age: Option<Duration>,
     /// DNS names by which pods reach this machine.
     pub host_gateway_names: Vec<String>,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.

@@ -60,6 +60,7 @@ pub fn config(
         shutdown_grace_s: 0,
         thresholds: Thresholds::default(),
         image_gc: ImageGc::DiskUsage,
+        max_unused_image_age: None,
         host_gateway_names: Vec::new(),
         unsafe_sysctls: Vec::new(),
         host_gateway: None,

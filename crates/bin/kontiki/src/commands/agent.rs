@@ -289,6 +289,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
             Some(kontiki_config::ImageGc::DiskPressure) => ImageGc::DiskPressure,
             Some(kontiki_config::ImageGc::Off) => ImageGc::Off,
         },
+        max_unused_image_age: config.max_unused_image_age()?,
         host_gateway_names: host_gateway_names(config)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
         resolv_conf: config.resolv_conf.clone(),

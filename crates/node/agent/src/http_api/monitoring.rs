@@ -100,6 +100,7 @@ impl HttpApi {
             "rotateCertificates": true,
             "port": *self.kubelet_port.borrow(),
             "maxPods": self.node.capacity.pods,
+            "imageMaximumGCAge": go_duration(self.node.max_unused_image_age.unwrap_or_default()),
             "allowedUnsafeSysctls": self.node.unsafe_sysctls,
             "evictionHard": {
                 "memory.available": threshold(self.node.thresholds.memory),
@@ -122,5 +123,26 @@ impl HttpApi {
             }
         }
         respond(StatusCode::OK, JSON, json!({"kubeletconfig": settings}).to_string())
+    }
+}
+
+/// Formats whole seconds as Go does, so that clients can compare the text with a kubelet's.
+fn go_duration(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, seconds) => format!("{seconds}s"),
+        (0, minutes, seconds) => format!("{minutes}m{seconds}s"),
+        (hours, minutes, seconds) => format!("{hours}h{minutes}m{seconds}s"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_formatted_as_in_go() {
+        let formatted = [0, 150, 43_200].map(Duration::from_secs).map(go_duration);
+        assert_eq!(formatted, ["0s", "2m30s", "12h0m0s"]);
     }
 }
