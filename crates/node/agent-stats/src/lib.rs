@@ -8,6 +8,7 @@ pub mod agent;
 mod background;
 pub mod by_namespace;
 pub mod disks;
+pub mod exits;
 pub mod history;
 pub mod metrics;
 pub mod summary;

@@ -20,6 +20,7 @@ use kontiki_agent_devices::pod_resources::{self, PodResourcesDeps};
 use kontiki_agent_devices::{DraDrivers, PluginWatcher};
 use kontiki_agent_images::{CredentialSources, ImageManager, archives, registries};
 use kontiki_agent_probes::prober::{NetworkProber, Prober};
+use kontiki_agent_stats::exits::ExitCounts;
 use kontiki_agent_stats::{StatsSampler, history};
 use kontiki_agent_volumes::VolumeManager;
 use kontiki_agent_volumes::backup::BackupJobs;
@@ -180,6 +181,7 @@ impl Components {
         let devices = Arc::new(DraDrivers::default());
         let pressure = Arc::new(NodePressure::default());
         let sampler = Arc::new(StatsSampler::default());
+        let exit_counts = Arc::new(ExitCounts::default());
         let traffic = Arc::new(Traffic::new(Arc::clone(&cache)));
         let csi = Arc::new(CsiDrivers::below(kubelet_dir));
         let sandbox_check = Arc::new(SandboxCheck::default());
@@ -251,7 +253,7 @@ impl Components {
         let kept_logs = data_dir.is_some().then(|| KeptLogs::new(Arc::clone(&node)));
         let kubelet_port = watch::Sender::new(0);
         let http_api = Arc::new(wire! {
-            HttpApi: node, runtime, images, cache, pressure, sampler, machine, csi, data_dir, kept_logs, traffic, network, kubelet_port;
+            HttpApi: node, runtime, images, cache, pressure, sampler, exit_counts, machine, csi, data_dir, kept_logs, traffic, network, kubelet_port;
             backups: chosen.backups, standby: chosen.standby, config: Default::default()
         });
         let streams = Arc::new(
@@ -263,7 +265,7 @@ impl Components {
         });
         let workers = Arc::new(wire! {
             WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, device_plugins, cgroups,
-                environment, container_files, prober, sandbox_check, start_gates, kept_logs;
+                environment, container_files, prober, sandbox_check, start_gates, kept_logs, exit_counts;
             checkpoints: Checkpoints::new(data_dir.as_deref()), log_links: chosen.log_links, retained_pods: Default::default()
         });
         Self {

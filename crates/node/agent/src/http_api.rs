@@ -27,6 +27,7 @@ use kontiki_agent_core::cache::ObjectCache;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::node_pressure::NodePressure;
 use kontiki_agent_images::ImageManager;
+use kontiki_agent_stats::exits::ExitCounts;
 use kontiki_agent_stats::history::Subject;
 use kontiki_agent_stats::{StatsSampler, agent};
 use kontiki_agent_volumes::backup::BackupJobs;
@@ -54,6 +55,7 @@ pub struct HttpApi {
     pub cache: Arc<ObjectCache>,
     pub pressure: Arc<NodePressure>,
     pub sampler: Arc<StatsSampler>,
+    pub exit_counts: Arc<ExitCounts>,
     pub machine: Arc<dyn Machine>,
     pub csi: Arc<CsiDrivers>,
     /// `None` if the node has no files to back up.

@@ -31,6 +31,7 @@ impl HttpApi {
         let (version, identity) =
             self.config.get().map(|it| (it.version.as_str(), &it.tls)).unzip();
         body.push_str(&agent::process(&self.node, version, identity));
+        body.push_str(&self.exit_counts.render());
         if let Ok(Ok(listed)) = listed {
             body.push_str(&agent::workloads(&self.cache, &listed));
         }

@@ -59,6 +59,7 @@ use kontiki_agent_devices::plugins::DevicePlugins;
 use kontiki_agent_images::ImageManager;
 use kontiki_agent_probes::prober::Prober;
 use kontiki_agent_probes::{ProbeKind, ProbeTarget};
+use kontiki_agent_stats::exits::ExitCounts;
 use kontiki_agent_volumes::VolumeManager;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::time;
@@ -110,6 +111,7 @@ pub struct WorkerDeps {
     pub kept_logs: Option<crate::kept_logs::KeptLogs>,
     pub sandbox_check: Arc<SandboxCheck>,
     pub start_gates: Arc<StartGates>,
+    pub exit_counts: Arc<ExitCounts>,
     pub retained_pods: retention::RetainedPods,
 }
 
@@ -533,6 +535,7 @@ impl Worker {
             let elapsed_ms = self.now_ms().saturating_sub(self.created_ms);
             crate::metrics::pod_started(Duration::from_millis(elapsed_ms));
         }
+        self.deps.exit_counts.observe(&self.last, &status);
         self.state.is_terminal |= status.phase().is_terminal();
         if self.state.is_terminal || terminated {
             self.deps.admitter.release(self.pod.uid());

@@ -92,3 +92,29 @@ async fn events_of_failed_hooks_omit_their_output() {
     assert_eq!(rig.messages("FailedPostStartHook")[0], "PostStartHook failed");
     assert_eq!(rig.messages("FailedPreStopHook")[0], "PreStopHook failed");
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_exit_is_counted_once_in_the_metrics() {
+    let mut rig = Rig::new(pod_of("OnFailure", &["init"], &["main"])).await;
+    // The second crash is followed by a back-off.
+    for code in [139, 139, 0] {
+        rig.advance(15 * SECOND).await;
+        assert!(rig.fake.finish("kontiki_main", code));
+    }
+    rig.advance(SECOND).await;
+    rig.stop_agent(true);
+    rig.start_agent().await;
+    let request = http::Request::get("/metrics").body(String::new()).unwrap();
+    let body = rig.agent.streams.http_api.handle(request).await.into_body();
+    let text = http_body_util::BodyExt::collect(body).await.unwrap().to_bytes();
+    let lines = str::from_utf8(&text).unwrap().lines();
+    let series = lines.filter_map(|line| line.strip_prefix("kubelet_terminated_containers_total"));
+    assert_eq!(
+        series.collect::<Vec<_>>(),
+        [
+            r#"{container_type="container",exit_code="0",reason="Completed"} 1"#,
+            r#"{container_type="container",exit_code="139",reason="Error"} 2"#,
+            r#"{container_type="init_container",exit_code="0",reason="Completed"} 1"#,
+        ]
+    );
+}
