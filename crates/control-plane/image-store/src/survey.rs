@@ -12,7 +12,7 @@ use kontiki_cluster_images::node::HeldImage;
 
 use crate::nodes::{NodeView, Nodes};
 use crate::record::{self, Record};
-use crate::usage::Usage;
+use crate::usage::{Scope, Usage};
 use crate::{ImageStore, placement};
 
 const NODES_PER_ROUND: usize = 16;
@@ -117,7 +117,7 @@ impl ImageStore {
         let (earlier, mut n_removals) = (std::mem::take(&mut visit.unrecorded), 0);
         for HeldImage { image, description } in held {
             let is_recorded = record::exists(&self.cluster.snapshot(), image);
-            if !is_recorded && usage.contains(image) {
+            if !is_recorded && usage.scope(image) == Some(Scope::Namespace) {
                 self.update(image, |snapshot, record| {
                     let Some(uid) = record::namespace_uid(snapshot, image.namespace()) else {
                         return record;

@@ -15,7 +15,7 @@ use kontiki_state::Snapshot;
 use crate::nodes::NodeView;
 use crate::record::{self, Record};
 use crate::survey::Survey;
-use crate::usage::{self, Usage};
+use crate::usage::{self, Scope, Usage};
 use crate::{ImageStore, placement, retention};
 
 /// How often a cluster without records looks for images that are left on its nodes.
@@ -68,9 +68,9 @@ impl ImageStore {
         upkeep.usage = updating.await?;
         let (usage, now_unix_ms) = (&upkeep.usage, self.clock.unix_ms());
         for record in record::all(&self.cluster.snapshot()) {
-            let is_used = usage.contains(&record.image);
+            let used_in = usage.scope(&record.image);
             let refresh = |snapshot: &Snapshot, it: &mut Record| {
-                self.refresh(snapshot, it, is_used, now_unix_ms)
+                self.refresh(snapshot, it, used_in, now_unix_ms)
             };
             self.modify(&record.image, refresh).await?;
         }
@@ -94,10 +94,21 @@ impl ImageStore {
         is_idle
     }
 
-    fn refresh(&self, snapshot: &Snapshot, record: &mut Record, is_used: bool, now_unix_ms: u64) {
-        // Only an object that has the whole reference passes an image on to a new namespace of the
-        // same name. That is so after `kontiki undo`.
-        match record::namespace_uid(snapshot, record.image.namespace()).filter(|_| is_used) {
+    fn refresh(
+        &self,
+        snapshot: &Snapshot,
+        record: &mut Record,
+        used_in: Option<Scope>,
+        now_unix_ms: u64,
+    ) {
+        // Only an object in a new namespace of the same name that has the whole reference passes an
+        // image on to that namespace. That is so after `kontiki undo`.
+        let keeps_image = |uid: &Arc<str>| match used_in {
+            Some(Scope::Namespace) => true,
+            Some(Scope::Cluster) => **uid == *record.namespace_uid,
+            None => false,
+        };
+        match record::namespace_uid(snapshot, record.image.namespace()).filter(keeps_image) {
             Some(uid) => {
                 record.claim(&uid);
                 record.unused_since_unix_ms = None;

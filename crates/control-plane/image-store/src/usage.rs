@@ -1,18 +1,18 @@
-//! Which images the pods, pod templates and kept revisions name.
+//! Which images the pods, pod templates, kept revisions and custom resources name.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use kontiki_base::resources::{
-    CONTROLLER_REVISIONS, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, NODES, POD_TEMPLATES, PODS,
-    REPLICA_SETS, REPLICATION_CONTROLLERS, ResourceId, STATEFUL_SETS,
+    CONTROLLER_REVISIONS, CRON_JOBS, CUSTOM_RESOURCE_DEFINITIONS, DAEMON_SETS, DEPLOYMENTS, JOBS,
+    NODES, POD_TEMPLATES, PODS, REPLICA_SETS, REPLICATION_CONTROLLERS, ResourceId, STATEFUL_SETS,
 };
 use kontiki_cluster_images::{ClusterImage, HOST};
 use kontiki_state::{Collection, Object, Snapshot};
 use memchr::memmem::Finder;
 
-const RESOURCES: [&ResourceId; 10] = [
+const BUILT_IN_RESOURCES: [&ResourceId; 10] = [
     CONTROLLER_REVISIONS,
     CRON_JOBS,
     DAEMON_SETS,
@@ -39,10 +39,12 @@ fn references(json: &[u8]) -> impl Iterator<Item = ClusterImage> {
     })
 }
 
-/// The images of its own namespace that an object names.
+/// The images that an object names. One with a namespace can only keep the images of that
+/// namespace.
 fn named_by(object: &Object) -> Vec<ClusterImage> {
+    let namespace = &*object.key.namespace;
     let bytes = object.bytes();
-    references(&bytes).filter(|image| image.namespace() == &*object.key.namespace).collect()
+    references(&bytes).filter(|it| namespace.is_empty() || it.namespace() == namespace).collect()
 }
 
 /// Whether the status of any node lists an image that it may hold for the cluster.
@@ -61,37 +63,66 @@ pub(crate) fn is_needed_on(snapshot: &Snapshot, node: &str, image: &ClusterImage
     })
 }
 
+/// Where the objects that name an image are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    /// In the image's namespace.
+    Namespace,
+    /// In no namespace, as CloudNativePG's ClusterImageCatalogs.
+    Cluster,
+}
+
 /// Counts the references to each image. An update only reads the objects that have changed.
 #[derive(Default)]
 pub(crate) struct Usage {
-    seen: [Collection; RESOURCES.len()],
-    counts: BTreeMap<ClusterImage, usize>,
+    seen: BTreeMap<ResourceId, Collection>,
+    counts: BTreeMap<(Scope, ClusterImage), usize>,
 }
 
 impl Usage {
     pub(crate) fn update(&mut self, snapshot: &Snapshot) {
-        for (seen, resource) in self.seen.iter_mut().zip(RESOURCES) {
-            let current = snapshot.collection(resource);
-            for (old, new) in seen.diff_cloned(&current) {
-                for image in new.iter().flat_map(|it| named_by(it)) {
-                    *self.counts.entry(image).or_default() += 1;
-                }
-                for image in old.iter().flat_map(|it| named_by(it)) {
-                    if let Entry::Occupied(mut count) = self.counts.entry(image) {
-                        *count.get_mut() -= 1;
-                        if *count.get() == 0 {
-                            count.remove();
-                        }
-                    }
-                }
-            }
-            *seen = current;
+        // The name of a definition is the id of its resource.
+        let definitions = snapshot.list(CUSTOM_RESOURCE_DEFINITIONS, None, None);
+        let mut resources: BTreeSet<ResourceId> =
+            definitions.map(|it| ResourceId::new(&it.key.name)).collect();
+        resources.extend(BUILT_IN_RESOURCES.map(ResourceId::clone));
+        let mut seen = std::mem::take(&mut self.seen);
+        for resource in resources {
+            let current = snapshot.collection(&resource);
+            self.count_changes(&seen.remove(&resource).unwrap_or_default(), &current);
+            self.seen.insert(resource, current);
+        }
+        for no_longer_defined in seen.values() {
+            self.count_changes(no_longer_defined, &Collection::default());
         }
     }
 
-    pub(crate) fn contains(&self, image: &ClusterImage) -> bool {
-        self.counts.contains_key(image)
+    fn count_changes(&mut self, seen: &Collection, current: &Collection) {
+        for (old, new) in seen.diff_cloned(current) {
+            for key in new.iter().flat_map(|it| count_keys(it)) {
+                *self.counts.entry(key).or_default() += 1;
+            }
+            for key in old.iter().flat_map(|it| count_keys(it)) {
+                if let Entry::Occupied(mut count) = self.counts.entry(key) {
+                    *count.get_mut() -= 1;
+                    if *count.get() == 0 {
+                        count.remove();
+                    }
+                }
+            }
+        }
     }
+
+    /// The narrowest scope in which an object names the image; `None` if the image is unused.
+    pub(crate) fn scope(&self, image: &ClusterImage) -> Option<Scope> {
+        let is_named_in = |scope: &Scope| self.counts.contains_key(&(*scope, image.clone()));
+        [Scope::Namespace, Scope::Cluster].into_iter().find(is_named_in)
+    }
+}
+
+fn count_keys(object: &Object) -> Vec<(Scope, ClusterImage)> {
+    let scope = if object.key.namespace.is_empty() { Scope::Cluster } else { Scope::Namespace };
+    named_by(object).into_iter().map(|image| (scope, image)).collect()
 }
 
 #[cfg(test)]
@@ -107,7 +138,7 @@ mod tests {
         let template = |id| json!({"data": {"spec": {"containers": [{"image": image(id)}]}}});
         let mut used = || {
             usage.update(&fake.store.snapshot());
-            [1, 2].map(|id| usage.contains(&image(id)))
+            [1, 2].map(|id| usage.scope(&image(id)).is_some())
         };
         fake.put(CONTROLLER_REVISIONS, "shop", "web-1", &template(1));
         fake.put(CRON_JOBS, "shop", "report", &template(1));

@@ -1,5 +1,7 @@
 //! The leader's work.
 
+use kontiki_base::resources::{CUSTOM_RESOURCE_DEFINITIONS, ResourceId};
+
 use super::*;
 use crate::survey::UNRECORDED_GRACE_PERIOD;
 
@@ -117,4 +119,46 @@ async fn loss_of_every_copy_is_reported_and_an_upload_ends_it() {
     assert!(error.message.contains("no other node that is up has the image"), "{error}");
     it.push(1, &[1]).await.unwrap();
     assert_eq!(it.store.summary(), Summary { n_images: 1, ..Summary::default() });
+}
+
+/// Defines a resource, and creates one object of it that names an image.
+fn put_custom(fake: &Fake, resource: &str, namespace: &str, id: u64) {
+    fake.put(CUSTOM_RESOURCE_DEFINITIONS, "", resource, &json!({}));
+    let object = json!({"spec": {"imageName": image(id)}});
+    fake.put(&ResourceId::new(resource), namespace, "main", &object);
+}
+
+#[tokio::test]
+async fn custom_resource_keeps_an_image_of_its_own_namespace() {
+    let mut it = Fixture::new(&["a", "b"]);
+    for id in [1, 2, 3] {
+        it.push(id, &[id]).await.unwrap();
+    }
+    put_custom(&it.fake, "databases.example.com", "shop", 1);
+    put_custom(&it.fake, "tasks.example.com", "shop", 2);
+    put_custom(&it.fake, "databases.example.com", "other", 3);
+    it.settle(Duration::ZERO).await;
+    it.settle(2 * GRACE_PERIOD).await;
+    assert_eq!([1, 2, 3].map(|id| it.fake.holders(id).len()), [2, 2, 0]);
+    it.fake.delete(&ResourceId::new("databases.example.com"), "shop", "main");
+    it.fake.delete(CUSTOM_RESOURCE_DEFINITIONS, "", "tasks.example.com");
+    it.settle(Duration::ZERO).await;
+    it.settle(GRACE_PERIOD).await;
+    assert_eq!(it.n_records(), 0);
+}
+
+#[tokio::test]
+async fn cluster_scoped_resource_keeps_an_image_but_gives_it_to_no_new_namespace() {
+    let mut it = Fixture::new(&["a", "b"]);
+    it.push(1, &[1]).await.unwrap();
+    put_custom(&it.fake, "catalogs.example.com", "", 1);
+    it.settle(Duration::ZERO).await;
+    it.settle(2 * GRACE_PERIOD).await;
+    assert_eq!(it.fake.holders(1), ["a", "b"]);
+    it.fake.delete(NAMESPACES, "", "shop");
+    it.fake.put(NAMESPACES, "", "shop", &json!({}));
+    it.settle(Duration::ZERO).await;
+    assert!(it.store.list("shop").await.unwrap().items.is_empty());
+    it.settle(GRACE_PERIOD).await;
+    assert_eq!(it.n_records(), 0);
 }
