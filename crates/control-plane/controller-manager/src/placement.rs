@@ -9,7 +9,7 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::EventRecord;
 use kontiki_kinds::core::pod;
 use kontiki_registry::{Component, LazyObject, set_pod_condition};
-use kontiki_scheduler::{Decision, PodRef};
+use kontiki_scheduler::{Decision, FailureReason, PodRef};
 use kontiki_scheme::kind::Subresource;
 use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::{Object, Op};
@@ -51,8 +51,8 @@ pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement 
         Decision::Unschedulable { .. } if waits_for_claim_template(&stored) => {
             Ok(Placement::default())
         }
-        Decision::Unschedulable { message, nominated, victims, .. } => {
-            unschedulable(scheduler, &stored, message, nominated.as_deref(), victims).await
+        Decision::Unschedulable { reason, message, nominated, victims, .. } => {
+            unschedulable(scheduler, &stored, *reason, message, nominated.as_deref(), victims).await
         }
     };
     placement.unwrap_or_else(|status| match status.reason {
@@ -103,6 +103,7 @@ async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<
 async fn unschedulable(
     scheduler: &mut Component,
     stored: &Object,
+    reason: FailureReason,
     message: &str,
     nominated: Option<&str>,
     victims: &[PodRef],
@@ -114,7 +115,7 @@ async fn unschedulable(
             condition["type"] == "PodScheduled" && condition["message"] == message
         });
     if !is_reported {
-        let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
+        let condition = json!({"type": "PodScheduled", "status": "False", "reason": reason.as_str(), "message": message});
         set_pod_condition(&mut new, condition, &scheduler.registry.timestamp());
         placement.events.push(EventRecord::new(
             stored,

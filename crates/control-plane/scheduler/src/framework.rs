@@ -38,15 +38,27 @@ pub struct Rejection {
     pub more_reasons: Vec<Cow<'static, str>>,
     /// Whether preemption cannot help (upstream's `UnschedulableAndUnresolvable`).
     pub unresolvable: bool,
+    /// Whether the fault is in the pod or in what it refers to, so that the pod must not be placed
+    /// on any other node either (upstream's `Error`).
+    pub is_error: bool,
 }
 
 impl Rejection {
     pub fn resolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reason: reason.into(), more_reasons: Vec::new(), unresolvable: false }
+        Self {
+            reason: reason.into(),
+            more_reasons: Vec::new(),
+            unresolvable: false,
+            is_error: false,
+        }
     }
 
     pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self { unresolvable: true, ..Self::resolvable(reason) }
+    }
+
+    pub fn error(reason: impl Into<Cow<'static, str>>) -> Self {
+        Self { is_error: true, ..Self::unresolvable(reason) }
     }
 
     pub fn reasons(&self) -> impl Iterator<Item = &str> {
@@ -152,6 +164,11 @@ pub trait Plugin: Sync {
     /// Checks whether the pod can run on a node.
     fn filter(&self, _cycle: &CycleState<'_>, _slot: usize) -> Result<(), Rejection> {
         Ok(())
+    }
+
+    /// For `Scope::Cluster` plugins: whether `filter` can return a [`Rejection::error`].
+    fn can_fail(&self) -> bool {
+        false
     }
 
     /// Keeps the slots that pass `filter`. As a trait method, the loop is compiled per plugin and

@@ -29,4 +29,4 @@ pub use pod_info::source::{PodHeader, PodSource};
 pub use scheduler::Scheduler;
 pub use scheduler::event_handlers::{Object, WATCHED_RESOURCES};
 pub use scheduler::report::{FilterFailure, NodeReport, Report};
-pub use scheduler::schedule_one::{Decision, PodRef};
+pub use scheduler::schedule_one::{Decision, FailureReason, PodRef};

@@ -91,7 +91,7 @@ impl Preemptor<'_> {
     ) -> Preemption {
         let n_nodes = cache.table.n_present();
         let mut potential: Vec<usize> = match failure {
-            FitError::PreFilter(_) => Vec::new(),
+            FitError::PreFilter(_) | FitError::Plugin(..) => Vec::new(),
             FitError::Filter(rejections) => rejections
                 .iter()
                 .filter(|(_, (_, rejection))| !rejection.unresolvable)

@@ -57,6 +57,7 @@ fn scheduler_manages_its_condition_but_not_the_binding() {
     let creator = ("kube-controller-manager".to_owned(), String::new());
     let waits = Decision::Unschedulable {
         pod: pod.clone(),
+        reason: FailureReason::Unschedulable,
         message: "0/1 nodes are available".into(),
         nominated: None,
         victims: Vec::new(),
@@ -99,6 +100,7 @@ fn binding_clears_the_nominated_node() {
     let (mut state, pod) = with_pod();
     let preempts = Decision::Unschedulable {
         pod: pod.clone(),
+        reason: FailureReason::Unschedulable,
         message: "0/1 nodes are available".into(),
         nominated: Some("n1".into()),
         victims: Vec::new(),
@@ -187,6 +189,7 @@ fn pod_that_was_bound_meanwhile_is_not_reported_as_unschedulable() {
     apply(&mut state, 2, ops);
     let late = Decision::Unschedulable {
         pod,
+        reason: FailureReason::Unschedulable,
         message: "0/1 nodes are available".into(),
         nominated: None,
         victims: Vec::new(),
@@ -205,6 +208,7 @@ fn pod_is_left_alone_until_its_claim_has_been_created() {
     apply(&mut state, 1, vec![create_op(by_resource(PODS).unwrap(), pod)]);
     let waits = Decision::Unschedulable {
         pod: PodRef { namespace: "default".into(), name: "web".into(), uid: "u1".into() },
+        reason: FailureReason::Unschedulable,
         message: "ResourceClaim not created yet".into(),
         nominated: None,
         victims: Vec::new(),

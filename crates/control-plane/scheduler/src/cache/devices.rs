@@ -10,7 +10,7 @@ mod selector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-pub use allocate::allocate;
+pub use allocate::{Error as AllocationError, allocate};
 pub use extended::ExtendedClaim;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{

@@ -6,6 +6,7 @@ use kontiki_apimachinery::messages::PREEMPTION;
 
 use crate::framework::evaluate::NodeRejections;
 use crate::framework::{PreFilterRejection, Rejection};
+use crate::plugins::registry::PLUGINS;
 
 /// The reason why a pod fits on no node.
 #[derive(Debug, Clone)]
@@ -14,6 +15,8 @@ pub enum FitError {
     PreFilter(PreFilterRejection),
     /// Every node failed a filter.
     Filter(NodeRejections),
+    /// The filter of the plugin at this index failed with an error on some node.
+    Plugin(usize, Rejection),
 }
 
 impl FitError {
@@ -22,6 +25,7 @@ impl FitError {
     pub fn plugins(&self) -> u32 {
         match self {
             Self::PreFilter(rejected) => 1 << rejected.plugin,
+            Self::Plugin(plugin, _) => 1 << plugin,
             Self::Filter(rejections) => match rejections.plugins() {
                 0 => u32::MAX,
                 rejected => rejected,
@@ -39,6 +43,9 @@ impl FitError {
                 format!("0/{n_nodes} nodes are available: {}.", rejected.reason)
             }
             Self::Filter(rejections) => message(n_nodes, &rejections.counts()),
+            Self::Plugin(plugin, error) => {
+                format!("running {:?} filter plugin: {}", PLUGINS[*plugin].name(), error.reason)
+            }
         };
         if !preemption.is_empty() {
             text.push_str(PREEMPTION);

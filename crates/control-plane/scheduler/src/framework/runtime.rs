@@ -1,12 +1,17 @@
 //! Runs the registered plugins at the PreFilter and Filter extension points, and maps cluster
 //! events to plugins.
 
+use crate::framework::equivalence::EquivalenceClass;
 use crate::framework::{ClusterEvent, CycleState, PreFilterRejection, Rejection, Scope};
 use crate::plugins::registry::PLUGINS;
 
 /// An extra bit in the mask of plugins that rejected a pod. It is set if placing another pod may
 /// help, because the pod's affinity or spread constraints refer to other pods.
 pub const DEPENDS_ON_PEERS: u32 = 1 << 31;
+
+/// The search for errors ends at this many feasible nodes, like upstream's filtering in a large
+/// cluster (`minFeasibleNodesToFind`).
+const MAX_FEASIBLE_NODES_CHECKED: usize = 100;
 
 impl ClusterEvent {
     /// The event requeues the pods whose rejection mask shares a bit with this one.
@@ -69,6 +74,29 @@ impl<'a> CycleState<'a> {
     pub fn run_cluster_filters(&self, slot: usize) -> Result<(), (usize, Rejection)> {
         let run = |&idx: &usize| PLUGINS[idx].filter(self, slot).map_err(|it| (idx, it));
         self.filters.iter().try_for_each(run)
+    }
+
+    /// Looks for a node on which a filter fails with an error, beginning at the slot `start`.
+    /// Returns the plugin's index and its error. The selection of the best node would miss it,
+    /// because it skips the filters of nodes that cannot win.
+    pub fn find_error(&self, class: &EquivalenceClass, start: usize) -> Option<(usize, Rejection)> {
+        if !self.filters.iter().any(|idx| PLUGINS[*idx].can_fail()) {
+            return None;
+        }
+        let n_slots = class.codes.len();
+        let start = start.min(n_slots);
+        let mut n_feasible = 0;
+        for slot in (start..n_slots).chain(0..start).filter(|slot| class.fits(*slot)) {
+            match self.run_cluster_filters(slot) {
+                Err((plugin, rejection)) if rejection.is_error => return Some((plugin, rejection)),
+                Err(_) => {}
+                Ok(()) => n_feasible += 1,
+            }
+            if n_feasible == MAX_FEASIBLE_NODES_CHECKED {
+                break;
+            }
+        }
+        None
     }
 
     /// Runs all filters on one node.

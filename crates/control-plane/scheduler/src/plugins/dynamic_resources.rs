@@ -3,7 +3,7 @@
 
 use kontiki_apimachinery::scheduling::node_terms_match;
 
-use crate::cache::devices::allocate;
+use crate::cache::devices::{AllocationError, allocate};
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 
 const CLAIM_UNAVAILABLE: &str = "resourceclaim not available on the node";
@@ -40,8 +40,17 @@ impl Plugin for DynamicResources {
         match allocate(&cycle.cache.devices, pod_claims, extended.as_ref(), node) {
             Ok(Some(_)) => Ok(()),
             Ok(None) => Err(Rejection::resolvable(CANNOT_ALLOCATE)),
-            Err(error) => Err(Rejection::unresolvable(error.to_string())),
+            Err(error @ AllocationError::Selector { .. }) => {
+                Err(Rejection::error(error.to_string()))
+            }
+            Err(error @ AllocationError::TooManySteps) => {
+                Err(Rejection::unresolvable(error.to_string()))
+            }
         }
+    }
+
+    fn can_fail(&self) -> bool {
+        true
     }
 
     fn requeues_on(&self, event: ClusterEvent) -> bool {

@@ -66,7 +66,12 @@ impl Plugin for NodeResourcesFit {
         if reasons.is_empty() {
             return Ok(());
         }
-        Err(Rejection { reason: reasons.remove(0), more_reasons: reasons, unresolvable })
+        Err(Rejection {
+            reason: reasons.remove(0),
+            more_reasons: reasons,
+            unresolvable,
+            is_error: false,
+        })
     }
 
     fn requeues_on(&self, event: ClusterEvent) -> bool {

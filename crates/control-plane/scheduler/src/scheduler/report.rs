@@ -18,7 +18,8 @@ use crate::scheduler::Scheduler;
 /// The results of all plugins for one pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The name and message of a PreFilter plugin that rejects the pod for all nodes.
+    /// The name and message of a plugin that rejects the pod for all nodes, in its PreFilter or by
+    /// an error.
     pub pre_filter_failure: Option<(&'static str, String)>,
     /// Sorted by node name.
     pub nodes: Vec<NodeReport>,
@@ -82,6 +83,8 @@ impl Scheduler {
         let mut cycle = CycleState::new(&self.cache, &info, &lookups, &profile);
         if let Err(rejection) = cycle.run_pre_filters(&class.eligible) {
             report.pre_filter_failure = Some((PLUGINS[rejection.plugin].name(), rejection.reason));
+        } else if let Some((plugin, error)) = cycle.find_error(&class, self.next_start) {
+            report.pre_filter_failure = Some((PLUGINS[plugin].name(), error.reason.into_owned()));
         }
         let mut feasible = Vec::new();
         for slot in self.cache.table.present() {

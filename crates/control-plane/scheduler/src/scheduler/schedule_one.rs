@@ -31,6 +31,7 @@ pub enum Decision {
     /// The pod currently fits on no node.
     Unschedulable {
         pod: PodRef,
+        reason: FailureReason,
         /// The message of the FailedScheduling event.
         message: String,
         /// The node on which preemption frees resources for the pod.
@@ -38,6 +39,24 @@ pub enum Decision {
         /// The pods to evict from the nominated node.
         victims: Vec<PodRef>,
     },
+}
+
+/// The reason in the condition `PodScheduled` of a pod that was not scheduled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureReason {
+    /// No node fits. Autoscalers add nodes for such pods.
+    Unschedulable,
+    /// A plugin has failed, for example because a device selector cannot be evaluated.
+    SchedulerError,
+}
+
+impl FailureReason {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unschedulable => "Unschedulable",
+            Self::SchedulerError => "SchedulerError",
+        }
+    }
 }
 
 /// Maximum number of unschedulable pods per batch. One preemption costs as much as hundreds of
@@ -101,6 +120,10 @@ impl Scheduler {
         victims.retain(|victim| !self.release_if_waiting(&victim.uid, now_ms));
         Decision::Unschedulable {
             pod: pod_ref(&pod),
+            reason: match failure {
+                FitError::PreFilter(_) | FitError::Filter(_) => FailureReason::Unschedulable,
+                FitError::Plugin(..) => FailureReason::SchedulerError,
+            },
             message: failure.explain(n_nodes, &reason),
             nominated,
             victims,
@@ -172,8 +195,11 @@ impl Scheduler {
                     && reserved.iter().all(|(other, _)| other != slot)
             }) {
                 Some(slot) => Ok(slot),
-                None => evaluate(&mut cycle, &class, &reserved, self.next_start)
-                    .map_err(FitError::Filter),
+                None => match cycle.find_error(&class, self.next_start) {
+                    Some((plugin, error)) => Err(FitError::Plugin(plugin, error)),
+                    None => evaluate(&mut cycle, &class, &reserved, self.next_start)
+                        .map_err(FitError::Filter),
+                },
             },
         };
         let selection = selection.map_err(|failure| (failure, class.eligible.clone()));
@@ -191,6 +217,10 @@ impl Scheduler {
         failure: &FitError,
     ) -> (Option<String>, Vec<PodRef>, String) {
         let pod = preemptor.pod;
+        if let FitError::Plugin(..) = failure {
+            self.nominated.remove(&pod.uid);
+            return (None, Vec::new(), String::new());
+        }
         let policy = pod.spec().and_then(|it| it.preemption_policy.as_deref());
         if policy == Some("Never") {
             let reason = "not eligible due to preemptionPolicy=Never.";
@@ -199,7 +229,7 @@ impl Scheduler {
         if let Some((node, _)) = self.nominated.get(&pod.uid).cloned() {
             let slot = self.cache.table.find(&node);
             let is_unresolvable = |slot: usize| match failure {
-                FitError::PreFilter(_) => true,
+                FitError::PreFilter(_) | FitError::Plugin(..) => true,
                 FitError::Filter(rejections) => {
                     rejections.iter().any(|(other, (_, it))| other == slot && it.unresolvable)
                 }

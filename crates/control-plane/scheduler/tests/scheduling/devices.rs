@@ -1,7 +1,7 @@
 //! Device allocation for a pod's ResourceClaims, and its effect on the choice of node.
 
 use kontiki_base::resources::{PODS, ResourceId};
-use kontiki_scheduler::{ClaimUpdate, Decision, Scheduler};
+use kontiki_scheduler::{ClaimUpdate, Decision, FailureReason, Scheduler};
 use serde_json::{Value, json};
 
 use crate::json_object::JsonObject;
@@ -82,6 +82,9 @@ fn schedule(
     observe(scheduler, "pods", &pod);
     match scheduler.schedule(0, 1).pop().unwrap() {
         Decision::Bind { node, pod } => Ok((node, scheduler.take_claim_updates(&pod.uid))),
+        Decision::Unschedulable { reason: FailureReason::SchedulerError, message, .. } => {
+            Err(message)
+        }
         Decision::Unschedulable { message, .. } => {
             let end = message.find(". preemption").unwrap();
             Err(message[..end].to_owned())
@@ -340,4 +343,29 @@ fn search_that_is_given_up_is_reported() {
         message.contains("1 cannot allocate all claims within 10000 search steps"),
         "{message}"
     );
+}
+
+#[test]
+fn selector_that_fails_on_one_node_keeps_the_pod_off_all_nodes() {
+    for broken in ["n1", "n2"] {
+        let mut scheduler = cluster();
+        let without_attributes = json!({
+            "metadata": {"name": broken},
+            "spec": {
+                "driver": DRIVER, "nodeName": broken, "devices": [{"name": "plain"}],
+                "pool": {"name": broken, "generation": 1, "resourceSliceCount": 1},
+            },
+        });
+        observe(&mut scheduler, "resourceslices.resource.k8s.io", &without_attributes);
+        let expression = format!("device.attributes['{DRIVER}'].socket == 0");
+        let request = gpu_request(json!({"selectors": [{"cel": {"expression": expression}}]}));
+        claim(&mut scheduler, "a", request);
+        let message = schedule(&mut scheduler, "a", "a").unwrap_err();
+        let cause = "claim default/a: selector #0: CEL runtime error: ";
+        let expected = format!("running \"DynamicResources\" filter plugin: {cause}");
+        assert!(message.starts_with(&expected), "{message}");
+
+        slice(&mut scheduler, broken, 2, 1);
+        assert!(matches!(scheduler.schedule(10_000, 1)[..], [Decision::Bind { .. }]));
+    }
 }

@@ -230,7 +230,7 @@ impl Forecast {
                     *self.placements[idx].nodes.entry(node).or_default() += 1;
                 }
             }
-            Decision::Unschedulable { pod, message, victims, nominated } => {
+            Decision::Unschedulable { pod, message, victims, nominated, .. } => {
                 let Some(idx) = pods.get(&*pod.uid).copied() else {
                     return; // An existing pending pod, which is not part of the plan.
                 };

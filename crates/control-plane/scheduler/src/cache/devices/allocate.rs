@@ -13,6 +13,7 @@ use kontiki_apimachinery::devices::taints::blocks;
 use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_apimachinery::volumes::NodeRef;
 
+use super::selector::Selector;
 use super::{
     Alternative, Claim, DeviceId, Devices, ExtendedClaim, PodResourceClaims, PoolSlice, selector,
 };
@@ -25,8 +26,9 @@ const MAX_SEARCH_STEPS: usize = 10_000;
 /// The reason why a search has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error(transparent)]
-    Selector(#[from] selector::Error),
+    /// `owner` is the class or the claim that has the selector.
+    #[error("{owner}: selector #{index}: {source}")]
+    Selector { owner: String, index: usize, source: selector::Error },
     #[error("cannot allocate all claims within {MAX_SEARCH_STEPS} search steps")]
     TooManySteps,
 }
@@ -36,6 +38,23 @@ struct Candidate<'a> {
     id: DeviceId,
     device: &'a Device,
     slice: &'a ResourceSliceSpec,
+}
+
+impl Candidate<'_> {
+    /// Whether the device matches all selectors of a class or a claim, which `owner` names.
+    fn matches_all(
+        &self,
+        selectors: &[Selector],
+        owner: impl Fn() -> String,
+    ) -> Result<bool, Error> {
+        for (index, selector) in selectors.iter().enumerate() {
+            let matches = selector.matches(&self.slice.driver, self.device);
+            if !matches.map_err(|source| Error::Selector { owner: owner(), index, source })? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// A selected device, as indexes of the request, its alternative and the candidate.
@@ -231,11 +250,19 @@ impl<'a> Search<'a> {
         let alternative = &self.requests[request].1[alt];
         let found = &self.candidates[candidate];
         let class = self.devices.classes.get(&alternative.class);
-        let selectors = class.into_iter().flat_map(|class| &class.selectors);
-        let mut matches = class.is_some();
-        for selector in selectors.chain(&alternative.selectors) {
-            matches = matches && selector.matches(&found.slice.driver, found.device)?;
-        }
+        let class_name = || format!("class {}", alternative.class);
+        let claim_name = || {
+            let metadata = &self.claims[self.requests[request].0].object.metadata;
+            let namespace = metadata.namespace.as_deref().unwrap_or_default();
+            format!("claim {namespace}/{}", metadata.name.as_deref().unwrap_or_default())
+        };
+        let matches = match class {
+            Some(class) => {
+                found.matches_all(&class.selectors, class_name)?
+                    && found.matches_all(&alternative.selectors, claim_name)?
+            }
+            None => false,
+        };
         self.match_cache.insert(key, matches);
         Ok(matches)
     }
