@@ -31,6 +31,7 @@ mod clients;
 mod cluster_settings;
 mod competition_warnings;
 mod components;
+mod declared_features;
 mod expressions;
 mod external_ips;
 mod limit_ranger;

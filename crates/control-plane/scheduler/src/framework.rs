@@ -81,7 +81,8 @@ pub enum Scope {
 /// A change in the cluster that may make unschedulable pods schedulable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterEvent {
-    /// A node was added, or its labels, taints or allocatable resources changed.
+    /// A node was added, or its labels, taints, allocatable resources or declared features
+    /// changed.
     Node,
     /// A pod was bound, or the labels of a bound pod changed.
     PodAssigned,
@@ -112,6 +113,8 @@ pub struct CycleState<'a> {
     pub claims: Vec<VolumeClaim>,
     /// The state of DynamicResources.
     pub devices: PodResourceClaims,
+    /// The state of NodeDeclaredFeatures: the features that the pod needs.
+    pub features: Vec<&'static str>,
     /// The state of ImageLocality: a score per slot.
     pub images: Vec<i64>,
 }
@@ -143,6 +146,7 @@ impl<'a> CycleState<'a> {
             spread: Default::default(),
             claims: Default::default(),
             devices: Default::default(),
+            features: Vec::new(),
             images: Vec::new(),
         }
     }

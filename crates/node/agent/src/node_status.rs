@@ -276,11 +276,13 @@ pub fn external_addresses(configured: &[IpAddr]) -> Result<Vec<IpAddr>, Error> {
     Ok(addresses)
 }
 
-/// The features that Kubernetes 1.37 expects a node to declare before it is asked to use them,
-/// and Kontiki's own. The list has to be sorted.
+/// The features that the agent has, of those that Kubernetes expects a node to declare.
+pub const KUBERNETES_FEATURES: &[&str] = &[kontiki_declared_features::INIT_CONTAINER_RESIZE];
+
+/// Kubernetes' features and Kontiki's own. The list has to be sorted.
 fn declared_features(runtime: &dyn Runtime) -> Vec<&'static str> {
-    let mut features =
-        vec!["InPlacePodVerticalScalingInitContainers", kontiki_pod_options::LIFECYCLE_FEATURE];
+    let mut features = KUBERNETES_FEATURES.to_vec();
+    features.push(kontiki_pod_options::LIFECYCLE_FEATURE);
     features.extend(runtime.image_store().map(|_| kontiki_cluster_images::FEATURE));
     features.sort_unstable();
     features

@@ -7,6 +7,7 @@ use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
+use kontiki_declared_features::RESTART_ALL_ACTION;
 
 use super::{env, handlers, mounts, security};
 use crate::pod_spec::volumes::Volumes;
@@ -69,7 +70,8 @@ fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Con
         errors.too_many(rules_path, rules.len(), 20);
     }
     for (path, rule) in rules_path.items(rules) {
-        errors.one_of_if_set(path.child("action"), Some(&rule.action), &["Restart"]);
+        let actions = &["Restart", RESTART_ALL_ACTION];
+        errors.one_of_if_set(path.child("action"), Some(&rule.action), actions);
         let Some(codes) = &rule.exit_codes else {
             errors.required(path.child("exitCodes"), "must be specified");
             continue;
@@ -88,14 +90,7 @@ fn validate_init_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &
         pod_context.spec.containers.iter().map(|container| container.name.as_str()).collect();
     for (item_path, container) in path.items(pod_context.spec.init_containers.or_empty()) {
         validate_container(errors, &item_path, container, pod_context);
-        let rules = container.restart_policy_rules.or_empty();
-        if is_sidecar(container) && !rules.is_empty() {
-            let detail =
-                "restartPolicyRules are not allowed for init containers with restart policy Always";
-            errors.forbidden(item_path.child("restartPolicyRules"), detail);
-        } else {
-            validate_restart_policy(errors, &item_path, container);
-        }
+        validate_restart_policy(errors, &item_path, container);
         if !container.name.is_empty() && !seen.insert(&container.name) {
             errors.duplicate(item_path.child("name"), container.name.as_str());
         }

@@ -239,3 +239,56 @@ async fn binding_cannot_make_a_pod_invalid() {
     }
     bind(&server, "web", with("annotations", json!({"a": "b"}))).await.unwrap();
 }
+
+#[tokio::test]
+async fn init_container_is_only_resized_on_a_node_that_declares_the_feature() {
+    const FEATURE: &str = "InPlacePodVerticalScalingInitContainers";
+    let server = testing::server().await;
+    let cpu = |cpu: &str| json!({"requests": {"cpu": cpu}});
+    let mut web = pod("web");
+    web["spec"]["nodeName"] = "n1".into();
+    web["spec"]["containers"][0]["resources"] = cpu("1");
+    web["spec"]["initContainers"] = json!([{"name": "init", "image": "i", "resources": cpu("1")}]);
+    create(&server, "pods", "default", web).await;
+    let target = object("pods", "default", "web").with(Subresource::Resize);
+    let resize = |list: &str, name: &str| {
+        let change = json!({"spec": {list: [{"name": name, "resources": cpu("2")}]}});
+        patch(&server, &target, PatchType::Strategic, change)
+    };
+    assert_contains(&resize("initContainers", "init").await.unwrap_err(), "node \"n1\" not found");
+
+    create(&server, "nodes", "", json!({"metadata": {"name": "n1"}})).await;
+    resize("containers", "app").await.unwrap();
+    let error = resize("initContainers", "init").await.unwrap_err();
+    assert_eq!(error.reason, Reason::Forbidden);
+    assert_contains(&error, &format!("requires features {FEATURE} which are not available"));
+
+    let status = object("nodes", "", "n1").with(Subresource::Status);
+    let declared = json!({"status": {"declaredFeatures": [FEATURE]}});
+    patch(&server, &status, PatchType::Merge, declared).await.unwrap();
+    resize("initContainers", "init").await.unwrap();
+}
+
+#[tokio::test]
+async fn finished_container_only_runs_again_if_a_rule_restarts_all_containers() {
+    let server = testing::server().await;
+    for (name, action, is_allowed) in
+        [("one", "Restart", false), ("all", "RestartAllContainers", true)]
+    {
+        let rule = json!({"action": action, "exitCodes": {"operator": "In", "values": [42]}});
+        let mut job = pod(name);
+        job["spec"]["restartPolicy"] = "Never".into();
+        job["spec"]["initContainers"] = json!([
+            {"name": "watcher", "image": "i", "restartPolicy": "Always", "restartPolicyRules": [rule]},
+        ]);
+        create(&server, "pods", "default", job).await;
+        let target = object("pods", "default", name).with(Subresource::Status);
+        let report = |state: Value| {
+            let status =
+                json!({"status": {"containerStatuses": [{"name": "app", "state": state}]}});
+            patch(&server, &target, PatchType::Merge, status)
+        };
+        report(json!({"terminated": {"exitCode": 0}})).await.unwrap();
+        assert_eq!(report(json!({"running": {}})).await.is_ok(), is_allowed, "{action}");
+    }
+}

@@ -7,10 +7,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
-    AWSElasticBlockStoreVolumeSource, Affinity, Container, ContainerPort, EphemeralVolumeSource,
-    GCEPersistentDiskVolumeSource, ISCSIVolumeSource, PersistentVolumeClaimVolumeSource, Pod,
-    PodResourceClaim, PodSchedulingGate, PodSpec, PodStatus, RBDVolumeSource, ResourceRequirements,
-    Toleration, TopologySpreadConstraint, Volume,
+    AWSElasticBlockStoreVolumeSource, Affinity, Container, ContainerPort, ContainerRestartRule,
+    EphemeralVolumeSource, GCEPersistentDiskVolumeSource, ISCSIVolumeSource,
+    PersistentVolumeClaimVolumeSource, Pod, PodResourceClaim, PodSchedulingGate, PodSpec,
+    PodStatus, RBDVolumeSource, ResourceRequirements, Toleration, TopologySpreadConstraint, Volume,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -61,6 +61,7 @@ struct ContainerParts {
     ports: Option<Vec<ContainerPort>>,
     resources: Option<ResourceRequirements>,
     restart_policy: Option<String>,
+    restart_policy_rules: Option<Vec<ContainerRestartRule>>,
 }
 
 #[derive(Deserialize)]
@@ -128,6 +129,7 @@ impl From<ContainerParts> for Container {
             ports: parts.ports,
             resources: parts.resources,
             restart_policy: parts.restart_policy,
+            restart_policy_rules: parts.restart_policy_rules,
             ..Self::default()
         }
     }

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_apimachinery::pod::host_ports::HostPort;
 use kontiki_apimachinery::pod::requests::{Resources, units};
 use kontiki_apimachinery::volumes::NodeRef;
+use kontiki_declared_features::declared_by;
 
 use crate::cache::slot_map::SlotMap;
 use crate::cache::topology_column::TopologyColumn;
@@ -278,6 +279,7 @@ fn scheduling_fields(node: &Node) -> impl PartialEq + '_ {
         spec.and_then(|spec| spec.taints.as_deref()),
         spec.and_then(|spec| spec.unschedulable),
         allocatable(node),
+        declared_by(node),
     )
 }
 

@@ -23,6 +23,7 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &super::pod_topology_spread::PodTopologySpread,
     &super::inter_pod_affinity::InterPodAffinity,
     &super::dynamic_resources::DynamicResources,
+    &super::node_declared_features::NodeDeclaredFeatures,
     &super::balanced_allocation::BalancedAllocation,
     &super::image_locality::ImageLocality,
 ];

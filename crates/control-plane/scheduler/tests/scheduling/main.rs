@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod declared_features;
 mod devices;
 mod differential;
 mod json_object;

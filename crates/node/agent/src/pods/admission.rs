@@ -19,11 +19,13 @@ use kontiki_agent_core::resources::Capacity;
 use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
 use kontiki_apimachinery::pod::requests::{Resources, pod_requests};
 use kontiki_apimachinery::scheduling::{OWN_NODE_RESOURCE, any_tolerates, matches_node_affinity};
+use kontiki_declared_features::{missing, required_to_run};
 use parking_lot::Mutex;
 pub use preemption::pods_to_preempt;
 use tokio::sync::{Notify, watch};
 
 use crate::containers::security;
+use crate::node_status::KUBERNETES_FEATURES;
 
 /// Sysctls that a pod may set without affecting other pods (upstream `SafeSysctlAllowlist`).
 const SAFE_SYSCTLS: &[&str] = &[
@@ -245,6 +247,12 @@ impl PodAdmitter {
         if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
             let message = "Failed to admit pod as the OS field doesn't match node OS";
             return Err(Rejection::new("PodOSNotSupported", message));
+        }
+        let unsupported = missing(&required_to_run(spec), KUBERNETES_FEATURES);
+        if !unsupported.is_empty() {
+            let names = unsupported.join(", ");
+            let message = format!("Pod requires node features that are not available: {names}");
+            return Err(Rejection::new("PodFeatureUnsupported", message));
         }
         // A rejection is final, so a runtime that has not answered yet causes none. If it turns out
         // to lack the feature, it refuses to create the containers.
@@ -473,6 +481,19 @@ mod tests {
         let from_file = [("kubernetes.io/config.source".into(), "file".into())];
         intolerant.metadata.annotations = Some(from_file.into());
         assert_eq!(reason(&intolerant), None, "static pods ignore taints");
+    }
+
+    #[test]
+    fn pod_that_needs_an_undeclared_feature_is_rejected() {
+        let agent = testing::agent_in(None);
+        let admit = |action: &str| {
+            let container = json!({"name": "c", "restartPolicyRules": [{"action": action}]});
+            agent.workers.admitter.admit(&pod("p", &json!({"containers": [container]})))
+        };
+        let rejection = admit("RestartAllContainers").unwrap_err();
+        assert_eq!(rejection.reason, "PodFeatureUnsupported");
+        assert!(rejection.message.ends_with(": RestartAllContainersOnContainerExits"));
+        admit("Restart").unwrap();
     }
 
     fn groups_pod(policy: &str) -> Pod {

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
+use k8s_openapi::api::core::v1::{ContainerStatus, PodSpec, PodStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{decode, list, text};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::restart::should_restart;
+use kontiki_declared_features::may_restart_all_containers;
 use serde_json::{Value, json};
 
 use super::update::validate_immutable_annotations;
@@ -91,10 +92,15 @@ fn validate_container_states(
         let may_restart = |name: &str, exit_code| {
             decode(specs.get(name).copied())
                 .map_or(true, |spec| should_restart(&spec, pod_policy, exit_code))
+                || (statuses != "ephemeralContainerStatuses" && restarts_all_containers(old_pod))
         };
         let path = STATUS.child(statuses);
         validate_state_transitions(errors, &path, new.or_empty(), old.or_empty(), may_restart);
     }
+}
+
+fn restarts_all_containers(pod: &Value) -> bool {
+    decode::<PodSpec>(pod.get("spec")).is_ok_and(|spec| may_restart_all_containers(&spec))
 }
 
 /// Each claim status must name a different entry of `spec.resourceClaims`.
