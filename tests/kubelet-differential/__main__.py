@@ -57,7 +57,7 @@ def main() -> int:
     parser.add_argument("--logs", type=Path, metavar="FOLDER", help="copy the logs of the cluster, the kubelet and the runtimes there")
     parser.add_argument("--verbose", action="store_true", help="also print the known differences, and those that resemble others")
     options = parser.parse_args()
-    cases = [*csi.CASES, *specs.read(HERE / "pods.yaml"), *specs.read(HERE / "charts.yaml")]
+    cases = [*csi.CASES, *(case for name in ("pods", "updates", "charts") for case in specs.read(HERE / f"{name}.yaml"))]
     cases = [case for case in cases if re.search(options.filter, case.name)]
     if not cases:
         parser.error("no pod has such a name")

@@ -60,11 +60,11 @@ class Api:
         self.tls.load_cert_chain(identity)
         self.local = threading.local()
 
-    def send(self, method: str, path: str, body: Json | None = None) -> Json:
+    def send(self, method: str, path: str, body: Json | None = None, patch_type: str = "merge") -> Json:
         if not hasattr(self.local, "connection"):
             self.local.connection = http.client.HTTPSConnection(self.address, context=self.tls, timeout=WAIT_SECONDS)
         connection = self.local.connection
-        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        content_type = f"application/{patch_type}-patch+json" if method == "PATCH" else "application/json"
         try:
             connection.request(method, f"/api/v1/{path}", body and json.dumps(body), {"Content-Type": content_type})
             response = connection.getresponse()

@@ -104,6 +104,8 @@ def kubelet_config() -> Json:
         "makeIPTablesUtilChains": False,
         "oomScoreAdj": 0,
         "resolvConf": str(RESOLV_CONF),
+        # The kubelet may only report a finished resize in its next periodic sync.
+        "syncFrequency": "20s",
     }
 
 

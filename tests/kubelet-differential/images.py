@@ -41,6 +41,8 @@ FILES = {
 # The images' configs, by tag.
 CONFIGS: dict[str, Json] = {
     "plain": {"Cmd": ["program"]},
+    "second": {"Cmd": ["program"], "Env": ["PATH=/bin", "VERSION=2"]},
+    "exits": {"Cmd": ["true"]},
     "pause": {"Cmd": ["sleep", "100000"]},
     "configured": {
         "Entrypoint": ["program"],

@@ -6,6 +6,12 @@
 # Kubernetes has changed since the kubelet's version.
 - why: the event for an image that is on the node now also says that the pod may use it
   match: '\| event Normal Pulled .*: kubelet \["(.*already present on machine)"\], Kontiki \["\1 and can be accessed by the pod"\]$'
+- why: so do the events for both images of a container whose image has changed
+  match: '\| event Normal Pulled .*: kubelet \["(.*machine)", "(.*machine)"\], Kontiki \["\1( and can be accessed by the pod)", "\2\3"\]$'
+- why: a resize now begins with the event ResizeStarted
+  match: '\| event Normal ResizeStarted from kubelet: kubelet \(absent\)'
+- why: the events of a resize now name the pod's generation
+  match: '\| event Normal ResizeCompleted from kubelet: kubelet (.*)\}"\], Kontiki \1,\\"generation\\":2\}"\]$'
 - why: since 1.37, the condition PodReadyToStartContainers says why it is false
   match: 'conditions\[PodReadyToStartContainers\]\.(reason|message): kubelet \(absent\), Kontiki "'
 

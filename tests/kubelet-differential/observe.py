@@ -88,6 +88,18 @@ class Observer:
                 return any(it["restartCount"] for it in statuses(pod))
             case "running":
                 return pod["status"]["phase"] == "Running"
+            case "initializing":
+                return any("running" in it["state"] for it in pod["status"].get("initContainerStatuses", []))
+            case "observed":
+                return bool(pod["status"].get("observedGeneration") == pod["metadata"]["generation"])
+            case "resized":
+                containers = pod["spec"].get("initContainers", []) + pod["spec"]["containers"]
+                is_applied = {it["name"]: it["resources"] for it in containers} == {it["name"]: it.get("resources") for it in statuses(pod)}
+                return is_applied and not has_condition(pod, "PodResizeInProgress")
+            case "ephemeral":
+                return any(argument in it["state"] for it in pod["status"].get("ephemeralContainerStatuses", []))
+            case "recorded":
+                return (self.case.record_folder(self.node) / argument).exists()
             case "event":
                 return bool(statuses(pod)) and any(it["reason"] == argument for it in self.events())
             case "deleted":
@@ -132,9 +144,18 @@ class Observer:
             else:
                 yield f"recorded {file.name}", lines
 
+    def update(self) -> None:
+        self.wait_until(self.case.update_when)
+        # A program that has just started may not handle its stop signal yet.
+        time.sleep(QUIET_SECONDS)
+        for update in self.case.updates:
+            self.api.send("PATCH", f"{self.path}{update.subresource}", update.patch, patch_type="strategic-merge")
+
     def facts(self) -> Facts:
         self.api.send("POST", f"namespaces/{self.node.namespace}/pods?fieldValidation=Strict", self.case.pod(self.node))
         try:
+            if self.case.updates:
+                self.update()
             self.wait_until(self.case.until)
             time.sleep(QUIET_SECONDS)
             pod = self.wait_until(self.case.until)

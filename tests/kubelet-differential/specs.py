@@ -1,4 +1,4 @@
-"""Expands the compact pods of pods.yaml and charts.yaml. The header of pods.yaml describes the form."""
+"""Expands the compact pods of pods.yaml, updates.yaml and charts.yaml. The headers of the first two describe the form."""
 
 import copy
 from dataclasses import dataclass
@@ -70,10 +70,14 @@ def expand_probe(kind: str, probe: str | int | Json) -> Json:
     return expand_probe(kind, handler | timing)
 
 
+def expand_image(image: str) -> str:
+    return image if "/" in image else f"{REPOSITORY}:{image}"
+
+
 def expand_container(name: str, compact: Json, is_init: bool) -> Json:
     container: Json = {"name": name, "imagePullPolicy": "IfNotPresent"} | compact
     image, ports = container.get("image", "plain"), container.pop("ports", {})
-    container["image"] = image if "/" in image else f"{REPOSITORY}:{image}"
+    container["image"] = expand_image(image)
     if "run" in container:
         container["command"] = ["sh", "-c", container.pop("run")]
     elif "image" not in compact:
@@ -94,6 +98,35 @@ def expand_volume(name: str, volume: str | Json) -> Json:
 
 
 @dataclass(frozen=True)
+class Update:
+    """A strategic merge patch of a running pod."""
+
+    # Empty, or a slash and the name of a subresource.
+    subresource: str
+    patch: Json
+
+    @classmethod
+    def parse(cls, kind: str, compact: Json, init_names: set[str]) -> "Update":
+        def by_container(changes: Json) -> Json:
+            spec: Json = {}
+            for name, change in changes.items():
+                spec.setdefault("initContainers" if name in init_names else "containers", []).append({"name": name} | change)
+            return {"spec": spec}
+
+        match kind:
+            case "metadata" | "spec":
+                return cls("", {kind: compact})
+            case "images":
+                return cls("", by_container({name: {"image": expand_image(image)} for name, image in compact.items()}))
+            case "resize":
+                return cls("/resize", by_container({name: {"resources": resources} for name, resources in compact.items()}))
+            case "ephemeral":
+                containers = [expand_container(name, it, is_init=False) for name, it in compact.items()]
+                return cls("/ephemeralcontainers", {"spec": {"ephemeralContainers": containers}})
+        raise ValueError(f"unknown kind of update {kind!r}")
+
+
+@dataclass(frozen=True)
 class Case:
     name: str
     spec: Json
@@ -102,18 +135,23 @@ class Case:
     records: bool
     # Matches the keys of facts that depend on timing.
     racy: str
+    # The state in which the pod gets its updates, if it has any.
+    update_when: str
+    updates: list[Update]
 
     @classmethod
     def parse(cls, name: str, compact: Json) -> "Case":
         rest = copy.deepcopy(compact)
         until, records, racy = rest.pop("until", "ready"), rest.pop("record", False), rest.pop("racy", "")
+        update_when = rest.pop("when", "ready")
+        updates = [Update.parse(kind, it, set(rest.get("init", ()))) for kind, it in rest.pop("update", {}).items()]
         spec = {key: rest.pop(key) for key in POD_KEYS & rest.keys()}
         spec["securityContext"] = rest.pop("podSecurity", None)
         spec["volumes"] = [expand_volume(*volume) for volume in rest.pop("volumes", {}).items()]
         spec["initContainers"] = [expand_container(key, it, is_init=True) for key, it in rest.pop("init", {}).items()]
         containers = rest.pop("containers", None) or {"main": rest}
         spec["containers"] = [expand_container(key, it, is_init=False) for key, it in containers.items()]
-        return cls(name, spec, until, records, racy)
+        return cls(name, spec, until, records, racy, update_when, updates)
 
     def record_folder(self, node: Node) -> Path:
         return WORK / "records" / node.namespace / self.name
