@@ -1,6 +1,7 @@
 //! A user removes, restarts or copies a pod's containers with `docker` commands, without the agent.
 
 use super::*;
+use crate::pods::worker::pod_containers::ContainerExt as _;
 
 /// Like `docker restart`, and so fast that the worker does not see the container exit.
 async fn restart(rig: &Rig, name_prefix: &str) -> String {
