@@ -1,8 +1,6 @@
 //! The recorded containers of a pod, by container name and attempt. The engine may no longer have
 //! those that have exited.
 
-use k8s_openapi::api::core::v1::{Container as Spec, Pod};
-use kontiki_agent_core::pod::{PodExt as _, is_sidecar};
 use kontiki_runtime::{Capabilities, Container, ContainerState, labels};
 
 /// The exit code that a kubelet reports for a container whose result is unknown.
@@ -101,7 +99,8 @@ impl PodContainers {
         self.in_newest_sandbox(name)
     }
 
-    fn in_newest_sandbox(&self, name: &str) -> Option<&Container> {
+    /// The latest attempt of a container, if it belongs to the latest sandbox.
+    pub fn in_newest_sandbox(&self, name: &str) -> Option<&Container> {
         let sandbox = self.sandbox()?.id.as_str();
         self.newest(name).filter(|found| found.sandbox_id() == Some(sandbox))
     }
@@ -145,20 +144,4 @@ impl PodContainers {
             .map(|found| found.id.clone())
             .collect()
     }
-}
-
-/// Whether all init containers have succeeded and all sidecars are running.
-pub fn initialized(pod: &Pod, containers: &PodContainers) -> bool {
-    let started = |spec: &Spec| containers.in_newest_sandbox(&spec.name).is_some();
-    if pod.spec().containers.iter().any(started) {
-        return true;
-    }
-    pod.init_containers().iter().all(|init| {
-        let found = containers.newest(&init.name);
-        if is_sidecar(init) {
-            found.is_some_and(|found| found.state.is_running())
-        } else {
-            found.and_then(ContainerExt::exit_code) == Some(0)
-        }
-    })
 }

@@ -20,9 +20,7 @@ use super::history::container_statuses;
 use super::lifecycle::{self, Action};
 use super::mailbox::EVICTED;
 use super::plan::{Waiting, WorkerState, desired_resources, is_finished, is_started};
-use super::pod_containers::{
-    ContainerExt as _, LOST_CODE, LOST_MESSAGE, PodContainers, initialized,
-};
+use super::pod_containers::{ContainerExt as _, LOST_CODE, LOST_MESSAGE, PodContainers};
 use crate::containers::options::image_probe;
 use crate::containers::recursive_read_only::mount_statuses;
 
@@ -55,7 +53,7 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
     if inputs.state.keeps_status {
         return inputs.last.clone();
     }
-    let done = initialized(pod, inputs.containers);
+    let done = is_initialized(inputs);
     let statuses = |specs: &[Spec], is_init: bool| -> Vec<_> {
         let status = |spec| container_status(inputs, spec, is_init);
         specs.iter().map(status).collect()
@@ -97,6 +95,23 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
     status.container_statuses = Some(containers);
     status.ephemeral_container_statuses = (!ephemerals.is_empty()).then_some(ephemerals);
     status
+}
+
+/// Whether all init containers have succeeded and all sidecars have started.
+fn is_initialized(inputs: &StatusInputs<'_>) -> bool {
+    let StatusInputs { pod, containers, state, .. } = *inputs;
+    let is_created = |spec: &Spec| containers.in_newest_sandbox(&spec.name).is_some();
+    if pod.spec().containers.iter().any(is_created) {
+        return true;
+    }
+    pod.init_containers().iter().all(|init| {
+        let found = containers.newest(&init.name);
+        if is_sidecar(init) {
+            found.is_some_and(|found| found.state.is_running() && is_started(init, found, state))
+        } else {
+            found.and_then(|found| found.exit_code()) == Some(0)
+        }
+    })
 }
 
 /// The status of a rejected pod, which has no container statuses.
@@ -395,7 +410,7 @@ fn phase(
         };
     }
     let never_started = |status: &ContainerStatus| !is_running(status) && code(status).is_none();
-    let pending_init = !inits.is_empty() && !initialized(inputs.pod, inputs.containers);
+    let pending_init = !inits.is_empty() && !is_initialized(inputs);
     if pending_init || containers.iter().any(never_started) {
         PodPhase::Pending
     } else {

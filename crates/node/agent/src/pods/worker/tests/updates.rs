@@ -145,6 +145,7 @@ async fn sidecar_is_replaced_after_its_startup_probe_has_succeeded() {
     set_image(&mut rig, "initContainers", "img:2");
     rig.advance(3 * SECOND).await;
     assert!(rig.messages("Killing").is_empty());
+    assert_eq!(rig.condition("Initialized"), "False");
     rig.fake.set_exec_code(0);
     rig.advance(5 * SECOND).await;
     assert_eq!(rig.messages("Killing"), ["Init container proxy definition changed"]);
