@@ -50,7 +50,14 @@ fn delegation(state: &AppState, path: &str) -> Option<Delegation> {
     state.api.delegation(group, version)
 }
 
-async fn forward_request(
+/// The server that a user has installed for a path of the metrics API, such as metrics-server. That
+/// API is no part of kube-apiserver, so the built-in one only answers while no other is available.
+pub fn metrics_server(state: &AppState, path: &str) -> Option<Delegation> {
+    let version = path.strip_prefix("/apis/metrics.k8s.io/")?.split('/').next()?;
+    state.api.delegation("metrics.k8s.io", version).filter(|delegation| delegation.is_available)
+}
+
+pub async fn forward_request(
     state: &AppState,
     delegation: &Delegation,
     context: &Context,

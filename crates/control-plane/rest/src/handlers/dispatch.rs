@@ -33,6 +33,11 @@ pub(crate) async fn handle(
         }
     }
     let parsed = reparsed.as_deref().unwrap_or(parsed);
+    if let Some(delegation) = aggregation::metrics_server(state, request.uri().path()) {
+        let forwarded =
+            aggregation::forward_request(state, &delegation, &context, &parsed.query, request);
+        return Box::pin(forwarded).await.unwrap_or_else(|status| respond::status(&status));
+    }
     let result = match &parsed.route {
         Route::Resource(resource) => {
             resource::serve(state, resource, parsed, context, request).await

@@ -202,6 +202,24 @@ async fn requests_are_proxied_to_aggregated_servers_as_the_user() {
 }
 
 #[tokio::test]
+async fn installed_metrics_server_replaces_the_built_in_one_once_it_is_available() {
+    let (client, api) = server_with_api_services().await;
+    let registered = json!({
+        "metadata": {"name": "v1beta1.metrics.k8s.io"},
+        "spec": {
+            "group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
+            "insecureSkipTLSVerify": true, "service": {"namespace": "default", "name": "metrics"},
+        },
+    });
+    testing::create(&api, "apiservices.apiregistration.k8s.io", "", registered).await;
+    let path = "/apis/metrics.k8s.io/v1beta1/nodes";
+    assert_eq!(client.get_json(path).await["kind"], "NodeMetricsList");
+    api.check_extensions(true).await;
+    assert_eq!(client.get_json(path).await["path"], path);
+    assert_eq!(client.call(as_jane("GET", path)).await.code, 403);
+}
+
+#[tokio::test]
 async fn upgrades_are_proxied_to_aggregated_servers() {
     let (client, _) = server_with_api_services().await;
     for protocol in ["websocket", "SPDY/3.1"] {
