@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
 use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::time::unix_ms;
 use kontiki_base::resources::{JOBS, NAMESPACES, PODS, ResourceId};
 use serde_json::{Value, json};
 
@@ -13,6 +14,10 @@ use crate::framework::prelude::*;
 
 /// The maximum number of objects deleted in one reconcile.
 const BURST: usize = 1000;
+/// How long the content outlasts the deletion of its namespace (upstream's
+/// `namespaceDeletionGracePeriod`). `kubectl delete -f` deletes a manifest's Namespace first, and
+/// fails if the other objects are gone before it reaches them.
+const GRACE_PERIOD_MS: u64 = 5_000;
 /// Deleted first, so that NetworkPolicies and the like protect pods until the last one is gone.
 /// Jobs are included because they hold finalizers on uncounted pods.
 const DELETED_FIRST: [&ResourceId; 2] = [PODS, JOBS];
@@ -36,7 +41,13 @@ impl Controller for NamespaceController {
         let Some(namespace) = view.get::<Namespace>("", &key.name)? else {
             return Ok(plan);
         };
-        if namespace.metadata.deletion_timestamp.is_none() {
+        let Some(deleted) = &namespace.metadata.deletion_timestamp else {
+            return Ok(plan);
+        };
+        // A timestamp from a clock that is far ahead must not delay the deletion.
+        let wait_ms = (unix_ms(deleted) + GRACE_PERIOD_MS).saturating_sub(view.now_ms);
+        if (1..=2 * GRACE_PERIOD_MS).contains(&wait_ms) {
+            plan.requeue_after_ms(wait_ms);
             return Ok(plan);
         }
         let content = content(view, &key.name);

@@ -69,6 +69,7 @@ fn custom_resources_are_garbage_collected() {
     assert!(world.get(WIDGETS, "default", "owned").is_none());
     assert!(world.get("configmaps", "default", "map").is_none());
     world.delete_and_settle("namespaces", "", "shop");
+    world.advance(5_000);
     assert!(world.get(WIDGETS, "shop", "other").is_none());
     assert!(world.get("namespaces", "", "shop").is_none());
 }

@@ -138,6 +138,7 @@ fn accounts_scenario(world: &mut World) {
     assert!(world.get("secrets", "kube-system", "join").is_none());
     assert!(world.get("secrets", "team", "robot").is_none());
     world.delete_and_settle("namespaces", "", "team");
+    world.advance(5_000);
 }
 
 /// Built-in objects are restored after they are changed or deleted.

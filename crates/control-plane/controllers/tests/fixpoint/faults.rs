@@ -180,6 +180,7 @@ fn deletion_scenario(world: &mut World) {
     world.delete("namespaces", "", "team");
     world.delete_with("deployments.apps", "default", "web", Propagation::Foreground);
     world.settle();
+    world.advance(5_000);
 }
 
 fn assert_converges(scenario: &dyn Fn(&mut World)) {

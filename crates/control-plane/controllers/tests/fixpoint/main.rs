@@ -227,6 +227,13 @@ fn deleted_namespace_is_emptied_pods_first() {
         assert!(is_guarded || num_left(PODS) == 0);
     }));
     world.delete_and_settle("namespaces", "", "team");
+    world.advance(4_000);
+    assert_eq!(
+        world.list("pods", "team").len(),
+        20,
+        "clients get time to delete objects themselves"
+    );
+    world.advance(1_000);
     assert!(world.get("namespaces", "", "team").is_none());
     assert_eq!(world.snapshot().objects().filter(|it| &*it.key.namespace == "team").count(), 0);
 }
