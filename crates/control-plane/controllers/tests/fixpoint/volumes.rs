@@ -121,6 +121,7 @@ fn local_path_volume_is_provisioned_expanded_and_deleted() {
     });
     let grown = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(grown["status"]["capacity"]["storage"], "5Gi");
+    assert_eq!(grown["status"]["allocatedResources"]["storage"], "5Gi");
     world.delete_and_settle(CLAIMS, "default", "data");
     assert!(world.get(VOLUMES, "", &name).is_none());
 }

@@ -90,6 +90,7 @@ pub fn expand(
     });
     plan.edit_status(&claim.object, |value: &mut Value| {
         value["status"]["capacity"]["storage"] = json!(desired);
+        value["status"]["allocatedResources"]["storage"] = json!(desired);
     });
     plan.atomic = true;
 }
