@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# run.sh FOLDER [ARGUMENT...]: the part of scripts/test-add-ons that runs in its namespaces.
+set -euo pipefail
+# shellcheck source=scripts/lib/env.sh
+. "$(dirname "$0")/../../scripts/lib/env.sh"
+# shellcheck source=scripts/lib/engine.sh
+. "$ROOT/scripts/lib/engine.sh"
+cd "$ROOT"
+
+work=$1
+
+# Gives each cache a port in this network, and lists the registries with their ports in $work/mirrors.
+port=5000
+for socket in "$work"/caches/*.sock; do
+    port=$((port + 1))
+    socat -b 131072 "TCP-LISTEN:$port,fork,reuseaddr" "UNIX-CONNECT:$socket" 2>>"$work/socat.log" &
+    echo "$(basename "$socket" .sock) $port" >>"$work/mirrors"
+done
+
+# Nothing listens at this address of scripts/isolate, so queries for outside names fail at once. With a server that is silent,
+# Argo CD's liveness probe times out, because gRPC looks for a TXT record.
+echo "nameserver 198.19.0.2" >"$work/resolv.conf"
+mount --bind "$work/resolv.conf" /etc/resolv.conf
+
+if [[ " $* " == *" --docker "* ]]; then
+    mkdir "$work/engine"
+    start_engine "$work/engine"
+fi
+python3 -B -u tests/add-ons --folder "$@"
