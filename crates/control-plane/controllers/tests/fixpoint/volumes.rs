@@ -56,6 +56,21 @@ fn claim_binds_the_smallest_volume_and_reclaim_policy_applies() {
 }
 
 #[test]
+fn bound_claim_reports_the_attributes_class_of_its_volume() {
+    let mut world = with_node();
+    let mut gold = volume("gold", "1Gi", "Retain");
+    gold["spec"] = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
+        "storageClassName": "manual", "volumeAttributesClassName": "gold",
+        "csi": {"driver": "example.com", "volumeHandle": "gold"}});
+    world.create_and_settle(VOLUMES, gold);
+    let mut wants_gold = claim("manual");
+    wants_gold["spec"]["volumeAttributesClassName"] = json!("gold");
+    world.create_and_settle(CLAIMS, wants_gold);
+    let bound = world.get(CLAIMS, "default", "data").unwrap();
+    assert_eq!(bound["status"]["currentVolumeAttributesClassName"], "gold");
+}
+
+#[test]
 fn volume_is_bound_once_and_its_loss_is_reported() {
     let mut world = with_node();
     world.create(VOLUMES, volume("only", "2Gi", "Retain"));

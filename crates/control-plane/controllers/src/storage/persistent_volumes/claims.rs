@@ -285,6 +285,12 @@ impl Reconciler<'_> {
             }
             annotate(value, COMPLETED);
             refusals::forget(value);
+            // After the binding, the driver's resizer keeps this field up to date.
+            if value["status"]["phase"] != "Bound"
+                && let Some(class) = &spec.volume_attributes_class_name
+            {
+                value["status"]["currentVolumeAttributesClassName"] = json!(class);
+            }
             value["status"]["phase"] = json!("Bound");
             value["status"]["accessModes"] = json!(spec.access_modes);
             if value["status"]["capacity"]["storage"].is_null() {
