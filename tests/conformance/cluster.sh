@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Installs a replica and a node on each of three machines, and writes FOLDER/kubeconfig: cluster.sh FOLDER docker|builtin
+# FOLDER/release has a release's files. The machines keep running until the namespaces of scripts/conformance end.
+set -euo pipefail
+images=$(realpath "$E2E_IMAGES")
+# shellcheck source=scripts/lib/env.sh
+. "$(dirname "$0")/../../scripts/lib/env.sh"
+# shellcheck source=scripts/lib/checks.sh
+. "$ROOT/scripts/lib/checks.sh"
+# shellcheck source=tests/tutorial/machines.sh
+. "$ROOT/tests/tutorial/machines.sh"
+cd "$ROOT"
+
+work=$1
+runtime=$2
+MIRROR=$NET.1:5000
+
+start_mirror() {
+    cat >"$work/mirror.yaml" <<END
+version: 0.1
+log: {level: error, accesslog: {disabled: true}}
+storage:
+  filesystem: {rootdirectory: "$images"}
+  maintenance: {readonly: {enabled: true}, uploadpurging: {enabled: false}}
+http: {addr: "$MIRROR"}
+END
+    docker-registry serve "$work/mirror.yaml" >"$work/mirror.log" 2>&1 &
+}
+
+# The machines' name server knows no name, so that a lookup outside the cluster fails at once.
+start_name_server() {
+    dnsmasq --conf-file=/dev/null --no-resolv --no-hosts --address '/#/' --listen-address "$NET.1" --bind-interfaces --pid-file=
+}
+
+# start_docker MACHINE: a machine starts without the engine's programs.
+start_docker() {
+    local program
+    for program in containerd docker dockerd; do
+        as_root "$1" install /dev/stdin "/usr/bin/$program" <"$(command -v "$program")"
+    done
+    as_root "$1" install -D /dev/stdin /etc/docker/daemon.json <<END
+{"insecure-registries": ["$MIRROR"], "exec-opts": ["native.cgroupdriver=cgroupfs"]}
+END
+    as_user "$1" "sudo dockerd" >"$work/$1-dockerd.log" 2>&1 &
+    eventually_prints Server as_user "$1" "sudo docker version"
+}
+
+# prepare_machine NAME NUMBER
+prepare_machine() {
+    mkdir "$work/$1.disk"
+    start_machine "$1" "$2"
+    echo "${init_pids[$1]}" >"$work/$1.pid"
+    # Tests write to the nodes' /tmp, and expect other nodes not to see it.
+    as_root "$1" sh -ec "install -d -m 1777 /var/lib/tmp; mount --bind /var/lib/tmp /tmp"
+    as_root "$1" install -m 644 /dev/stdin /etc/resolv.conf <<<"nameserver $NET.1"
+    [ "$runtime" != docker ] || start_docker "$1"
+    as_user "$1" "sudo sh install.sh $work/release; echo 'allow-service-external-ips = true' >server.toml"
+}
+
+start_switch
+start_mirror
+start_name_server
+for number in 1 2 3; do
+    prepare_machine "server-$number" "1$number"
+done
+
+flags="--runtime $runtime --config server.toml"
+as_user server-1 "sudo kontiki install server $flags"
+for machine in server-2 server-3; do
+    join=$(as_user server-1 "kontiki token create --role server" | grep -o 'echo .*kontiki install .*')
+    as_user "$machine" "$join $flags"
+done
+printf "%s http://$MIRROR\n" docker.io gcr.io registry.k8s.io |
+    as_user server-1 "cat >mirrors; kontiki config set --from-file registry-mirrors=mirrors"
+as_user server-1 "kontiki config set insecure-registries=http://$MIRROR address-pool=$NET.200-$NET.249"
+(umask 077 && as_user server-1 "kubectl config view --raw --flatten" >"$work/kubeconfig")
