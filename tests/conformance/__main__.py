@@ -18,20 +18,23 @@ MAX_MESSAGE_LENGTH = 400
 def parse_arguments() -> argparse.Namespace:
     groups = [group.name for group in Known.load("").groups]
     parser = argparse.ArgumentParser(prog="scripts/conformance", description=__doc__)
-    parser.add_argument("groups", nargs="*", metavar="GROUP", default=["conformance"], help=f"all, or some of {', '.join(groups)}")
+    parser.add_argument("groups", nargs="*", metavar="GROUP", default=["conformance"], help=f"all, others (all but conformance), or some of {', '.join(groups)}")
     parser.add_argument("--runtime", choices=["docker", "builtin"], default="docker", help="the nodes' runtime (default: docker)")
+    parser.add_argument("--replicas", type=int, choices=[1, 3], default=3, help="replicas of the control plane (default: 3)")
     parser.add_argument("--focus", metavar="REGEX", default="", help="only the tests whose names match")
     parser.add_argument("--list", action="store_true", help="print the tests, and why some are left out, instead of running them")
     parser.add_argument("--workers", type=int, default=8, help="tests that run at once (default: 8)")
-    parser.add_argument("--minutes", type=int, default=360, help="time limit for each group (default: 360)")
+    parser.add_argument("--minutes", type=int, default=720, help="time after which no more tests are tried (default: 720)")
     parser.add_argument("--repeat-alone", action="store_true", help="for a busy machine: repeat a failed test alone, and count that result")
     parser.add_argument("--logs", type=Path, metavar="DIRECTORY", help="keep the suite's output and reports, and the machines' logs")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
     if args.groups == ["all"]:
         args.groups = groups
+    if args.groups == ["others"]:
+        args.groups = [group for group in groups if group != "conformance"]
     if not set(args.groups) <= set(groups):
-        parser.error(f"expected all, or some of {', '.join(groups)}")
+        parser.error(f"expected all, others, or some of {', '.join(groups)}")
     return args
 
 
@@ -52,12 +55,12 @@ def select(known: Known, names: list[str], args: argparse.Namespace) -> dict[Gro
     return selected
 
 
-def run_group(suite: Suite, known: Known, group: Group, names: list[str], args: argparse.Namespace) -> dict[str, Result]:
-    print(f"\n== {group.name}: {len(names)} tests")
-    results = suite.run(group.name, names, min(args.workers, len(names)), args.minutes)
+def run_tests(suite: Suite, known: Known, names: list[str], args: argparse.Namespace) -> dict[str, Result]:
+    print(f"\n== running {len(names)} tests")
+    results = suite.run("tests", names, min(args.workers, len(names)), args.minutes)
     failed = [name for name, result in results.items() if result.state == State.FAILED and known.problem(name, result)]
     if args.repeat_alone and 0 < len(failed) <= MAX_REPEATED_TESTS:
-        for name, result in suite.run(f"{group.name}-alone", failed, 1, args.minutes).items():
+        for name, result in suite.run("alone", failed, 1, args.minutes).items():
             if result.state == State.PASSED:
                 print(f"passed only when repeated alone: {name}")
                 results[name] = result
@@ -78,11 +81,11 @@ def report(known: Known, results: dict[str, Result], n_left_out: int) -> int:
     return n_problems
 
 
-def start_cluster(folder: Path, runtime: str) -> None:
+def start_cluster(folder: Path, runtime: str, replicas: int) -> None:
     print(f"\n== installing three machines with the runtime {runtime}")
     log = folder / "install.log"
     with log.open("wb") as output:
-        command = [str(Path(__file__).with_name("cluster.sh")), str(folder), runtime]
+        command = [str(Path(__file__).with_name("cluster.sh")), str(folder), runtime, str(replicas)]
         status = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, check=False).returncode
     if status != 0:
         raise SystemExit(f"the cluster did not start:\n{log.read_text()[-4000:]}")
@@ -109,18 +112,20 @@ def main() -> None:
                 print(group.name, name, known.why_left_out(name) or "runs", sep="\t")
         return
 
-    runnable = {group: [name for name in names if not known.why_left_out(name)] for group, names in selected.items()}
-    if not any(runnable.values()):
+    runnable = [name for names in selected.values() for name in names if not known.why_left_out(name)]
+    if not runnable:
         raise SystemExit("no test is selected; --list shows the tests of these groups")
-    n_problems = 0
     try:
-        start_cluster(args.folder, args.runtime)
-        for group, names in runnable.items():
-            if names:
-                results = run_group(suite, known, group, names, args)
-                n_problems += report(known, results, len(selected[group]) - len(names))
+        start_cluster(args.folder, args.runtime, args.replicas)
+        # All groups share one run, so that the slowest test of each does not keep the other workers waiting.
+        results = run_tests(suite, known, runnable, args)
     finally:
         copy_machine_logs(args.folder, logs)
+    n_problems = 0
+    for group, names in selected.items():
+        print(f"\n== {group.name}")
+        ran = {name: results[name] for name in names if name in results}
+        n_problems += report(known, ran, len(names) - len(ran))
     if n_problems:
         raise SystemExit(f"{n_problems} results differ from known.yaml; --logs keeps the details")
 

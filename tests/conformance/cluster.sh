@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Installs a replica and a node on each of three machines, and writes FOLDER/kubeconfig: cluster.sh FOLDER docker|builtin
-# FOLDER/release has a release's files. The machines keep running until the namespaces of scripts/conformance end.
+# Installs three machines that keep their files in memory, and writes FOLDER/kubeconfig: cluster.sh FOLDER docker|builtin REPLICAS
+# Each machine is a node, and the first REPLICAS of them also run a replica. FOLDER/release has a release's files. The machines keep
+# running until the namespaces of scripts/conformance end.
 set -euo pipefail
 images=$(realpath "$E2E_IMAGES")
 # shellcheck source=scripts/lib/env.sh
@@ -13,6 +14,7 @@ cd "$ROOT"
 
 work=$1
 runtime=$2
+replicas=$3
 MIRROR=$NET.1:5000
 
 start_mirror() {
@@ -47,7 +49,6 @@ END
 
 # prepare_machine NAME NUMBER
 prepare_machine() {
-    mkdir "$work/$1.disk"
     start_machine "$1" "$2"
     echo "${init_pids[$1]}" >"$work/$1.pid"
     # Tests write to the nodes' /tmp, and expect other nodes not to see it.
@@ -57,6 +58,13 @@ prepare_machine() {
     as_user "$1" "sudo sh install.sh $work/release; echo 'allow-service-external-ips = true' >server.toml"
 }
 
+# join MACHINE ROLE FLAGS
+join() {
+    local command
+    command=$(as_user server-1 "kontiki token create --role $2" | grep -o 'echo .*kontiki install .*')
+    as_user "$1" "$command --runtime $runtime $3"
+}
+
 start_switch
 start_mirror
 start_name_server
@@ -64,11 +72,13 @@ for number in 1 2 3; do
     prepare_machine "server-$number" "1$number"
 done
 
-flags="--runtime $runtime --config server.toml"
-as_user server-1 "sudo kontiki install server $flags"
-for machine in server-2 server-3; do
-    join=$(as_user server-1 "kontiki token create --role server" | grep -o 'echo .*kontiki install .*')
-    as_user "$machine" "$join $flags"
+as_user server-1 "sudo kontiki install server --runtime $runtime --config server.toml"
+for number in 2 3; do
+    if [ "$number" -le "$replicas" ]; then
+        join "server-$number" server "--config server.toml"
+    else
+        join "server-$number" node ""
+    fi
 done
 printf "%s http://$MIRROR\n" docker.io gcr.io registry.k8s.io |
     as_user server-1 "cat >mirrors; kontiki config set --from-file registry-mirrors=mirrors"

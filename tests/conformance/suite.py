@@ -49,7 +49,9 @@ def result_of(spec: dict[str, Any]) -> Result:
 def read_report(path: Path) -> dict[str, Result]:
     """Returns the result of each test. A failure of the suite's own setup or teardown ends the program."""
     results: dict[str, Result] = {}
-    for spec in json.loads(path.read_text())[0]["SpecReports"] or []:
+    # The list is empty if the suite was killed.
+    suites = json.loads(path.read_text())
+    for spec in (suites and suites[0]["SpecReports"]) or []:
         result = result_of(spec)
         if spec["LeafNodeType"] == "It":
             # A few tests share a name. One failure among them counts.
