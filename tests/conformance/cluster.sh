@@ -84,3 +84,7 @@ printf "%s http://$MIRROR\n" docker.io gcr.io registry.k8s.io |
     as_user server-1 "cat >mirrors; kontiki config set --from-file registry-mirrors=mirrors"
 as_user server-1 "kontiki config set insecure-registries=http://$MIRROR address-pool=$NET.200-$NET.249"
 (umask 077 && as_user server-1 "kubectl config view --raw --flatten" >"$work/kubeconfig")
+# The tests of topology need three zones.
+for number in 1 2 3; do
+    as_user server-1 "kubectl label node server-$number topology.kubernetes.io/zone=zone-$number"
+done

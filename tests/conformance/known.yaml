@@ -27,7 +27,7 @@ left out:
 - why: it contacts the Internet
   match: 'Internet connection|with a private image|Deploy clustered applications|\[Provider:GCE\]|DNS configMap nameserver'
 - why: it needs a cloud
-  match: 'Driver: (azure-|cinder|pd\.csi|vsphere)|gce-localssd|gce pd|AWS KMS|cloud load-balancer|Multi-AZ|Feature:(StorageProvider|KubeletCredentialProviders)'
+  match: 'Driver: (azure-|cinder|pd\.csi|vsphere)|gce-localssd|gce pd|AWS KMS|cloud load-balancer|Feature:(StorageProvider|KubeletCredentialProviders)'
 - why: it logs in to nodes by SSH, mostly to restart upstream's components
   match: >-
     \] (SSH|crictl|DaemonRestart|Etcd failure|NodeProblemDetector) |Flexvolumes|[Kk]ubelet (restart|is down|stopped)|after restarting
@@ -42,6 +42,8 @@ left out:
   match: 'Feature:NodeLogQuery'
 - why: Kontiki has no iSCSI volumes
   match: 'Driver: iscsi'
+- why: Kontiki does not format and mount the block device of a `local` volume, and the test would wait minutes for its pod
+  match: 'Volume type: blockfswithoutformat|LocalVolumeType: block\] \[Testpattern: Pre-provisioned PV \((?!block volmode)'
 - why: it starts an NFS server in the machine's kernel, or upstream's NFS provisioner
   match: 'Driver: nfs|NFS|DynamicProvisioner External'
 - why: it needs a kernel with SCTP
@@ -55,7 +57,21 @@ left out:
 skipped:
 - why: the suite combines each storage driver with each kind of volume, and the driver does not claim this one
   match: '\[Testpattern: '
-  message: '(?i)driver.* (does ?n.t|does not) (support|provide|specify|implement)'
+  message: '(?i)(driver|suite).* ((doesn.t|does not) (support|provide|define|publish)|has no configured)'
+- why: it needs six nodes
+  message: 'at least 3 zones, with at least 2 schedulable nodes each'
+- why: OpenShift's copy of the suite skips this test
+  message: 'No authentication/v1alpha1 available'
 
 # These tests fail. The script also fails if one of them passes, unless its entry has `varies`.
-failed: []
+failed:
+- why: it expects /healthz to name the checks of kube-apiserver's parts, such as etcd, which Kontiki does not have
+  match: 'health handlers should contain necessary checks'
+- why: binding a claim does not copy the volume's class into `status.currentVolumeAttributesClassName`, which is a fault
+  match: 'ResourceQuota .* against a pvc with different volume attributes class'
+  varies: true
+- why: it asks kube-proxy's port 10249, which Kontiki does not have
+  match: 'Feature:KubeProxyNFAcct'
+- why: it expects a node's own connection to a NodePort to come from the node's address, but the pod sees that of the node's VXLAN device
+  match: 'should implement NodePort and HealthCheckNodePort correctly'
+  message: 'expected client IP to be preserved'

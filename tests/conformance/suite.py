@@ -90,6 +90,7 @@ class Suite:
             "--provider=skeleton",
             f"--kubeconfig={self.folder / 'kubeconfig'}",
             f"--kubectl-path={os.environ['KUBECTL']}",
+            "--num-nodes=3",
             "--disable-log-dump",
             *(f"--storage.testdriver={driver}" for driver in DRIVERS),
         ]
