@@ -75,3 +75,9 @@ failed:
 - why: it expects a node's own connection to a NodePort to come from the node's address, but the pod sees that of the node's VXLAN device
   match: 'should implement NodePort and HealthCheckNodePort correctly'
   message: 'expected client IP to be preserved'
+- why: nodes keep using an EndpointSlice that gets the label `service.kubernetes.io/headless`, which is a fault
+  match: 'should implement service.kubernetes.io/headless'
+  message: 'waiting for service to be down'
+- why: a second pod that names its node gets no event about the ReadWriteOncePod volume in use, which is a fault
+  match: 'Driver: (local-path|standby)\..*default fs.* should block a second pod from using an in-use ReadWriteOncePod'
+  message: 'failed to wait for FailedMount event'
