@@ -67,9 +67,6 @@ skipped:
 failed:
 - why: it expects /healthz to name the checks of kube-apiserver's parts, such as etcd, which Kontiki does not have
   match: 'health handlers should contain necessary checks'
-- why: binding a claim does not copy the volume's class into `status.currentVolumeAttributesClassName`, which is a fault
-  match: 'ResourceQuota .* against a pvc with different volume attributes class'
-  varies: true
 - why: it asks kube-proxy's port 10249, which Kontiki does not have
   match: 'Feature:KubeProxyNFAcct'
 - why: it expects a node's own connection to a NodePort to come from the node's address, but the pod sees that of the node's VXLAN device
@@ -78,6 +75,3 @@ failed:
 - why: nodes keep using an EndpointSlice that gets the label `service.kubernetes.io/headless`, which is a fault
   match: 'should implement service.kubernetes.io/headless'
   message: 'waiting for service to be down'
-- why: a second pod that names its node gets no event about the ReadWriteOncePod volume in use, which is a fault
-  match: 'Driver: (local-path|standby)\..*default fs.* should block a second pod from using an in-use ReadWriteOncePod'
-  message: 'failed to wait for FailedMount event'

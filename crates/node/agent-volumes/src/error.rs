@@ -51,6 +51,8 @@ pub enum Error {
     BoundElsewhere { volume: String, claim: String },
     #[error("path \"{0}\" does not exist")]
     MissingPath(PathBuf),
+    #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
+    ExclusiveVolumeInUse,
     #[error(
         "path \"{0}\" is a block device, which Kontiki does not format or mount. Mount it on the node and name that \
          directory in the PersistentVolume, or set volumeMode: Block"

@@ -11,6 +11,7 @@ pub mod csi;
 pub mod dirs;
 pub mod empty_dir;
 mod error;
+mod exclusive;
 pub mod fill;
 mod host_path;
 pub mod image_volume;
@@ -51,6 +52,7 @@ use kontiki_runtime::Runtime;
 pub use self::error::{Error, VolumeError};
 use crate::csi::CsiDrivers;
 use crate::dirs::volume_dir;
+use crate::exclusive::ExclusiveVolumes;
 use crate::local_path::LocalPathDriver;
 use crate::pod_certificates::PodCertificates;
 use crate::projected::Projection;
@@ -71,6 +73,7 @@ pub struct VolumeManager {
     pub events: Arc<EventRecorder>,
     pub local_path: LocalPathDriver,
     pub standby: Arc<StandbyVolumes>,
+    exclusive: ExclusiveVolumes,
     trust_bundles: TrustBundles,
     certificates: PodCertificates,
 }
@@ -88,6 +91,7 @@ impl VolumeManager {
         let (local_path, trust_bundles, certificates) = Default::default();
         Self {
             standby: Arc::new(StandbyVolumes::new(Arc::clone(&node), Arc::clone(&cache), runtime)),
+            exclusive: ExclusiveVolumes::default(),
             node,
             cache,
             csi,
@@ -149,6 +153,9 @@ impl VolumeManager {
             }
             return host_path::ensure(&host.path, kind);
         }
+        if let Some(claim) = claims::name(pod, volume) {
+            self.exclusive.acquire(&self.cache, pod, &claim)?;
+        }
         let is_csi = csi::name(&self.cache, pod, volume).is_some();
         if volume.image.is_some() || is_csi || nfs::is_nfs(&self.cache, pod, volume) {
             // These are mounted by an earlier, asynchronous step.
@@ -173,6 +180,11 @@ impl VolumeManager {
         }
         let written = tokio::task::spawn_blocking(write).await;
         Ok(written.map_err(std::io::Error::other)??)
+    }
+
+    /// Lets other pods have the `ReadWriteOncePod` volumes of a pod that has ended.
+    pub fn release_exclusive_volumes(&self, pod_uid: &str) {
+        self.exclusive.release(&self.cache, pod_uid);
     }
 
     /// Forgets the tokens and certificates of a pod that has been removed.

@@ -201,6 +201,7 @@ impl Worker {
             self.report(false);
             return Ok(());
         }
+        self.deps.volumes.release_exclusive_volumes(self.pod.uid());
         let freed = self.deps.environment.unprepare_devices(self.pod.uid()).await;
         self.state.keeps_devices = freed.is_err();
         self.report(false);
@@ -224,7 +225,9 @@ impl Worker {
         let unprepared = deps.environment.unprepare_devices(uid).await;
         unprepared.map_err(|error| refused(&error))?;
         let unpublished = deps.environment.unpublish_volumes(uid).await;
-        unpublished.map_err(|error| refused(&error))
+        unpublished.map_err(|error| refused(&error))?;
+        deps.volumes.release_exclusive_volumes(uid);
+        Ok(())
     }
 
     /// Removes the containers of the pod and all else that it has on the node.
