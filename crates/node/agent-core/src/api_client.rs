@@ -12,6 +12,7 @@ use kontiki_internal_proto::node::{ReviewCertificateRequest, ReviewCertificateRe
 use kontiki_proto::api::object_service_client::ObjectServiceClient;
 use kontiki_proto::api::{ApplyRequest, CreateRequest, GetRequest, ListRequest, ObjectRef};
 use parking_lot::Mutex;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -33,6 +34,8 @@ pub enum Error {
     Timeout,
     #[error("{}", .0.message())]
     Status(#[from] tonic::Status),
+    #[error("the server responded with {status}: {body}")]
+    Refused { status: http::StatusCode, body: String },
     #[error(transparent)]
     Decode(#[from] serde_json::Error),
 }
@@ -92,7 +95,29 @@ impl ApiClient {
     /// Posts nothing to a path of the REST API, which replicas serve on the same connection. The
     /// caller limits the time.
     pub async fn post_rest(&self, path: &str) -> Result<(http::StatusCode, Bytes), Error> {
-        let request = http::Request::post(path)
+        self.call_rest(http::Method::POST, path).await
+    }
+
+    /// Deletes the objects that match a field selector. Only the REST API has this verb.
+    pub async fn delete_collection(&self, path: &str, field_selector: &str) -> Result<(), Error> {
+        let selector = utf8_percent_encode(field_selector, NON_ALPHANUMERIC);
+        let path = format!("{path}?fieldSelector={selector}");
+        let call = tokio::time::timeout(TIMEOUT, self.call_rest(http::Method::DELETE, &path));
+        let (status, body) = call.await.map_err(|_| Error::Timeout)??;
+        if status.is_success() {
+            return Ok(());
+        }
+        Err(Error::Refused { status, body: String::from_utf8_lossy(&body).into_owned() })
+    }
+
+    async fn call_rest(
+        &self,
+        method: http::Method,
+        path: &str,
+    ) -> Result<(http::StatusCode, Bytes), Error> {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
             .version(http::Version::HTTP_2)
             .header(http::header::ACCEPT, "application/json")
             .body(tonic::body::Body::empty())

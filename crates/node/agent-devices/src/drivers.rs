@@ -1,11 +1,13 @@
 //! The registered DRA drivers, and a client for `dra.v1.DRAPlugin`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use kontiki_agent_core::kubelet_plugin::{self, PluginInfo, call, connect};
 use parking_lot::Mutex;
+use tokio::net::UnixStream;
 use tokio::sync::MutexGuard;
+use tonic::transport::Channel;
 
 use super::{Error, PreparedClaim, PreparedDevice};
 
@@ -131,17 +133,38 @@ impl DraDrivers {
 
     /// Fails if no driver of this name is registered.
     pub(super) fn require(&self, name: &str) -> Result<(), Error> {
-        self.get(name).map(drop)
+        if self.all().iter().any(|driver| driver.name == name) {
+            return Ok(());
+        }
+        Err(Error::NotRegistered(name.to_owned()))
     }
 
-    fn get(&self, name: &str) -> Result<Driver, Error> {
-        let drivers = self.drivers.lock();
-        let found = drivers
-            .iter()
-            .rev()
-            .find(|(_, driver)| driver.name == name)
-            .map(|(_, driver)| driver.clone());
-        found.ok_or_else(|| Error::NotRegistered(name.to_owned()))
+    fn all(&self) -> Vec<Driver> {
+        self.drivers.lock().iter().map(|(_, driver)| driver.clone()).collect()
+    }
+
+    /// The names of the drivers that accept connections. A killed driver leaves its sockets behind,
+    /// and so stays registered.
+    pub(super) async fn reachable(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for driver in self.all() {
+            if UnixStream::connect(&driver.socket).await.is_ok() {
+                names.insert(driver.name);
+            }
+        }
+        names
+    }
+
+    /// Connects to the newest instance of a driver that accepts connections.
+    async fn connect(&self, name: &str) -> Result<(Driver, Channel), Error> {
+        let mut error = Error::NotRegistered(name.to_owned());
+        for driver in self.all().into_iter().rev().filter(|driver| driver.name == name) {
+            match connect(&driver.socket).await {
+                Ok(channel) => return Ok((driver, channel)),
+                Err(refused) => error = refused.into(),
+            }
+        }
+        Err(error)
     }
 
     pub(super) async fn lock(&self) -> MutexGuard<'_, ()> {
@@ -149,8 +172,7 @@ impl DraDrivers {
     }
 
     pub(super) async fn prepare(&self, part: &PreparedClaim) -> Result<Vec<PreparedDevice>, Error> {
-        let driver = self.get(&part.driver)?;
-        let channel = connect(&driver.socket).await?;
+        let (driver, channel) = self.connect(&part.driver).await?;
         let mut response: PrepareResponse = call(channel, driver.prepare, part.claims())
             .await
             .map_err(|status| part.failed("prepare", kubelet_plugin::Error::Rpc(status)))?;
@@ -170,8 +192,7 @@ impl DraDrivers {
     }
 
     pub(super) async fn unprepare(&self, part: &PreparedClaim) -> Result<(), Error> {
-        let driver = self.get(&part.driver)?;
-        let channel = connect(&driver.socket).await?;
+        let (driver, channel) = self.connect(&part.driver).await?;
         let mut response: UnprepareResponse = call(channel, driver.unprepare, part.claims())
             .await
             .map_err(|status| part.failed("unprepare", kubelet_plugin::Error::Rpc(status)))?;

@@ -9,14 +9,16 @@
 //! other programs about the devices of both kinds. [`PluginWatcher`] registers their drivers, and
 //! also CSI drivers, because all of them share one directory.
 //!
-//! Not supported: device health, and removing the ResourceSlices of a driver that is gone.
+//! Not supported: device health.
 
 mod drivers;
 pub mod fake_driver;
 mod grpc_socket;
+mod list_file;
 mod plugin_watcher;
 pub mod plugins;
 pub mod pod_resources;
+mod stale_slices;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -57,6 +59,10 @@ pub enum Error {
     NotReserved { pod: String, claim: String },
     #[error("resource claim {0} is not allocated")]
     NotAllocated(String),
+    #[error(
+        "old ResourceClaim with same name {name} and different UID {uid} still exists (previous pod force-deleted?!)"
+    )]
+    OldClaim { name: String, uid: String },
     #[error("DRA driver {0} is not registered")]
     NotRegistered(String),
     #[error("{driver} could not {action} resource claim {claim}: {source}")]
@@ -83,6 +89,13 @@ struct PreparedClaim {
     uid: String,
     /// Empty until the driver has prepared them.
     devices: Vec<PreparedDevice>,
+}
+
+impl PreparedClaim {
+    /// Whether this claim was created under the name of another one that has been deleted.
+    fn replaces(&self, old: &Self) -> bool {
+        self.namespace == old.namespace && self.name == old.name && self.uid != old.uid
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,6 +142,12 @@ pub async fn prepare(
     // could never be removed.
     for part in &prepared {
         devices.require(&part.driver)?;
+    }
+    // Drivers may know claims by their names, so the old one must be unprepared first.
+    for old in others(node, pod.uid()) {
+        if prepared.iter().any(|new| new.replaces(&old)) {
+            return Err(Error::OldClaim { name: old.name, uid: old.uid });
+        }
     }
     // Recorded before the drivers are called, so that a preparation that was interrupted is
     // reverted too.

@@ -21,6 +21,7 @@ use kontiki_base::resources;
 
 use crate::DraDrivers;
 use crate::plugins::DevicePlugins;
+use crate::stale_slices::StaleSlices;
 
 /// Interval at which the directory is scanned.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -59,7 +60,15 @@ impl PluginWatcher {
             tracing::warn!(%error, "failed to create the kubelet's directories; CSI drivers, device plugins and backup tools will not work");
         }
         async move {
-            tokio::join!(self.device_plugins.serve(), self.scan());
+            tokio::join!(self.device_plugins.serve(), self.scan(), self.delete_stale_slices());
+        }
+    }
+
+    async fn delete_stale_slices(&self) {
+        let mut slices = StaleSlices::load(&self.node);
+        loop {
+            slices.update(self.devices.reachable().await, &*self.api_client).await;
+            tokio::time::sleep(PERIOD).await;
         }
     }
 

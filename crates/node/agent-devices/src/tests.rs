@@ -50,3 +50,51 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
     unprepare(&agent.node, &agent.devices, "u2").await.unwrap();
     assert_eq!(driver.calls(), ["prepare", "prepare", "unprepare"]);
 }
+
+fn register(devices: &DraDrivers, socket: &std::path::Path) {
+    let info = PluginInfo {
+        name: "gpu.acme.com".to_owned(),
+        supported_versions: vec!["v1.DRAPlugin".to_owned()],
+        ..PluginInfo::default()
+    };
+    devices.register(socket, &info).unwrap();
+}
+
+#[tokio::test]
+async fn old_driver_serves_when_its_replacement_has_died() {
+    let dir = TempDir::new();
+    let agent = crate::testing::agent_in(Some(dir.clone()));
+    agent.cache.apply(true, vec![claim()]);
+    let (old, served) = Driver::serve(&dir.join("old.sock"));
+    register(&agent.devices, &dir.join("old.sock"));
+    drop(tokio::net::UnixListener::bind(dir.join("new.sock")).unwrap());
+    register(&agent.devices, &dir.join("new.sock"));
+
+    prepare(&agent.node, &agent.cache, &agent.devices, &pod("u1")).await.unwrap();
+    assert_eq!(old.calls(), ["prepare"]);
+    assert_eq!(Vec::from_iter(agent.devices.reachable().await), ["gpu.acme.com"]);
+    served.abort();
+    served.await.unwrap_err();
+    assert!(agent.devices.reachable().await.is_empty());
+}
+
+#[tokio::test]
+async fn recreated_claim_waits_until_the_old_one_is_unprepared() {
+    let dir = TempDir::new();
+    let agent = crate::testing::agent_in(Some(dir.clone()));
+    agent.cache.apply(true, vec![claim()]);
+    let (driver, _served) = Driver::serve(&dir.join("gpu.sock"));
+    register(&agent.devices, &dir.join("gpu.sock"));
+    let prepare = async |uid| prepare(&agent.node, &agent.cache, &agent.devices, &pod(uid)).await;
+    prepare("u1").await.unwrap();
+
+    let mut recreated: Value = kontiki_base::json::from_slice(&claim().object_json).unwrap();
+    recreated["metadata"]["uid"] = "c2".into();
+    let recreated = crate::testing::change(CLAIMS, "default", "shared", "c2", &recreated);
+    agent.cache.apply(true, vec![recreated]);
+    let error = prepare("u2").await.unwrap_err();
+    assert!(matches!(&error, Error::OldClaim { uid, .. } if uid == "c1"), "{error}");
+    unprepare(&agent.node, &agent.devices, "u1").await.unwrap();
+    prepare("u2").await.unwrap();
+    assert_eq!(driver.calls(), ["prepare", "unprepare", "prepare"]);
+}

@@ -3,32 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::files::{self, PathError, with_path};
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
-use kontiki_io::atomic_file::{self, Durability, Mode};
 use kontiki_runtime::{ContainerSpec, Device, Mount, RecursiveReadOnly};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::messages::ContainerEdits;
+use crate::list_file::{read, write};
 
 /// The name of the node's file in the data directory, and of a pod's file in its own directory.
 const FILE: &str = "device-plugins.json";
-const VERSION: u32 = 1;
 /// Annotations with this prefix list CDI names. containerd and CRI-O resolve them, but Docker does
 /// not.
 const CDI_ANNOTATION: &str = "cdi.k8s.io/";
-
-#[derive(Serialize, Deserialize)]
-struct Versioned<T> {
-    version: u32,
-    items: Vec<T>,
-}
 
 /// The devices of one resource for one container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,28 +30,6 @@ pub(super) struct Allocation {
     pub ids: Vec<String>,
     pub needs_pre_start: bool,
     pub edits: ContainerEdits,
-}
-
-/// The items of a file; `None` if it is missing or unreadable.
-fn read<T: DeserializeOwned>(path: &Path) -> Option<Vec<T>> {
-    let Versioned { version, items } = files::read_json(path).ok()?;
-    if version != VERSION {
-        tracing::warn!(version, path = %path.display(), "ignoring a file of an unknown version");
-        return None;
-    }
-    Some(items)
-}
-
-fn write<T: Serialize>(path: &Path, items: Vec<T>) -> Result<(), PathError> {
-    let written = || -> io::Result<()> {
-        let json = serde_json::to_vec(&Versioned { version: VERSION, items })?;
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let temporary = path.with_extension("tmp");
-        atomic_file::replace(path, &temporary, Mode::DEFAULT, Durability::SyncFile, |file| {
-            file.write_all(&json)
-        })
-    };
-    written().map_err(with_path(path))
 }
 
 /// The file with the names of all resources that plugins have ever registered. The file does not
@@ -216,7 +186,9 @@ mod tests {
 
     #[test]
     fn container_gets_variables_mounts_devices_annotations_and_cdi_names() {
-        let devices = ContainerDevices(serde_json::from_str::<Versioned<_>>(POD_V1).unwrap().items);
+        let dir = crate::testing::TempDir::new();
+        fs::write(dir.join(FILE), POD_V1).unwrap();
+        let devices = ContainerDevices(read(&dir.join(FILE)).unwrap());
         let env = devices.with_env([("OWN".into(), "pod".into())].into());
         assert_eq!(json!(env), json!({"GPUS": "a", "OWN": "pod"}));
         let mut spec = ContainerSpec::default();
