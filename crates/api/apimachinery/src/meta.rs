@@ -25,6 +25,12 @@ pub const AUTHORITIES_ANNOTATION: &str = "kontiki.io/authorities";
 /// its WireGuard key.
 pub const POD_NETWORK_ANNOTATION: &str = "kontiki.io/pod-network";
 
+/// Label of a Service that names the proxy which implements it. All other proxies leave it alone.
+pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+
+/// The value of [`PROXY_NAME_LABEL`] that stands for the built-in Services.
+pub const PROXY_NAME: &str = "kontiki";
+
 pub const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating \
 resources, although some resources may allow a client to request the generation of an appropriate name \
 automatically. Name is primarily intended for creation idempotence and configuration definition. Cannot be updated. \

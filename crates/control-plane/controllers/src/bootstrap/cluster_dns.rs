@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_apimachinery::meta::{PROXY_NAME, PROXY_NAME_LABEL};
 use kontiki_base::resources::{CONFIG_MAPS, NAMESPACES, SERVICES};
 use kontiki_queries::{cluster_settings, is_cluster_settings};
 
@@ -19,8 +20,6 @@ use crate::framework::prelude::*;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
-const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
-const PROXY_NAME: &str = "kontiki";
 
 pub struct ClusterDns;
 

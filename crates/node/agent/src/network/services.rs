@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObje
 use kontiki_agent_core::cache::{NetworkDelta, ObjectCache, parse};
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::label_selector;
-use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
+use kontiki_apimachinery::meta::{AUTHORITIES_ANNOTATION, PROXY_NAME, PROXY_NAME_LABEL};
 use kontiki_apimachinery::network_policy::{self, Policy};
 use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
@@ -208,7 +208,7 @@ fn convert_service<A: Address>(name: &ServiceName, object: &ServiceObject) -> Op
     let balancer = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
     let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
     let ports = spec.ports.iter().flatten();
-    Some(Service {
+    let mut service = Service {
         name: name.clone(),
         target,
         // A load balancer in `Proxy` mode terminates connections, so its address never arrives
@@ -237,7 +237,20 @@ fn convert_service<A: Address>(name: &ServiceName, object: &ServiceObject) -> Op
         internal_local: local(&spec.internal_traffic_policy),
         external_local: local(&spec.external_traffic_policy),
         ports: ports.filter_map(port).collect(),
-    })
+    };
+    // Without ports, a Service gets no rules. It stays in the catalog, so that no other Service can
+    // claim its cluster IP as an external address.
+    if is_for_another_proxy(object) {
+        service.ports.clear();
+        service.health_check_port = None;
+    }
+    Some(service)
+}
+
+fn is_for_another_proxy(service: &ServiceObject) -> bool {
+    let labels = service.metadata.labels.as_ref();
+    let proxy = labels.and_then(|labels| labels.get(PROXY_NAME_LABEL));
+    proxy.is_some_and(|name| name != PROXY_NAME)
 }
 
 fn port<A: Address>(port: &ServicePort) -> Option<Port<A>> {
@@ -428,6 +441,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn service_of_another_proxy_keeps_its_address_but_is_not_served() {
+        let name = ServiceName { namespace: "default".to_owned(), name: "web".to_owned() };
+        let convert = |labels| {
+            let spec = json!({
+                "clusterIP": "10.96.0.7", "healthCheckNodePort": 30001, "ports": [{"port": 80}],
+            });
+            let object = json!({"metadata": {"labels": labels}, "spec": spec});
+            let object = kontiki_base::json::from_value(&object).unwrap();
+            convert_service::<Ipv4Addr>(&name, &object).unwrap()
+        };
+        let plain = convert(json!({}));
+        assert_eq!(plain.ports.len(), 1);
+        assert_eq!(convert(json!({PROXY_NAME_LABEL: "kontiki"})), plain);
+        for proxy in ["other", ""] {
+            let unserved = Service { ports: Vec::new(), health_check_port: None, ..plain.clone() };
+            assert_eq!(convert(json!({PROXY_NAME_LABEL: proxy})), unserved);
+        }
+    }
 
     #[test]
     fn policies_can_name_the_ports_of_sidecars() {

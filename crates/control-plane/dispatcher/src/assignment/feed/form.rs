@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
+use kontiki_apimachinery::meta::{AUTHORITIES_ANNOTATION, PROXY_NAME_LABEL};
 use kontiki_base::resources::{NODES, SERVICES};
 use kontiki_pod_options::NETWORKS_ANNOTATION;
 use kontiki_state::Object;
@@ -72,6 +72,9 @@ fn service_json(object: &Object) -> Bytes {
         if let Some(text) = stored["metadata"]["annotations"].get(name) {
             service["metadata"]["annotations"][name] = text.clone();
         }
+    }
+    if let Some(proxy) = stored["metadata"]["labels"].get(PROXY_NAME_LABEL) {
+        service["metadata"]["labels"][PROXY_NAME_LABEL] = proxy.clone();
     }
     if let Some(ingress) = stored.pointer("/status/loadBalancer/ingress") {
         service["status"]["loadBalancer"]["ingress"] = ingress.clone();

@@ -356,7 +356,9 @@ async fn compact_form_has_what_nodes_use() {
         },
         "status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.5", "ipMode": "VIP"}]}},
     });
+    service["metadata"]["labels"] = json!({"service.kubernetes.io/service-proxy-name": "other"});
     let used = service.clone();
+    service["metadata"]["labels"]["app"] = "unused".into();
     service["metadata"]["annotations"]["note"] = "unused".into();
     service["spec"]["selector"] = json!({"app": "web"});
     service["spec"]["ports"][0]["targetPort"] = 5353.into();
