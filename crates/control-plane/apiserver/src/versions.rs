@@ -91,6 +91,20 @@ impl ApiServer {
         Ok(values)
     }
 
+    /// Like `in_version`, but calls the kind's webhook.
+    pub(crate) async fn convert_working_copy<'a>(
+        &self,
+        kind: &Kind,
+        working_copy: &'a Value,
+    ) -> Result<Cow<'a, Value>, Status> {
+        if !has_webhook(kind) || working_copy["apiVersion"] == kind.api_version() {
+            return Ok(in_version(kind, working_copy));
+        }
+        let mut converted = Box::pin(self.convert_stored(kind, vec![working_copy.clone()])).await?;
+        let converted = converted.pop().map(Cow::Owned);
+        converted.ok_or_else(|| Status::internal("the conversion returned no object"))
+    }
+
     /// Converts the objects of a page if `kind` has a webhook. Otherwise they are left for
     /// `convert_item`.
     pub(crate) async fn convert_page(&self, kind: &Kind, mut page: Page) -> Result<Page, Status> {

@@ -157,7 +157,7 @@ impl MatchCriteria {
         new: Option<&Value>,
     ) -> Option<Kind> {
         let target = request.target;
-        let matches = |kind: &Kind| {
+        let matches = |rule: &Rule, kind: &Kind| {
             let attributes = RuleAttributes {
                 group: kind.group(),
                 version: kind.version(),
@@ -166,19 +166,22 @@ impl MatchCriteria {
                 namespace: namespace_of(request, new),
                 name: name_of(request, new),
             };
-            rules.iter().any(|rule| rule.matches(request.operation, &attributes))
+            rule.matches(request.operation, &attributes)
         };
-        if matches(&target.kind) {
+        if rules.iter().any(|rule| matches(rule, &target.kind)) {
             return Some(target.kind.clone());
         }
         if !self.is_equivalent {
             return None;
         }
         let served = request.server.kinds();
-        let mut others = served
+        let others: Vec<&Kind> = served
             .iter()
-            .filter(|kind| **kind != target.kind && kind.resource() == target.kind.resource());
-        others.find(|kind| matches(kind)).cloned()
+            .filter(|kind| **kind != target.kind && kind.resource() == target.kind.resource())
+            .collect();
+        // The order of the rules decides between several versions that match.
+        let first_match = |rule| others.iter().copied().find(|kind| matches(rule, kind));
+        rules.iter().find_map(first_match).cloned()
     }
 
     /// Cluster-scoped objects always match, except Namespaces, which are matched by their own

@@ -8,6 +8,7 @@ use kontiki_scheme::kind::Kind;
 use serde_json::Value;
 
 use super::Request;
+use super::review::convert;
 use crate::request::decode::{check_type, match_namespace, strict_errors};
 
 /// The source of a mutation. Webhooks and policies differ in which results they reject, and with
@@ -49,6 +50,18 @@ pub(super) fn decode_mutated(
     server.apply_defaults(target, kind, object)?;
     kind.to_stored(object);
     Ok(())
+}
+
+/// Converts a decoded custom resource back to the version of the request, in which it is validated.
+pub(super) async fn into_working_copy(
+    request: &Request<'_>,
+    object: Value,
+) -> Result<Value, Status> {
+    let kind = &request.target.kind;
+    if kind.definition().is_none() || object["apiVersion"] == kind.api_version() {
+        return Ok(object);
+    }
+    Ok(convert(request, kind, &object).await?.into_owned())
 }
 
 /// Upstream's `NewInternalError`, which repeats the message as a cause.

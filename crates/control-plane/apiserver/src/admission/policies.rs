@@ -156,7 +156,9 @@ impl BoundPolicy<'_> {
             return Ok(Vec::new());
         }
         let params = params::collect(self.policy, self.binding, request).await?;
-        let versioned = Versioned::new(request, &self.kind, new);
+        let versioned = Versioned::new(request, &self.kind, new)
+            .await
+            .map_err(|error| format!("failed to convert object version: {}", error.message))?;
         let source = VariableSource::new(request, &versioned, true);
         let request_type = admission::request_type();
         let decided = params.iter().map(|params| {

@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 
+use kontiki_base::status::Status;
 use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 
 use super::matching::{name_of, namespace_of};
+use super::mutation::internal;
 use super::{Operation, Request, RequestOptions};
 use crate::request::{DeleteOptions, WriteOptions};
-use crate::versions;
 
 /// The objects of a request in one version.
 pub(super) struct Versioned<'a> {
@@ -18,19 +19,37 @@ pub(super) struct Versioned<'a> {
 }
 
 impl<'a> Versioned<'a> {
-    /// `new` is in the storage version. A body of another kind, such as a Binding, is not convert.
-    pub(super) fn new(request: &Request<'a>, kind: &Kind, new: Option<&'a Value>) -> Self {
-        let stored = kind.stored();
-        let convert = |object: &'a Value| {
-            let is_stored = object["apiVersion"] == stored.api_version();
-            if object["kind"] == stored.kind() && (is_stored || kind.definition().is_some()) {
-                versions::in_version(kind, object)
-            } else {
-                Cow::Borrowed(object)
-            }
-        };
-        Self { kind: kind.clone(), new: new.map(convert), old: request.old.map(convert) }
+    /// Converts the working copy `new` and the request's old object to the version of `kind`.
+    pub(super) async fn new(
+        request: &Request<'a>,
+        kind: &Kind,
+        new: Option<&'a Value>,
+    ) -> Result<Self, Status> {
+        let mut versioned = Self { kind: kind.clone(), new: None, old: None };
+        if let Some(new) = new {
+            versioned.new = Some(convert(request, kind, new).await?);
+        }
+        if let Some(old) = request.old {
+            versioned.old = Some(convert(request, kind, old).await?);
+        }
+        Ok(versioned)
     }
+}
+
+/// Converts a working copy to the version of `kind`. A body of another kind, such as a Binding,
+/// stays as it is.
+pub(super) async fn convert<'a>(
+    request: &Request<'_>,
+    kind: &Kind,
+    object: &'a Value,
+) -> Result<Cow<'a, Value>, Status> {
+    let stored = kind.stored();
+    let is_stored = object["apiVersion"] == stored.api_version();
+    if object["kind"] != stored.kind() || !(is_stored || kind.definition().is_some()) {
+        return Ok(Cow::Borrowed(object));
+    }
+    let converted = request.server.convert_working_copy(kind, object).await;
+    converted.map_err(|error| internal(error.message))
 }
 
 /// The request without its objects.

@@ -97,7 +97,7 @@ async fn mutate(
     for configuration in configurations(request, resources::MUTATING_WEBHOOK_CONFIGURATIONS) {
         for (i, hook) in configuration.hooks.iter().enumerate() {
             let uid = format!("{}/{}/{i}", configuration.name, hook.name);
-            let Some(kind) = hook.matched(request, object.as_ref())? else {
+            let Some(kind) = hook.matched(request, object.as_ref()).await? else {
                 continue;
             };
             if !effects.reinvocation.webhooks.is_due(&uid) {
@@ -106,7 +106,7 @@ async fn mutate(
             let called = hook.call(request, Phase::Mutating, &kind, object.as_ref()).await;
             let handled = handle_response(hook, called, effects);
             let changed = match handled.map_err(|error| error.with_warnings(&effects.warnings))? {
-                Some(reply) => patch::apply(request, hook, &kind, object, &reply)?,
+                Some(reply) => patch::apply(request, hook, &kind, object, &reply).await?,
                 None => false,
             };
             effects.reinvocation.webhooks.called(uid, hook.reinvoke_if_needed, changed);
@@ -140,7 +140,7 @@ impl Plugin for Validating {
                 configurations(request, resources::VALIDATING_WEBHOOK_CONFIGURATIONS);
             let mut hooks = Vec::new();
             for hook in configurations.iter().flat_map(|found| &found.hooks) {
-                if let Some(kind) = hook.matched(request, new)? {
+                if let Some(kind) = hook.matched(request, new).await? {
                     hooks.push((hook, kind));
                 }
             }

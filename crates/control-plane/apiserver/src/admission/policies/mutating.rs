@@ -19,6 +19,7 @@ use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 
 use super::super::expressions::VariableSource;
+use super::super::mutation::into_working_copy;
 use super::super::reinvocation::Reinvocation;
 use super::super::review::Versioned;
 use super::super::{Effects, Phase, Plugin, Request, matching};
@@ -63,7 +64,7 @@ impl Plugin for MutatingPolicies {
             reinvocation.enter(Some(new));
             let mut is_patched = false;
             for invocation in &invocations {
-                is_patched |= invocation.run(request, new, reinvocation, &mut failures)?;
+                is_patched |= invocation.run(request, new, reinvocation, &mut failures).await?;
             }
             // As in upstream, any applied mutation makes every policy with `IfNeeded` run again,
             // including the policy that made the mutation.
@@ -148,7 +149,7 @@ async fn invocations(
 impl Invocation {
     /// Applies the policy's mutations if its match conditions hold. Returns whether any was
     /// applied.
-    fn run(
+    async fn run(
         &self,
         request: &Request<'_>,
         object: &mut Value,
@@ -165,20 +166,25 @@ impl Invocation {
             failures.add(&self.policy, Some(&self.binding), Reason::Invalid, message)
         };
         if !self.policy.conditions.is_empty() {
-            let holds = self.with_variables(request, object, |policy, variables, _| {
-                policy.conditions.evaluate_all(variables)
-            });
+            let holds = self
+                .with_variables(request, object, |policy, variables, _| {
+                    policy.conditions.evaluate_all(variables)
+                })
+                .await?;
             if holds.inspect_err(|error| fail(error)) != Ok(true) {
                 return Ok(false);
             }
         }
         let (mut is_patched, mut is_changed) = (false, false);
         for idx in 0..self.policy.mutations.len() {
-            let patched = self.with_variables(request, object, |policy, variables, versioned| {
-                patch::apply(request, &self.kind, &policy.mutations[idx], variables, versioned)
-            });
+            let patched = self
+                .with_variables(request, object, |policy, variables, versioned| {
+                    patch::apply(request, &self.kind, &policy.mutations[idx], variables, versioned)
+                })
+                .await?;
             match patched {
                 Ok(patched) => {
+                    let patched = into_working_copy(request, patched).await?;
                     is_patched = true;
                     is_changed |= patched != *object;
                     *object = patched;
@@ -193,17 +199,17 @@ impl Invocation {
 
     /// Calls `evaluate` with the variables for the current object, and with that object in the
     /// matched version.
-    fn with_variables<T>(
+    async fn with_variables<T>(
         &self,
         request: &Request<'_>,
         object: &Value,
         evaluate: impl for<'v> FnOnce(&'v Policy, &Variables<'v>, &Value) -> T,
-    ) -> T {
-        let versioned = Versioned::new(request, &self.kind, Some(object));
+    ) -> Result<T, Status> {
+        let versioned = Versioned::new(request, &self.kind, Some(object)).await?;
         let source = VariableSource::new(request, &versioned, true);
         let request_type = admission::request_type();
         let variables = (self.policy).bind(source.variables(&request_type), self.params.as_deref());
-        evaluate(&self.policy, &variables, versioned.new.as_deref().unwrap_or(object))
+        Ok(evaluate(&self.policy, &variables, versioned.new.as_deref().unwrap_or(object)))
     }
 }
 

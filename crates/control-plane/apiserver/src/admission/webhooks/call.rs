@@ -1,5 +1,7 @@
 //! Sends a review to a webhook and decodes the response.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
@@ -31,7 +33,7 @@ pub(super) enum CallError {
 }
 
 impl Webhook {
-    /// Sends the request for review. `new` is in the storage version.
+    /// Sends the request for review. `new` is the working copy.
     pub(super) async fn call(
         &self,
         request: &Request<'_>,
@@ -46,7 +48,8 @@ impl Webhook {
             ))));
         }
         let uid = request.server.options().random.uuid();
-        let body = self.review(request, kind, new, &uid);
+        let versioned = Versioned::new(request, kind, new).await.map_err(CallError::Request)?;
+        let body = self.review(request, versioned, &uid);
         let timeout = match request.context.timeout {
             Some(left) => left.min(self.timeout),
             None => self.timeout,
@@ -60,13 +63,12 @@ impl Webhook {
             .map_err(|error| CallError::Call(format!("received invalid webhook response: {error}")))
     }
 
-    fn review(&self, request: &Request<'_>, kind: &Kind, new: Option<&Value>, uid: &str) -> Bytes {
-        let versioned = Versioned::new(request, kind, new);
+    fn review(&self, request: &Request<'_>, versioned: Versioned<'_>, uid: &str) -> Bytes {
         let mut review_request = request_json(request, &versioned);
         review_request.insert("uid".into(), uid.into());
-        let object = |found: Option<&Value>| found.cloned().unwrap_or_default();
-        review_request.insert("object".into(), object(versioned.new.as_deref()));
-        review_request.insert("oldObject".into(), object(versioned.old.as_deref()));
+        let object = |found: Option<Cow<'_, Value>>| found.map(Cow::into_owned).unwrap_or_default();
+        review_request.insert("object".into(), object(versioned.new));
+        review_request.insert("oldObject".into(), object(versioned.old));
         let review = json!({
             "apiVersion": self.review_version,
             "kind": "AdmissionReview",

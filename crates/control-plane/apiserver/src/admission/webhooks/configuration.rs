@@ -78,7 +78,7 @@ impl Webhook {
     }
 
     /// The version in which to send the request, or `None` if the webhook does not match it.
-    pub(super) fn matched(
+    pub(super) async fn matched(
         &self,
         request: &Request<'_>,
         new: Option<&Value>,
@@ -89,7 +89,7 @@ impl Webhook {
         if self.conditions.is_empty() {
             return Ok(Some(kind));
         }
-        let versioned = Versioned::new(request, &kind, new);
+        let versioned = Versioned::new(request, &kind, new).await?;
         let source = VariableSource::new(request, &versioned, false);
         let request_type = admission::request_type();
         match self.conditions.evaluate_all(&source.variables(&request_type)) {

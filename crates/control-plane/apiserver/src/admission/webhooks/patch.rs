@@ -5,14 +5,14 @@ use kontiki_scheme::kind::Kind;
 use serde_json::Value;
 
 use super::super::Request;
-use super::super::mutation::{Mutator, decode_mutated, internal};
-use super::super::review::Versioned;
+use super::super::mutation::{Mutator, decode_mutated, internal, into_working_copy};
+use super::super::review::convert;
 use super::call::WebhookResponse;
 use super::configuration::Webhook;
 use crate::patch::json;
 
-/// Patches the object, which is in the storage version. Returns whether it changed.
-pub(super) fn apply(
+/// Patches the working copy. Returns whether it changed.
+pub(super) async fn apply(
     request: &Request<'_>,
     hook: &Webhook,
     kind: &Kind,
@@ -28,11 +28,11 @@ pub(super) fn apply(
             hook.name
         )));
     };
-    let converted = Versioned::new(request, kind, Some(stored)).new;
-    let mut new = converted.map(std::borrow::Cow::into_owned).unwrap_or_default();
+    let mut new = convert(request, kind, stored).await?.into_owned();
     json::apply(&mut new, patch).map_err(|error| internal(error.message))?;
     let kind = Some(kind).filter(|kind| stored["kind"] == kind.stored().kind());
     decode_mutated(request, Mutator::Webhook, kind, &mut new)?;
+    let new = into_working_copy(request, new).await?;
     let changed = *stored != new;
     *stored = new;
     Ok(changed)

@@ -1,5 +1,6 @@
 //! Tests of conversion webhooks: the validation of responses, and calls to a real TLS server.
 
+use base64::Engine as _;
 use futures::StreamExt as _;
 use kontiki_base::resources::ResourceId;
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use crate::request::body::Body;
 use crate::request::{
     GetOptions, ListOptions, PatchType, Target, WatchEvent, WatchOptions, WriteOptions,
 };
-use crate::testing::{admin, define};
+use crate::testing::{admin, create, define};
 
 const NAME: &str = "hook.default.svc";
 
@@ -99,6 +100,100 @@ async fn webhook_converts_between_versions() {
     let all = target(&server, "v2", "");
     let page = server.list(&admin(), &all, &ListOptions::default()).await;
     assert_eq!(page.expect("listed").items[0].value()["spec"]["last"], "King");
+}
+
+/// The rules of a webhook or policy that only knows the version with `spec.name`.
+fn rules_for_v1() -> Value {
+    json!([{
+        "operations": ["CREATE", "UPDATE"], "apiGroups": ["example.com"], "apiVersions": ["v1"],
+        "resources": ["people"],
+    }])
+}
+
+/// Changes the last name through v2, and returns the resulting spec.
+async fn rename_ada(server: &ApiServer, last: &str) -> Result<Value, Status> {
+    let change = json!({"spec": {"last": last}});
+    let ada = target(server, "v2", "ada");
+    let options = WriteOptions::default();
+    let patched = server.patch(&admin(), &ada, PatchType::Merge, change.into(), &options).await?;
+    Ok(patched.object.value()["spec"].take())
+}
+
+#[tokio::test]
+async fn admission_webhooks_see_and_patch_converted_objects() {
+    let extension = Extension::start(&[NAME], |path, review| {
+        let request = &review["request"];
+        let name = text(&request["object"]["spec"]["name"]);
+        let mut response = json!({"uid": request["uid"], "allowed": true});
+        match path {
+            "/convert" => return convert(&review),
+            "/mutate" => {
+                let patch =
+                    json!([{"op": "add", "path": "/spec/name", "value": name.to_uppercase()}]);
+                let patch = base64::engine::general_purpose::STANDARD.encode(patch.to_string());
+                response["patch"] = patch.into();
+                response["patchType"] = "JSONPatch".into();
+            }
+            _ => {
+                let old = text(&request["oldObject"]["spec"]["name"]);
+                response["allowed"] = false.into();
+                response["status"] = json!({"message": format!("from {old} to {name}")});
+            }
+        }
+        Reply::Json(json!({
+            "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response,
+        }))
+    })
+    .await;
+    let server = extension.server().await;
+    define(&server, definition(&extension)).await;
+    for (phase, path, condition) in [
+        ("mutating", "/mutate", "true"),
+        ("validating", "/deny", "object.spec.name == 'ADA BYRON'"),
+    ] {
+        let configuration = json!({"metadata": {"name": phase}, "webhooks": [{
+            "name": "hook.example.com", "clientConfig": extension.client_config(path),
+            "rules": rules_for_v1(), "sideEffects": "None", "admissionReviewVersions": ["v1"],
+            "matchConditions": [{"name": "condition", "expression": condition}],
+        }]});
+        let resource = format!("{phase}webhookconfigurations.admissionregistration.k8s.io");
+        create(&server, &resource, "", configuration).await;
+    }
+    let created = create_ada(&server).await.expect("created");
+    assert_eq!(created["spec"], json!({"first": "ADA", "last": "LOVELACE"}));
+    assert_eq!(rename_ada(&server, "King").await, Ok(json!({"first": "ADA", "last": "KING"})));
+    let denial = rename_ada(&server, "Byron").await.expect_err("denied");
+    assert!(denial.message.ends_with("from ADA KING to ADA BYRON"), "{}", denial.message);
+}
+
+#[tokio::test]
+async fn admission_policies_see_and_patch_converted_objects() {
+    let extension = Extension::start(&[NAME], |_, review| convert(&review)).await;
+    let server = extension.server().await;
+    define(&server, definition(&extension)).await;
+    let constraints = json!({"resourceRules": rules_for_v1()});
+    let patch = "[JSONPatch{op: 'add', path: '/spec/name', value: object.spec.name.upperAscii()}]";
+    let mutating = json!({
+        "matchConstraints": constraints, "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": patch}}],
+    });
+    let validating = json!({
+        "matchConstraints": constraints,
+        "validations": [{"expression": "object.spec.name != 'ADA BYRON'", "message": "not Byron"}],
+    });
+    for (phase, policy, binding) in [
+        ("mutating", mutating, json!({"policyName": "p"})),
+        ("validating", validating, json!({"policyName": "p", "validationActions": ["Deny"]})),
+    ] {
+        for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
+            let resource = format!("{phase}admission{resource}.admissionregistration.k8s.io");
+            create(&server, &resource, "", json!({"metadata": {"name": "p"}, "spec": spec})).await;
+        }
+    }
+    let created = create_ada(&server).await.expect("created");
+    assert_eq!(created["spec"], json!({"first": "ADA", "last": "LOVELACE"}));
+    let denial = rename_ada(&server, "Byron").await.expect_err("denied");
+    assert!(denial.message.ends_with("not Byron"), "{}", denial.message);
 }
 
 #[tokio::test]
