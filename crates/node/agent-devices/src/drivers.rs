@@ -16,6 +16,8 @@ pub struct DraDrivers {
     /// Keyed by registration socket, the newest last. A driver has two entries during a rolling
     /// update.
     drivers: Mutex<Vec<(PathBuf, Driver)>>,
+    /// The names of the drivers that have registered since the last call of `take_alive`.
+    newly_registered: Mutex<BTreeSet<String>>,
     /// Serializes calls, so that a claim which two pods share is not released for one of them while
     /// it is being prepared for the other.
     lock: tokio::sync::Mutex<()>,
@@ -122,6 +124,7 @@ impl DraDrivers {
         };
         let driver = Driver { name: info.name.clone(), socket, prepare, unprepare };
         self.forget(registered);
+        self.newly_registered.lock().insert(info.name.clone());
         self.drivers.lock().push((registered.to_owned(), driver));
         Ok(())
     }
@@ -143,10 +146,10 @@ impl DraDrivers {
         self.drivers.lock().iter().map(|(_, driver)| driver.clone()).collect()
     }
 
-    /// The names of the drivers that accept connections. A killed driver leaves its sockets behind,
-    /// and so stays registered.
-    pub(super) async fn reachable(&self) -> BTreeSet<String> {
-        let mut names = BTreeSet::new();
+    /// The names of the drivers that accept connections, or have registered since the last call. A
+    /// killed driver leaves its sockets behind, and so stays registered.
+    pub(super) async fn take_alive(&self) -> BTreeSet<String> {
+        let mut names = std::mem::take(&mut *self.newly_registered.lock());
         for driver in self.all() {
             if UnixStream::connect(&driver.socket).await.is_ok() {
                 names.insert(driver.name);

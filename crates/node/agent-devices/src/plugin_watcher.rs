@@ -1,7 +1,7 @@
 //! Registers CSI drivers, DRA drivers and device plugins when their sockets appear in
 //! `plugins_registry`, and maintains the CSINode object.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -23,7 +23,9 @@ use crate::DraDrivers;
 use crate::plugins::DevicePlugins;
 use crate::stale_slices::StaleSlices;
 
-/// Interval at which the directory is scanned.
+/// Interval at which the directory is scanned. A kubelet registers plugins as often.
+const SCAN_PERIOD: Duration = Duration::from_secs(1);
+/// Interval at which failed steps are repeated, and the DRA drivers are checked.
 const PERIOD: Duration = Duration::from_secs(5);
 const DEVICE_PLUGIN: &str = "DevicePlugin";
 
@@ -67,7 +69,7 @@ impl PluginWatcher {
     async fn delete_stale_slices(&self) {
         let mut slices = StaleSlices::load(&self.node);
         loop {
-            slices.update(self.devices.reachable().await, &*self.api_client).await;
+            slices.update(self.devices.take_alive().await, &*self.api_client).await;
             tokio::time::sleep(PERIOD).await;
         }
     }
@@ -80,11 +82,11 @@ impl PluginWatcher {
         let mut synced_uid: Option<String> = None;
         let mut limits_due_ms = BTreeMap::new();
         loop {
-            let sockets: Vec<Socket> = files::list(&dir).filter_map(socket).collect();
+            let sockets = sockets_in(&dir);
             if self.remove_gone(&mut plugins, &sockets) {
                 synced_uid = None;
             }
-            let new = sockets.into_iter().filter(|it| !plugins.contains_key(it));
+            let new = sockets.iter().filter(|it| !plugins.contains_key(it)).cloned();
             let registered = join_all(new.map(|socket| self.try_register(socket))).await;
             for (socket, plugin) in registered.into_iter().flatten() {
                 if matches!(plugin, Plugin::Volumes(_)) {
@@ -103,12 +105,16 @@ impl PluginWatcher {
                     Err(error) => tracing::warn!(%error, "failed to update the CSINode object"),
                 }
             }
-            tokio::time::sleep(PERIOD).await;
+            let _ = tokio::time::timeout(PERIOD, changed(&dir, &sockets)).await;
         }
     }
 
     /// Removes drivers whose sockets no longer exist. Returns whether any of them was a CSI driver.
-    fn remove_gone(&self, registered: &mut BTreeMap<Socket, Plugin>, sockets: &[Socket]) -> bool {
+    fn remove_gone(
+        &self,
+        registered: &mut BTreeMap<Socket, Plugin>,
+        sockets: &BTreeSet<Socket>,
+    ) -> bool {
         let gone = registered.keys().filter(|socket| !sockets.contains(socket));
         let gone: Vec<Socket> = gone.cloned().collect();
         let mut any = false;
@@ -187,6 +193,20 @@ impl PluginWatcher {
                 Ok(Plugin::Devices(endpoint.to_owned()))
             }
             other => Err(Error::UnsupportedPlugin(other.to_owned())),
+        }
+    }
+}
+
+fn sockets_in(dir: &Path) -> BTreeSet<Socket> {
+    files::list(dir).filter_map(socket).collect()
+}
+
+/// Waits until a directory has other sockets than the `known` ones.
+async fn changed(dir: &Path, known: &BTreeSet<Socket>) {
+    loop {
+        tokio::time::sleep(SCAN_PERIOD).await;
+        if sockets_in(dir) != *known {
+            return;
         }
     }
 }

@@ -72,10 +72,16 @@ async fn old_driver_serves_when_its_replacement_has_died() {
 
     prepare(&agent.node, &agent.cache, &agent.devices, &pod("u1")).await.unwrap();
     assert_eq!(old.calls(), ["prepare"]);
-    assert_eq!(Vec::from_iter(agent.devices.reachable().await), ["gpu.acme.com"]);
+    for _ in 0..2 {
+        assert_eq!(Vec::from_iter(agent.devices.take_alive().await), ["gpu.acme.com"]);
+    }
     served.abort();
     served.await.unwrap_err();
-    assert!(agent.devices.reachable().await.is_empty());
+    assert!(agent.devices.take_alive().await.is_empty());
+
+    // A driver may have published slices, however briefly it ran.
+    register(&agent.devices, &dir.join("new.sock"));
+    assert_eq!(Vec::from_iter(agent.devices.take_alive().await), ["gpu.acme.com"]);
 }
 
 #[tokio::test]
