@@ -6,6 +6,7 @@
 //! before the agent are counted without being checked again.
 
 mod preemption;
+mod resize;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,6 +89,7 @@ struct AllocatedResources {
     /// The pod is being evicted. Its resources count as free for critical pods, which wait until it
     /// has terminated.
     is_evicted: bool,
+    deferred_resize: Option<resize::Deferred>,
 }
 
 pub struct PodAdmitter {
@@ -170,17 +172,6 @@ impl PodAdmitter {
             Ok(()) => insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod),
             Err(_) => Vec::new(),
         }
-    }
-
-    /// Changes the allocation of a running pod, or returns the first insufficient resource.
-    pub fn resize(&self, pod: &Pod) -> Result<(), InsufficientResource> {
-        let mut allocations = self.allocated.lock();
-        let shortfalls = insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod);
-        if let Some(shortfall) = shortfalls.into_iter().next() {
-            return Err(shortfall);
-        }
-        allocate(&mut allocations, pod);
-        Ok(())
     }
 
     /// Whether a pod holds an allocation.
@@ -291,6 +282,7 @@ fn allocate(allocations: &mut BTreeMap<String, AllocatedResources>, pod: &Pod) {
         requests: pod_requests(pod).0,
         ports: host_ports(pod.spec()),
         is_evicted: before.is_some_and(|before| before.is_evicted),
+        deferred_resize: None,
     };
     allocations.insert(pod.uid().to_owned(), allocated);
 }
@@ -318,12 +310,21 @@ fn insufficient<'a>(
     allocatable: &Capacity,
     pod: &Pod,
 ) -> Vec<InsufficientResource> {
-    let (mut used, mut n_pods) = (Resources::default(), 0);
-    for allocated in others {
-        used.add(&allocated.requests, 1);
+    shortfalls(others.map(|allocated| &allocated.requests), allocatable, &pod_requests(pod).0)
+}
+
+/// Like `insufficient`, for the requests of the pods.
+fn shortfalls<'a>(
+    others: impl Iterator<Item = &'a Resources>,
+    allocatable: &Capacity,
+    needs: &Resources,
+) -> Vec<InsufficientResource> {
+    let mut used = Resources::default();
+    let mut n_pods = 0;
+    for requests in others {
+        used.add(requests, 1);
         n_pods += 1;
     }
-    let needs = pod_requests(pod).0;
     let to_i64 = |size: u64| i64::try_from(size).unwrap_or(i64::MAX);
     let cpu = to_i64(allocatable.cpu_milli);
     let memory = to_i64(allocatable.memory_bytes);

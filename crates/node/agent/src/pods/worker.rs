@@ -121,8 +121,6 @@ pub struct Worker {
     pod: Arc<Pod>,
     /// The pod with its desired resources, while the node has no room for the resize.
     desired: Option<Arc<Pod>>,
-    /// The node has accepted a resize, and its completion has not been reported yet.
-    is_resizing: bool,
     removed: bool,
     /// The node is being stopped.
     is_halting: bool,
@@ -209,7 +207,6 @@ impl Worker {
             reported_uid: pod.uid().to_owned(),
             last,
             desired: None,
-            is_resizing: false,
             pod: resize::allocated(&pod),
         };
         worker.restore();

@@ -83,6 +83,8 @@ pub struct WorkerState {
     /// The ids of containers that are stopped because their spec has changed, by name. Each gets
     /// one attempt to start again, whatever its restart policy (upstream `computePodActions`).
     pub replaced: BTreeMap<String, String>,
+    /// The node has accepted a resize, and its completion has not been reported yet.
+    pub is_resizing: bool,
     /// The pod has failed, whatever its containers do: reason and message.
     pub failed: Option<(String, String)>,
     /// The node has rejected the pod, so it never ran here.

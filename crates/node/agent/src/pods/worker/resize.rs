@@ -15,8 +15,8 @@ use serde::Serialize;
 
 use super::Worker;
 use super::history::container_statuses;
-use super::plan::{Resize, desired_resources, resources_that_need_restart};
-use super::pod_containers::ContainerExt as _;
+use super::plan::{Resize, WorkerState, desired_resources, resources_that_need_restart};
+use super::pod_containers::{ContainerExt as _, PodContainers};
 
 const DEFERRED_MS: u64 = 10_000;
 /// Pause before a resize is retried that the engine has refused.
@@ -33,12 +33,13 @@ impl Worker {
         self.desired = None;
         let previous = self.state.resize.take();
         if self.state.is_terminal || has_same_resources(&self.pod, &pod) {
+            self.deps.admitter.cancel_resize(pod.uid());
             self.replace_pod(pod);
             return;
         }
         let Err(shortfall) = self.deps.admitter.resize(&pod) else {
             self.record_normal(None, "ResizeStarted", &event_message("started", &pod, None));
-            self.is_resizing = true;
+            self.state.is_resizing = true;
             self.replace_resized_containers(&pod);
             self.replace_pod(pod);
             return;
@@ -85,15 +86,10 @@ impl Worker {
 
     /// Records an event once all containers have the resources of an accepted resize.
     pub(super) fn note_completed_resize(&mut self) {
-        if !self.is_resizing {
-            return;
-        }
-        let is_outdated = |running| desired_resources(&self.pod, running, &self.state).is_some();
-        let is_replaced = |name: &String| self.state.is_replaced(&self.containers, name);
-        if !self.containers.running().any(is_outdated)
-            && !self.state.replaced.keys().any(is_replaced)
+        if self.state.is_resizing
+            && !is_resize_in_progress(&self.pod, &self.containers, &self.state)
         {
-            self.is_resizing = false;
+            self.state.is_resizing = false;
             let message = event_message("completed", &self.pod, None);
             self.record_normal(None, "ResizeCompleted", &message);
         }
@@ -183,6 +179,18 @@ impl Worker {
             found.container()
         )))
     }
+}
+
+/// Whether a container has yet to get its new resources, in place or through a restart.
+pub(super) fn is_resize_in_progress(
+    pod: &Pod,
+    containers: &PodContainers,
+    state: &WorkerState,
+) -> bool {
+    let is_outdated = |running| desired_resources(pod, running, state).is_some();
+    let is_replaced = |name: &String| state.is_replaced(containers, name);
+    let awaits_restart = state.is_resizing && state.replaced.keys().any(is_replaced);
+    awaits_restart || containers.running().any(is_outdated)
 }
 
 /// What the events of a resize say about the pod (upstream `podResourceSummary`).

@@ -21,6 +21,7 @@ use super::lifecycle::{self, Action};
 use super::mailbox::EVICTED;
 use super::plan::{Waiting, WorkerState, desired_resources, is_finished, is_started};
 use super::pod_containers::{ContainerExt as _, LOST_CODE, LOST_MESSAGE, PodContainers};
+use super::resize::is_resize_in_progress;
 use crate::containers::options::image_probe;
 use crate::containers::recursive_read_only::mount_statuses;
 
@@ -476,7 +477,9 @@ fn conditions(
     if let Some(resize) = &inputs.state.resize {
         let (kind, reason) = resize.condition;
         list.set(kind, true, Some((reason, Some(resize.message.clone()))));
-    } else if !inputs.is_terminating && is_resizing(inputs) {
+    } else if !inputs.is_terminating
+        && is_resize_in_progress(inputs.pod, inputs.containers, inputs.state)
+    {
         list.set("PodResizeInProgress", true, None);
     }
     if let Some((_, message)) = &inputs.state.failed
@@ -511,13 +514,6 @@ fn missing_sandbox(inputs: &StatusInputs<'_>) -> Option<(&'static str, Option<St
         Some(_) => "pod sandbox is not ready",
     };
     Some(("PodSandboxNotReady", Some(message.to_owned())))
-}
-
-fn is_resizing(inputs: &StatusInputs<'_>) -> bool {
-    inputs
-        .containers
-        .running()
-        .any(|found| desired_resources(inputs.pod, found, inputs.state).is_some())
 }
 
 /// The names of the init containers that have not completed, and of the sidecars that have not

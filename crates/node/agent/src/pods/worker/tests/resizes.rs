@@ -77,3 +77,21 @@ async fn memory_limit_below_current_usage_is_rejected() {
     rig.advance(SECOND).await;
     assert_eq!((reported(&rig), condition(&rig)), (memory("48Mi"), None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn resize_is_in_progress_until_the_container_has_restarted() {
+    let memory = |request: &str| json!({"requests": {"memory": request}});
+    let mut pod = pod_with(memory("32Mi"));
+    pod["spec"]["containers"][0]["resizePolicy"] =
+        json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+    let mut rig = Rig::new(pod).await;
+    rig.advance(SECOND).await;
+    rig.fake.set_ignores_sigterm(true);
+    resize(&mut rig, memory("48Mi"));
+    rig.advance(SECOND).await;
+    assert_eq!(rig.condition("PodResizeInProgress"), "True");
+    rig.fake.finish("kontiki_main", 143);
+    rig.advance(SECOND).await;
+    assert_eq!(rig.container_status(0).restart_count, 1);
+    assert_eq!(condition(&rig), None);
+}
