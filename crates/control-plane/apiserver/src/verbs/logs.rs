@@ -1,7 +1,9 @@
 //! Logs of a container, through the tunnel to its node.
 
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::pod::node_name;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Subresource;
@@ -27,9 +29,11 @@ impl ApiServer {
         let pod = pod.typed::<Pod>()?;
         let container = container_of(&pod, options.container.as_deref(), &target.name)?;
         let Some(node) = node_name(&pod) else {
-            return Ok(Box::pin(futures::stream::empty()));
+            return Ok(Box::pin(stream::empty()));
         };
         check_started(&pod, &container, &target.name, options.previous)?;
+        // A followed log of a running pod can be silent for any time.
+        let is_finite = !options.follow || pod.phase().is_terminal();
         let request = LogRequest {
             namespace: target.namespace.clone(),
             pod: target.name.clone(),
@@ -37,7 +41,17 @@ impl ApiServer {
             options: LogOptions { container: Some(container), ..options },
         };
         let user = Some(limit_key(&context.user.name));
-        self.options().node_tunnel.logs(node, user, request).await
+        let log = self.options().node_tunnel.logs(node, user, request).await?;
+        if is_finite { wait_for_start(log).await } else { Ok(log) }
+    }
+}
+
+/// Waits for the first item of a log, so that a node's refusal becomes the status of the response.
+/// After the headers, an error can only reset the stream.
+async fn wait_for_start(mut log: LogStream) -> Result<LogStream, Status> {
+    match log.next().await.transpose()? {
+        Some(first) => Ok(stream::iter([Ok(first)]).chain(log).boxed()),
+        None => Ok(stream::empty().boxed()),
     }
 }
 
@@ -146,6 +160,18 @@ mod tests {
 
     fn typed(pod: &Value) -> Pod {
         kontiki_base::json::from_value(pod).unwrap()
+    }
+
+    #[tokio::test]
+    async fn refusal_of_the_node_fails_the_request_unless_output_came_first() {
+        let line = Ok(bytes::Bytes::from("line"));
+        let refusal = Err(Status::bad_request("no log"));
+        let refused = wait_for_start(stream::iter([refusal.clone()]).boxed()).await;
+        assert_eq!(refused.err(), refusal.clone().err());
+        for items in [vec![], vec![line.clone(), line, refusal]] {
+            let log = wait_for_start(stream::iter(items.clone()).boxed()).await.unwrap();
+            assert_eq!(log.collect::<Vec<_>>().await, items);
+        }
     }
 
     #[test]

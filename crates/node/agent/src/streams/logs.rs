@@ -65,8 +65,11 @@ async fn container_id(server: &StreamServer, request: &LogRequest) -> Result<Str
     if let Some(id) = found {
         return Ok(id);
     }
+    let pod = server.cache.pods().remove(&request.pod_uid);
     let reason = if request.previous {
         format!("previous terminated container \"{container}\" not found")
+    } else if pod.is_some_and(|pod| pod.metadata.deletion_timestamp.is_some()) {
+        format!("container \"{container}\" has no log any more, because its pod is being deleted")
     } else {
         format!("container \"{container}\" is waiting to start: ContainerCreating")
     };
