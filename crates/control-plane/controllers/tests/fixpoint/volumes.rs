@@ -110,6 +110,23 @@ fn prebound_volumes_and_claims_wait_for_their_partner() {
 }
 
 #[test]
+fn volume_and_claim_that_name_each_other_need_not_match() {
+    let mut world = with_node();
+    let mut reserved = volume("reserved", "9Gi", "Retain");
+    reserved["spec"]["claimRef"] = json!({"namespace": "default", "name": "data"});
+    world.create(VOLUMES, reserved);
+    world.create(VOLUMES, volume("free", "9Gi", "Retain"));
+    for (name, volume) in [("data", "reserved"), ("other", "free")] {
+        let mut named = claim("another-class");
+        named["metadata"]["name"] = json!(name);
+        named["spec"]["volumeName"] = json!(volume);
+        world.create_and_settle(CLAIMS, named);
+    }
+    assert_eq!(phase(&world, CLAIMS, "data"), "Bound");
+    assert_eq!(phase(&world, CLAIMS, "other"), "Pending");
+}
+
+#[test]
 fn local_path_volume_is_provisioned_expanded_and_deleted() {
     let mut world = with_node();
     crate::csi::fake_driver(&mut world, |_, _| Ok(json!({})));
@@ -214,6 +231,30 @@ fn claims_and_volumes_in_use_are_protected() {
     world.delete_and_settle("pods", "default", "user");
     assert_eq!(world.get(CLAIMS, "default", "data"), None);
     assert_eq!(world.get(VOLUMES, "", "small"), None);
+}
+
+#[test]
+fn pod_that_has_shut_down_only_releases_its_ephemeral_claims() {
+    let mut world = with_node();
+    world.create(CLAIMS, claim("manual"));
+    let template = json!({"spec": claim("manual")["spec"]});
+    let pod = json!({
+        "metadata": {"name": "user", "namespace": "default", "finalizers": ["example.com/hold"]},
+        "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}], "volumes": [
+            {"name": "v", "persistentVolumeClaim": {"claimName": "data"}},
+            {"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}},
+        ]},
+    });
+    world.create_and_settle("pods", pod);
+    for name in ["data", "user-scratch"] {
+        world.delete_and_settle(CLAIMS, "default", name);
+        assert!(world.get(CLAIMS, "default", name).is_some(), "{name}");
+    }
+    world.delete_and_settle("pods", "default", "user");
+    let pod = world.get("pods", "default", "user").unwrap();
+    assert_eq!(pod["metadata"]["deletionGracePeriodSeconds"], 0);
+    assert_eq!(world.get(CLAIMS, "default", "user-scratch"), None);
+    assert!(world.get(CLAIMS, "default", "data").is_some());
 }
 
 #[test]

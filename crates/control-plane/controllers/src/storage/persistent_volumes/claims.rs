@@ -231,7 +231,8 @@ impl Reconciler<'_> {
         true
     }
 
-    /// Binds a claim to the volume that it names, or keeps it pending.
+    /// Binds a claim to the volume that it names, or keeps it pending. If the volume names the claim
+    /// too, the two need not match.
     fn bind_named(&mut self) -> Result<(), Error> {
         let name = claim_volume_name(&self.claim).to_owned();
         let Some(volume) = self.volume()? else {
@@ -244,7 +245,7 @@ impl Reconciler<'_> {
             self.set_phase("Pending");
             let message = format!("volume \"{name}\" already bound to a different claim.");
             self.plan.warn(&self.claim, "FailedBinding", message);
-        } else if let Some(message) = mismatch_reason(&volume, &self.claim) {
+        } else if free && let Some(message) = mismatch_reason(&volume, &self.claim) {
             self.set_phase("Pending");
             let message = format!("Cannot bind to requested volume \"{name}\": {message}");
             self.plan.warn(&self.claim, "VolumeMismatch", message);

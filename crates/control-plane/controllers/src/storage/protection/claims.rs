@@ -34,7 +34,17 @@ impl Controller for ClaimProtection {
 }
 
 fn uses(pod: &Pod, claim: &str) -> bool {
-    crate::framework::pods::is_bound(pod) && pod_claim_names(pod).iter().any(|name| name == claim)
+    if !crate::framework::pods::is_bound(pod) {
+        return false;
+    }
+    // A pod that is deleted in the foreground waits for the claims of its ephemeral volumes. These
+    // must not wait for the pod in turn, once the node has shut it down.
+    if pod.metadata.deletion_grace_period_seconds == Some(0) {
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let mut named = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
+        return named.any(|source| source.claim_name == claim);
+    }
+    pod_claim_names(pod).iter().any(|name| name == claim)
 }
 
 /// Maps a pod to those of its claims that are being deleted.
