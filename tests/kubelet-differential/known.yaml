@@ -20,8 +20,6 @@
 
 - why: after a failed NodePublishVolume, the agent also repeats NodeStageVolume
   match: '^csi-failed-publish \| calls before the start: kubelet (.*ABORTED", )(.*), Kontiki \1"NodeStageVolume OK", \2$'
-- why: after a failed NodeUnstageVolume, the agent also repeats NodeUnpublishVolume
-  match: '^csi-failed-unstage \| calls after the start: kubelet (.*INTERNAL", )(.*), Kontiki \1"NodeUnpublishVolume OK", \2$'
 
 - why: with runAsGroup, Docker does not add the user's groups from the image
   runtime: docker

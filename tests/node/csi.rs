@@ -147,6 +147,43 @@ async fn csi_volume_is_provisioned_mounted_expanded_and_deleted() {
     assert_eq!(driver.calls(), calls);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn pod_ends_although_its_volume_cannot_be_unstaged_or_staged() {
+    let cluster = LocalCluster::up(1, 1);
+    let kubectl = cluster.kubectl();
+    let (driver, _) = start_driver_and_pod(&cluster).await;
+    let last_call = || driver.calls().pop().unwrap();
+    let is_attached = async || {
+        let all = kubectl.json(&["get", "volumeattachments"]).await.unwrap();
+        !all["items"].as_array().unwrap().is_empty()
+    };
+
+    driver.refuse(Some("NodeUnstageVolume"));
+    kubectl.run(&["delete", "pod", "user"]).await.unwrap();
+    eventually("the driver is asked to unstage", || async {
+        (last_call() == "NodeUnstageVolume").then_some(())
+    })
+    .await;
+    let n_attempts = driver.count("NodeUnstageVolume");
+    eventually("the call is repeated", || async {
+        (driver.count("NodeUnstageVolume") > n_attempts).then_some(())
+    })
+    .await;
+    assert!(is_attached().await, "a staged volume must not be detached");
+    driver.refuse(Some("NodeStageVolume"));
+    eventually("the volume is detached", || async { (!is_attached().await).then_some(()) }).await;
+
+    kubectl.apply(&manifest(&driver.name)).await.unwrap();
+    eventually("the driver is asked to stage", || async {
+        (last_call() == "NodeStageVolume").then_some(())
+    })
+    .await;
+    kubectl.run(&["delete", "pod", "user"]).await.unwrap();
+    eventually("the volume is detached", || async { (!is_attached().await).then_some(()) }).await;
+    let calls = driver.calls();
+    assert_eq!(calls[calls.len() - 2..], ["NodeStageVolume", "ControllerUnpublishVolume"]);
+}
+
 async fn check_foreign_claim_is_rejected(kubectl: &Kubectl, volume: &str) {
     kubectl.apply(&foreign_claim(volume)).await.unwrap();
     let selector = "involvedObject.name=thief,reason=FailedMount";

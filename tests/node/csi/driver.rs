@@ -127,6 +127,7 @@ pub struct Driver {
     disks: PathBuf,
     socket: PathBuf,
     calls: Arc<Mutex<Vec<String>>>,
+    refused: Arc<Mutex<Option<&'static str>>>,
     task: JoinHandle<()>,
 }
 
@@ -141,19 +142,31 @@ impl Driver {
         let socket = Path::new(REGISTRY).join(format!("{name}.sock"));
         let listener = UnixListener::bind(&socket).unwrap();
         let calls = Arc::new(Mutex::new(Vec::new()));
+        let refused = Arc::default();
         let service = Service {
             name: name.clone(),
             disks: disks.clone(),
             socket: socket.clone(),
             calls: Arc::clone(&calls),
+            refused: Arc::clone(&refused),
         };
         let task = spawn(TaskKind::Command, serve(listener, Arc::new(service)));
-        Self { name, disks, socket, calls, task }
+        Self { name, disks, socket, calls, refused, task }
+    }
+
+    /// Makes the calls of a method fail with a final error, or none of them.
+    pub fn refuse(&self, method: Option<&'static str>) {
+        *self.refused.lock().unwrap() = method;
     }
 
     /// The directory that backs a volume.
     pub fn dir(&self, volume: &str) -> PathBuf {
         self.disks.join(volume)
+    }
+
+    /// The number of calls of a mutating method.
+    pub fn count(&self, method: &str) -> usize {
+        self.calls.lock().unwrap().iter().filter(|call| *call == method).count()
     }
 
     /// The mutating calls in order, without consecutive repeats, since callers may retry.
@@ -176,6 +189,7 @@ struct Service {
     disks: PathBuf,
     socket: PathBuf,
     calls: Arc<Mutex<Vec<String>>>,
+    refused: Arc<Mutex<Option<&'static str>>>,
 }
 
 async fn serve(listener: UnixListener, driver: Arc<Service>) {
@@ -220,6 +234,9 @@ impl Service {
         let is_read_only = method.contains("Get") || method.starts_with("Notify");
         if !is_read_only {
             self.calls.lock().unwrap().push(method.to_owned());
+        }
+        if *self.refused.lock().unwrap() == Some(method) {
+            return None;
         }
         let text = |value: &str| value.to_owned();
         let pair = |key: &str, value: &str| BTreeMap::from([(text(key), text(value))]);

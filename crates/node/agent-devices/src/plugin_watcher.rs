@@ -62,7 +62,19 @@ impl PluginWatcher {
             tracing::warn!(%error, "failed to create the kubelet's directories; CSI drivers, device plugins and backup tools will not work");
         }
         async move {
-            tokio::join!(self.device_plugins.serve(), self.scan(), self.delete_stale_slices());
+            tokio::join!(
+                self.device_plugins.serve(),
+                self.scan(),
+                self.delete_stale_slices(),
+                self.retry_unstaging()
+            );
+        }
+    }
+
+    async fn retry_unstaging(&self) {
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            self.csi.retry_unstaging(&self.node).await;
         }
     }
 

@@ -15,6 +15,7 @@ mod registration;
 mod request;
 #[cfg(test)]
 mod tests;
+mod unstage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -38,6 +39,7 @@ pub use self::messages::VolumeUsage;
 use self::messages::{Capability, Driver};
 pub use self::publish::publish;
 use self::request::volume_request;
+use self::unstage::remove_staging_dir;
 use crate::dirs;
 
 /// The kubelet's root directory, which the manifests of drivers hard-code.
@@ -61,6 +63,8 @@ pub enum Error {
     UnsupportedMode { mode: &'static str, driver: String },
     #[error("AttachVolume.Attach failed: {0}")]
     AttachFailed(String),
+    #[error("AttachVolume.Attach failed: {0}")]
+    AttachLimitExceeded(String),
     #[error("volume attachment {0} is not attached yet")]
     NotAttached(String),
     #[error("secret \"{0}\" not found")]
@@ -73,9 +77,26 @@ pub enum Error {
     Path(#[from] PathError),
 }
 
+impl Error {
+    /// Whether a driver has refused a call for good. After other errors, it may still be working on
+    /// it (upstream `isFinalError`).
+    fn is_final(&self) -> bool {
+        use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
+        let Self::Plugin(kubelet_plugin::Error::Rpc(status)) = self else {
+            return false;
+        };
+        // Only the errors of our own side of the connection have a source.
+        let is_from_driver = std::error::Error::source(status).is_none();
+        let transient = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable];
+        is_from_driver && !transient.contains(&status.code())
+    }
+}
+
 pub struct CsiDrivers {
     root: PathBuf,
     registered: Mutex<BTreeMap<String, Arc<Driver>>>,
+    /// The drivers that have refused an attachment because the node has too many.
+    exhausted: Mutex<BTreeSet<String>>,
     /// One lock per driver and volume handle.
     volume_locks: Mutex<BTreeMap<(String, String), VolumeLock>>,
     /// Notified when a volume is mounted for the first pod, or unmounted for the last one.
@@ -111,6 +132,10 @@ struct VolumeRecord {
 }
 
 impl VolumeRecord {
+    fn is_of_same_volume(&self, other: &Self) -> bool {
+        self.driver == other.driver && self.handle == other.handle
+    }
+
     /// Whether the volume can be used at its target path. A reboot leaves records without mounts.
     fn is_ready(&self, target: &Path) -> bool {
         !self.is_pending && dirs::is_mounted(target).unwrap_or(false)
@@ -123,6 +148,7 @@ impl CsiDrivers {
         Self {
             root,
             registered: Mutex::default(),
+            exhausted: Mutex::default(),
             volume_locks: Mutex::default(),
             changed: Notify::new(),
         }
@@ -162,8 +188,11 @@ impl CsiDrivers {
 
     fn staging(&self, driver: &str, handle: &str) -> PathBuf {
         let handle = sha256_hex(handle);
-        let dir = self.root.join("plugins/kubernetes.io/csi").join(driver);
-        dir.join(handle).join("globalmount")
+        self.staging_root().join(driver).join(handle).join("globalmount")
+    }
+
+    fn staging_root(&self) -> PathBuf {
+        self.root.join("plugins/kubernetes.io/csi")
     }
 
     fn records(&self, pod_uid: &str) -> Vec<(PathBuf, VolumeRecord)> {
@@ -181,10 +210,8 @@ impl CsiDrivers {
     /// Whether another pod on this machine uses a volume.
     fn is_used(&self, record: &VolumeRecord, except_pod: &str) -> bool {
         let own = self.dir(except_pod);
-        self.all_records().into_iter().any(|(dir, other)| {
-            let is_same = other.driver == record.driver && other.handle == record.handle;
-            is_same && !dir.starts_with(&own)
-        })
+        let mut records = self.all_records().into_iter();
+        records.any(|(dir, other)| other.is_of_same_volume(record) && !dir.starts_with(&own))
     }
 
     pub(crate) fn uses_fs_group(&self, pod_uid: &str, name: &str) -> bool {
@@ -211,7 +238,9 @@ impl CsiDrivers {
 
     /// The node's `status.volumesInUse`.
     pub fn in_use(&self, node: &NodeInfo) -> BTreeSet<String> {
-        let (owner, records) = (owner(node), self.all_records().into_iter());
+        let owner = owner(node);
+        // Pods' records are read first, because a record moves from there to the staging directory.
+        let records = self.all_records().into_iter().chain(self.left_staged(node));
         let records = records.filter(|(_, record)| record.is_attached && record.owner == owner);
         records.map(|(_, record)| unique_volume_name(&record.driver, &record.handle)).collect()
     }
@@ -235,6 +264,13 @@ fn write_record(dir: &Path, record: &VolumeRecord) -> std::io::Result<()> {
     })
 }
 
+/// Removes the record of a pod's volume, and its directory.
+fn remove_record(dir: &Path) -> Result<(), PathError> {
+    let _ = fs::remove_file(dir.join(NEW_RECORD_FILE));
+    let removed = fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(dir));
+    removed.map_err(with_path(dir))
+}
+
 fn owner(node: &NodeInfo) -> String {
     format!("{}/{}", node.cluster_id, node.name)
 }
@@ -251,17 +287,25 @@ pub fn pods(node: &NodeInfo, csi: &CsiDrivers) -> BTreeSet<String> {
 /// Unmounts all staged and published volumes of this node without calling their drivers, when the
 /// node is removed for good.
 pub fn forget_all(node: &NodeInfo, csi: &CsiDrivers) -> std::io::Result<()> {
+    let forget_staged = |record: &VolumeRecord, pod_uid: &str| {
+        // Another agent of this machine may use the volume too.
+        if let Some(staged) = &record.staged
+            && !csi.is_used(record, pod_uid)
+        {
+            dirs::remove(staged)?;
+            remove_staging_dir(staged);
+        }
+        std::io::Result::Ok(())
+    };
     for uid in pods(node, csi) {
         for (_, record) in csi.records(&uid) {
-            // Another agent of this machine may use the volume too.
-            let is_used = csi.is_used(&record, &uid);
-            if let Some(staged) = record.staged.filter(|_| !is_used) {
-                dirs::remove(&staged)?;
-                let _ = staged.parent().map(fs::remove_dir);
-            }
+            forget_staged(&record, &uid)?;
         }
         // The records go last, so that a failure above can be retried.
         dirs::remove(&csi.root.join("pods").join(uid))?;
+    }
+    for (_, record) in csi.left_staged(node) {
+        forget_staged(&record, "")?;
     }
     Ok(())
 }
@@ -282,19 +326,12 @@ pub async fn unpublish(drivers: &CsiDrivers, pod_uid: &str) -> Result<(), Error>
         let driver = drivers.get(&record.driver)?;
         let target = dir.join("mount");
         driver.unpublish(&record.handle, &target).await?;
-        if let Some(staged) = &record.staged
-            && !drivers.is_used(&record, pod_uid)
-        {
-            driver.unstage(&record.handle, staged).await?;
-            // Not recursive, because any remaining files belong to the driver.
-            let _ = fs::remove_dir(staged);
-            let _ = staged.parent().map(fs::remove_dir);
+        if !drivers.is_used(&record, pod_uid) {
+            drivers.unstage_or_defer(&record).await?;
         }
         // The driver may have removed the mount point already. For a block volume, it is a file.
         let _ = fs::remove_dir(&target).or_else(|_| fs::remove_file(&target));
-        let _ = fs::remove_file(dir.join(NEW_RECORD_FILE));
-        let removed = fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(&dir));
-        removed.map_err(with_path(&dir))?;
+        remove_record(&dir)?;
         drivers.changed.notify_one();
     }
     // The parent directory of all pods is kept: drivers have mounted it, and would not see a new

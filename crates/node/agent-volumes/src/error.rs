@@ -22,6 +22,11 @@ impl VolumeError {
     pub fn new(volume: &str, source: impl Into<Error>) -> Self {
         Self(volume.to_owned(), source.into())
     }
+
+    /// Whether the volume cannot be attached because the node has too many attachments.
+    pub fn is_attach_limit_exceeded(&self) -> bool {
+        matches!(self.1, Error::Csi(csi::Error::AttachLimitExceeded(_)))
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -372,11 +372,8 @@ fn failed_provisioning_is_retried() {
     assert_eq!(bound["status"]["capacity"]["storage"], "1Gi");
 }
 
-#[test]
-fn node_finishes_the_resizers_expansion_before_the_next() {
-    let mut world = World::new();
-    with_driver(&mut world, json!({}));
-    let calls = fake_driver(&mut world, |_, _| Ok(json!({})));
+/// A claim of 1Gi that a pod uses, and whose volume a resizer sidecar has expanded.
+fn add_used_volume_of_2gi(world: &mut World) {
     let volume = json!({
         "metadata": {"name": "disk"},
         "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
@@ -386,6 +383,14 @@ fn node_finishes_the_resizers_expansion_before_the_next() {
     world.create(CLAIMS, claim());
     world.create_and_settle("pods", pod("user", "n1"));
     world.edit(VOLUMES, "", "disk", |volume| volume["spec"]["capacity"]["storage"] = json!("2Gi"));
+}
+
+#[test]
+fn node_finishes_the_resizers_expansion_before_the_next() {
+    let mut world = World::new();
+    with_driver(&mut world, json!({}));
+    let calls = fake_driver(&mut world, |_, _| Ok(json!({})));
+    add_used_volume_of_2gi(&mut world);
     let condition = |name: &str| json!({"type": name, "status": "True"});
     world.edit_and_settle(CLAIMS, "default", "data", |claim| {
         claim["spec"]["resources"]["requests"]["storage"] = json!("3Gi");
@@ -399,4 +404,28 @@ fn node_finishes_the_resizers_expansion_before_the_next() {
     assert_eq!(status["allocatedResourceStatuses"], Value::Null);
     assert_eq!(status["conditions"].as_array().unwrap().len(), 1);
     assert_eq!(status["conditions"][0]["type"], "ModifyingVolume");
+}
+
+#[test]
+fn failed_expansion_on_the_node_becomes_infeasible_when_the_request_changes() {
+    let mut world = World::new();
+    with_driver(&mut world, json!({}));
+    fake_driver(&mut world, |_, _| Ok(json!({"error": {"code": 13, "message": "broken"}})));
+    add_used_volume_of_2gi(&mut world);
+    world.edit_and_settle(CLAIMS, "default", "data", |claim| {
+        claim["spec"]["resources"]["requests"]["storage"] = json!("2Gi");
+        let status = &mut claim["status"];
+        status["allocatedResources"] = json!({"storage": "2Gi"});
+        status["allocatedResourceStatuses"] = json!({"storage": "NodeResizePending"});
+        status["conditions"] = json!([{"type": "FileSystemResizePending", "status": "True"}]);
+    });
+    let status = |world: &World| world.get(CLAIMS, "default", "data").unwrap()["status"].clone();
+    assert_eq!(status(&world)["allocatedResourceStatuses"]["storage"], "NodeResizeInProgress");
+    assert_eq!(status(&world)["conditions"][1]["type"], "NodeResizeError");
+
+    world.edit_and_settle(CLAIMS, "default", "data", |claim| {
+        claim["spec"]["resources"]["requests"]["storage"] = json!("1536Mi");
+    });
+    world.advance(20_000);
+    assert_eq!(status(&world)["allocatedResourceStatuses"]["storage"], "NodeResizeInfeasible");
 }

@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 
 use super::messages::{Capability, Driver, NodePublishVolumeRequest, NodeStageVolumeRequest};
 use super::request::{VolumeRequest, secrets, volume_request};
-use super::{Error, VolumeRecord, owner, read_record, write_record};
+use super::{Error, VolumeRecord, owner, read_record, remove_record, write_record};
 use crate::{VolumeError, VolumeManager, kubelet_dir};
 
 /// Interval at which a VolumeAttachment is polled.
@@ -62,8 +62,11 @@ async fn publish_one(
     let spec = object.await?.unwrap_or_default().spec;
     volume.check_lifecycle_mode(&spec)?;
     let is_attached = spec.attach_required != Some(false) && !volume.is_inline;
-    let publish_context =
-        if is_attached { wait_for_attachment(volumes, &volume).await? } else { BTreeMap::new() };
+    let publish_context = if is_attached {
+        wait_for_attachment(volumes, &volume, &spec).await?
+    } else {
+        BTreeMap::new()
+    };
     let staged = (driver.has(Capability::StageUnstageVolume) && !volume.is_inline)
         .then(|| volumes.csi.staging(&volume.driver, &volume.handle));
     let capability = driver.capability_of(&volume);
@@ -89,12 +92,21 @@ async fn publish_one(
     let _guard = volumes.csi.lock_volume(&record).await;
     // Written before the volume is mounted, so that whatever happens, it can be unmounted.
     let dir = target.parent().unwrap_or(target);
-    if read_record(dir).as_ref() != Some(&record) {
+    let earlier = read_record(dir);
+    if earlier.as_ref() != Some(&record) {
         write_record(dir, &record).map_err(with_path(dir))?;
         volumes.csi.changed.notify_one();
     }
-    if let Some(staging) = staged.as_ref().filter(|_| is_first) {
-        stage(volumes, &driver, &volume, staging, &publish_context).await?;
+    if is_first
+        && let Some(staging) = &staged
+        && let Err(error) = stage(volumes, &driver, &volume, staging, &publish_context).await
+    {
+        // Nothing was mounted, so the pod can end without the driver.
+        if error.is_final() && earlier.is_none() {
+            remove_record(dir)?;
+            volumes.csi.changed.notify_one();
+        }
+        return Err(error);
     }
     let mut request = NodePublishVolumeRequest {
         volume_id: volume.handle.clone(),
@@ -191,29 +203,65 @@ async fn tokens(
 async fn wait_for_attachment(
     volumes: &VolumeManager,
     volume: &VolumeRequest,
+    spec: &CSIDriverSpec,
 ) -> Result<BTreeMap<String, String>, Error> {
+    let name = attachment_name(&volume.handle, &volume.driver, &volumes.node.name);
+    let get = async || {
+        let found = volumes.api_client.get("storage.k8s.io", "volumeattachments", &name).await?;
+        attachment_metadata(&name, found, spec)
+    };
     for _ in 0..ATTACH_ATTEMPTS {
-        if let Ok(metadata) = get_attachment(volumes, volume).await {
+        if let Ok(metadata) = get().await {
             return Ok(metadata);
         }
         tokio::time::sleep(ATTACH_POLL).await;
     }
-    get_attachment(volumes, volume).await
+    let result = get().await;
+    if matches!(result, Err(Error::AttachLimitExceeded(_))) {
+        volumes.csi.exhausted.lock().insert(volume.driver.clone());
+    }
+    result
 }
 
-async fn get_attachment(
-    volumes: &VolumeManager,
-    volume: &VolumeRequest,
+fn attachment_metadata(
+    name: &str,
+    attachment: Option<VolumeAttachment>,
+    spec: &CSIDriverSpec,
 ) -> Result<BTreeMap<String, String>, Error> {
-    let VolumeRequest { handle, driver, .. } = volume;
-    let name = attachment_name(handle, driver, &volumes.node.name);
-    let found: Option<VolumeAttachment> =
-        volumes.api_client.get("storage.k8s.io", "volumeattachments", &name).await?;
-    match found.and_then(|found| found.status) {
-        Some(status) if status.attached => Ok(status.attachment_metadata.unwrap_or_default()),
-        status => {
-            let failure = status.and_then(|status| status.attach_error?.message);
-            Err(failure.map_or(Error::NotAttached(name), Error::AttachFailed))
-        }
+    let status = attachment.and_then(|found| found.status).unwrap_or_default();
+    if status.attached {
+        return Ok(status.attachment_metadata.unwrap_or_default());
+    }
+    let Some(error) = status.attach_error else {
+        return Err(Error::NotAttached(name.to_owned()));
+    };
+    let message = error.message.unwrap_or_default();
+    // Only with a driver that updates its limit does the scheduler learn to avoid this node.
+    let is_exhausted = error.error_code == Some(tonic::Code::ResourceExhausted.into());
+    if is_exhausted && spec.node_allocatable_update_period_seconds.is_some() {
+        return Err(Error::AttachLimitExceeded(message));
+    }
+    Err(Error::AttachFailed(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attach_limit_is_only_final_for_a_driver_that_updates_it() {
+        let is_exceeded = |code: i32, period_s: Option<i64>| {
+            let status = json!({"attached": false, "attachError": {"errorCode": code}});
+            let attachment = kontiki_base::json::from_value(&json!({"status": status})).unwrap();
+            let spec = CSIDriverSpec {
+                node_allocatable_update_period_seconds: period_s,
+                ..CSIDriverSpec::default()
+            };
+            let error = attachment_metadata("a", Some(attachment), &spec).unwrap_err();
+            VolumeError::new("data", error).is_attach_limit_exceeded()
+        };
+        assert!(is_exceeded(8, Some(10)));
+        assert!(!is_exceeded(8, None));
+        assert!(!is_exceeded(13, Some(10)));
     }
 }

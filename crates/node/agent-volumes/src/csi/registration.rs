@@ -39,6 +39,9 @@ impl CsiDrivers {
     ) -> bool {
         let (registered, now_ms) = (self.registered.lock().clone(), node.monotonic_ms());
         due_ms.retain(|name, at_ms| now_ms < *at_ms && registered.contains_key(name));
+        for name in std::mem::take(&mut *self.exhausted.lock()) {
+            due_ms.remove(&name);
+        }
         let mut has_changed = false;
         for (name, driver) in registered {
             if due_ms.contains_key(&name) {

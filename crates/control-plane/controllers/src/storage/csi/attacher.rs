@@ -129,8 +129,8 @@ impl Reconciler<'_> {
             Call::Pending => return Ok(()),
             Call::Done(answer) => answer["publish_context"].clone(),
             Call::Unknown => json!({}),
-            Call::Failed { message, .. } => {
-                self.fail("attachError", message);
+            Call::Failed { message, code } => {
+                self.fail_with_code("attachError", message, code);
                 return Ok(());
             }
         };
@@ -177,6 +177,11 @@ impl Reconciler<'_> {
     /// Reports an error in the status, for the agent and for users. Repeating the same message does
     /// not cause a write.
     fn fail(&mut self, field: &str, message: String) {
+        self.fail_with_code(field, message, None);
+    }
+
+    /// Like `fail`, with the gRPC code of the driver's error.
+    fn fail_with_code(&mut self, field: &str, message: String, code: Option<u64>) {
         let now = self.view.now();
         self.edit(|value| {
             let status = &mut value["status"];
@@ -185,6 +190,9 @@ impl Reconciler<'_> {
             }
             if status[field]["message"] != *message {
                 status[field] = json!({"message": message, "time": now});
+                if let Some(code) = code {
+                    status[field]["errorCode"] = code.into();
+                }
             }
         });
     }

@@ -104,6 +104,15 @@ impl Worker {
             };
             self.record_warning(None, reason, &error.to_string());
             self.state.volumes_retry_ms = self.now_ms() + pause_ms;
+            // The pod fails, so that its controller creates one that goes to another node.
+            if matches!(&error, Error::Mount(error) if error.is_attach_limit_exceeded())
+                && self.containers.0.is_empty()
+            {
+                let message = format!(
+                    "Pod was rejected: Node has reached its volume attachment limit: {error}"
+                );
+                self.state.failed = Some(("VolumeAttachmentLimitExceeded".to_owned(), message));
+            }
             return false;
         }
         self.volumes.is_ready = true;

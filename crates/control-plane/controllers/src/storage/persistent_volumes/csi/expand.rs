@@ -21,6 +21,9 @@ const CONDITIONS: [&str; 4] = ["Resizing", "ControllerResizeError", PENDING, NOD
 /// The gRPC codes by which a driver refuses a size: `INVALID_ARGUMENT`, `NOT_FOUND` and
 /// `OUT_OF_RANGE`.
 const INFEASIBLE: [u64; 3] = [3, 5, 11];
+/// The gRPC codes after which a driver may still be working on a call: `CANCELLED`,
+/// `DEADLINE_EXCEEDED`, `RESOURCE_EXHAUSTED`, `ABORTED` and `UNAVAILABLE`.
+const TRANSIENT: [u64; 5] = [1, 4, 8, 10, 14];
 
 struct Reconciler<'a> {
     view: &'a View<'a>,
@@ -58,6 +61,16 @@ fn is_pending(claim: &PersistentVolumeClaim) -> bool {
     let status = claim.status.as_ref();
     let mut conditions = status.and_then(|status| status.conditions.as_ref()).into_iter().flatten();
     conditions.any(|it| it.type_ == PENDING && it.status == "True")
+}
+
+/// Whether a claim requests another size than the one that the resizer sidecar is working on.
+fn wants_other_size(claim: &PersistentVolumeClaim) -> bool {
+    let allocated = claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref());
+    let Some(allocated) = allocated.and_then(|all| all.get("storage")) else {
+        return false;
+    };
+    let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+    requests.and_then(|all| all.get("storage")) != Some(allocated)
 }
 
 impl Reconciler<'_> {
@@ -161,19 +174,25 @@ impl Reconciler<'_> {
             }
             Call::Failed { code, message } => {
                 self.fail(&message);
-                if code.is_some_and(|code| INFEASIBLE.contains(&code)) {
-                    self.mark_infeasible(&message);
+                if let Some(code) = code.filter(|code| !TRANSIENT.contains(code)) {
+                    self.mark_failed(code, &message);
                 }
             }
         }
         Ok(())
     }
 
-    /// Lets the resizer sidecar accept another size.
-    fn mark_infeasible(&mut self, message: &str) {
+    /// Records a final error of the node. The resizer sidecar only accepts another size once the
+    /// expansion is infeasible, which it also becomes when the user asks for another size.
+    fn mark_failed(&mut self, code: u64, message: &str) {
+        let resize_status = if INFEASIBLE.contains(&code) || wants_other_size(self.claim) {
+            "NodeResizeInfeasible"
+        } else {
+            "NodeResizeInProgress"
+        };
         let now = self.view.now();
         self.plan.edit_status(&self.claim.object, |value| {
-            value["status"]["allocatedResourceStatuses"]["storage"] = json!("NodeResizeInfeasible");
+            value["status"]["allocatedResourceStatuses"]["storage"] = json!(resize_status);
             if let Some(conditions) = value["status"]["conditions"].as_array_mut()
                 && !conditions.iter().any(|it| it["type"] == NODE_ERROR)
             {
