@@ -1,6 +1,7 @@
 """Runs groups of Kubernetes' e2e tests on a new cluster, and compares the results with known.yaml."""
 
 import argparse
+import os
 import re
 import shutil
 import subprocess
@@ -115,6 +116,8 @@ def main() -> None:
     runnable = [name for names in selected.values() for name in names if not known.why_left_out(name)]
     if not runnable:
         raise SystemExit("no test is selected; --list shows the tests of these groups")
+    if any("[Feature:VolumeSnapshotDataSource]" in name for name in runnable) and not os.environ.get("E2E_SNAPSHOTS"):
+        raise SystemExit("the tests of snapshots need a controller. Set E2E_SNAPSHOTS to its manifests; see CONTRIBUTING.md")
     try:
         start_cluster(args.folder, args.runtime, args.replicas)
         # All groups share one run, so that the slowest test of each does not keep the other workers waiting.

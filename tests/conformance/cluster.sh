@@ -4,6 +4,7 @@
 # running until the namespaces of scripts/conformance end.
 set -euo pipefail
 images=$(realpath "$E2E_IMAGES")
+snapshots=${E2E_SNAPSHOTS:+$(realpath "$E2E_SNAPSHOTS")}
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
 # shellcheck source=scripts/lib/checks.sh
@@ -32,6 +33,12 @@ END
 # The machines' name server knows no name, so that a lookup outside the cluster fails at once.
 start_name_server() {
     dnsmasq --conf-file=/dev/null --no-resolv --no-hosts --address '/#/' --listen-address "$NET.1" --bind-interfaces --pid-file=
+}
+
+# The tests of load balancers take a client within the nodes' /16 for a masqueraded one, so the suite reaches the pool from another network.
+route_to_pool() {
+    ip address add 198.51.100.1/32 dev switch
+    ip route add "$NET.192/26" dev switch src 198.51.100.1
 }
 
 # start_docker MACHINE: a machine starts without the engine's programs.
@@ -66,6 +73,7 @@ join() {
 }
 
 start_switch
+route_to_pool
 start_mirror
 start_name_server
 for number in 1 2 3; do
@@ -88,3 +96,7 @@ as_user server-1 "kontiki config set insecure-registries=http://$MIRROR address-
 for number in 1 2 3; do
     as_user server-1 "kubectl label node server-$number topology.kubernetes.io/zone=zone-$number"
 done
+if [ -n "$snapshots" ]; then
+    "$KUBECTL" --kubeconfig "$work/kubeconfig" apply --server-side --filename "$snapshots"
+    as_user server-1 "kubectl rollout status --namespace kube-system deployment/snapshot-controller --timeout 5m"
+fi

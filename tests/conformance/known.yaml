@@ -46,12 +46,22 @@ left out:
   match: 'Volume type: blockfswithoutformat|LocalVolumeType: block\] \[Testpattern: Pre-provisioned PV \((?!block volmode)'
 - why: it starts an NFS server in the machine's kernel, or upstream's NFS provisioner
   match: 'Driver: nfs|NFS|DynamicProvisioner External'
+- why: >-
+    it waits a quarter of an hour for the finalizer with which a cloud's controller deletes its load balancer. The built-in load
+    balancers have nothing outside the cluster to delete
+  match: 'should handle load balancer cleanup finalizer'
+- why: >-
+    it declares that a driver needs no attachment although the driver does, and waits ten minutes for its pod. Upstream first
+    finishes the attachment that it has begun, while Kontiki withdraws it at once
+  match: 'AttachRequired changes from true to false'
+- why: a volume of the built-in classes is created on the node of its first pod, so they need `WaitForFirstConsumer`
+  match: '\[Driver: (local-path|standby)\.kontiki\.io\].*\(immediate-binding\)'
 - why: it needs a kernel with SCTP
   match: 'Feature:SCTPConnectivity'
 - why: this cluster has no IPv6
   match: 'Feature:IPv6DualStack'
-- why: this cluster has no snapshot controller and no volume populator
-  match: 'Feature:(VolumeSnapshotDataSource|volumegroupsnapshot|snapshotmetadata)|csi-hostpath-groupsnapshot|any volume data source'
+- why: this cluster has no volume populator, and no sidecars for group snapshots or for the metadata of snapshots
+  match: 'Feature:(volumegroupsnapshot|snapshotmetadata)|csi-hostpath-groupsnapshot|any volume data source'
 
 # These tests find that they do not apply, and skip themselves.
 skipped:
@@ -60,6 +70,10 @@ skipped:
   message: '(?i)(driver|suite).* ((doesn.t|does not) (support|provide|define|publish)|has no configured)'
 - why: it needs six nodes
   message: 'at least 3 zones, with at least 2 schedulable nodes each'
+- why: the nodes' containerd has no handler called `test-handler`
+  message: 'does not have E2E runtime class handler'
+- why: the machines have no user `kubelet` with subordinate IDs
+  message: 'node is not setup for userns with kubelet mappings'
 - why: OpenShift's copy of the suite skips this test
   message: 'No authentication/v1alpha1 available'
 
@@ -68,10 +82,38 @@ failed:
 - why: it expects /healthz to name the checks of kube-apiserver's parts, such as etcd, which Kontiki does not have
   match: 'health handlers should contain necessary checks'
 - why: it asks kube-proxy's port 10249, which Kontiki does not have
-  match: 'Feature:KubeProxyNFAcct'
-- why: it expects a node's own connection to a NodePort to come from the node's address, but the pod sees that of the node's VXLAN device
+  match: 'Feature:KubeProxyNFAcct|should check kube-proxy urls'
+  message: '10249'
+- why: it looks for a process called `kubelet`, after it has checked the propagation between pods and the machine
+  match: 'should propagate mounts within defined scopes'
+  message: 'Checking kubelet pid'
+- why: it reads the alpha metric `kubelet_started_user_namespaced_pods_total`, which nodes do not have
+  match: 'metrics should report count of started and failed user namespaced pods'
+  message: 'Count of started UserNamespaced pods'
+- why: it assumes a cluster without a default IngressClass, and the built-in one is the default
+  match: 'should not set default value if no default IngressClass'
+  message: 'got kontiki'
+- why: >-
+    it assumes a pod network without tunnels. A pod sees a node's own connection come from the node's VXLAN device, so that the
+    replies take the tunnel too
   match: 'should implement NodePort and HealthCheckNodePort correctly'
   message: 'expected client IP to be preserved'
-- why: nodes keep using an EndpointSlice that gets the label `service.kubernetes.io/headless`, which is a fault
+- why: >-
+    it labels the slices of a Service with a cluster IP as headless. kube-proxy skips such slices to save work, while our nodes need
+    all slices for DNS, and go by the Service's `clusterIP`
   match: 'should implement service.kubernetes.io/headless'
   message: 'waiting for service to be down'
+- why: >-
+    it expects a load balancer that spreads connections over the nodes. One node holds an address of the pool, and with the policy
+    `Local` it may have only one of the pods
+  match: 'switch session affinity for LoadBalancer service with Local traffic policy'
+  message: "Affinity shouldn't hold"
+  varies: true
+- why: without CAP_SYS_RESOURCE, the machines cannot give a Guaranteed pod its negative OOM score
+  match: 'Pod InPlace Resize Container guaranteed qos'
+  message: 'oom_score_adj value 0 not equal to expected -997'
+  varies: true
+- why: the machine's kernel lacks the link type `dummy`
+  match: 'should enable privileged commands'
+  message: 'type dummy.*Operation not supported'
+  varies: true
