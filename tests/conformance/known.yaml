@@ -68,6 +68,15 @@ skipped:
 - why: the suite combines each storage driver with each kind of volume, and the driver does not claim this one
   match: '\[Testpattern: '
   message: '(?i)(driver|suite).* ((doesn.t|does not) (support|provide|define|publish)|has no configured)'
+- why: the test does not apply to this kind of volume
+  match: '^\[sig-storage\]'
+  message: >-
+    should be covered by block volume case|only supports singleNodeVolume|not valid for Block volume mode|is not ephemeral|set fsGroup on
+    block device
+- why: it reads the metrics of a controller that runs as a pod of upstream's control plane
+  message: 'Snapshot controller metrics not found'
+- why: it needs a cloud
+  message: 'Only supported for providers'
 - why: it needs six nodes
   message: 'at least 3 zones, with at least 2 schedulable nodes each'
 - why: the nodes' containerd has no handler called `test-handler`
