@@ -25,6 +25,7 @@ def parse_arguments(table: dict[str, AddOn]) -> argparse.Namespace:
     if not set(arguments.names) <= table.keys():
         parser.error(f"expected some of {', '.join(table)}")
     arguments.names = arguments.names or [it.name for it in table.values() if it.on_docker or not arguments.docker]
+    arguments.names += [needed for name in arguments.names for needed in table[name].needs]
     return arguments
 
 

@@ -28,7 +28,7 @@ class Machines(ServersWithDisks):
         self.as_root("client", f"install {self.folder}/bin/helm /usr/local/bin/")
         for machine in SERVERS:
             self.as_root(machine, f"cp {self.folder}/resolv.conf /etc/")
-        self.install_machines(f"address-pool={NET}.30-{NET}.35 {mirror_settings(self.folder, f'{NET}.1')}")
+        self.install_machines(f"address-pool={NET}.30-{NET}.45 {mirror_settings(self.folder, f'{NET}.1')}")
         self.wait_until_whole()
 
     @contextmanager

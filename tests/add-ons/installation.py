@@ -4,6 +4,7 @@ import json
 import shlex
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, TypeVar
 
 from cluster import Cluster
@@ -37,7 +38,7 @@ class Installation:
         self.home = add_on.namespaces[0]
         # The namespace for the objects that a user of the add-on creates.
         self.namespace = f"try-{add_on.name}"
-        self.file = cluster.folder / add_on.file_name
+        self.files = [cluster.folder / it for it in add_on.file_names]
         self.applied: list[str] = []
 
     @property
@@ -46,23 +47,23 @@ class Installation:
 
     @property
     def new_namespaces(self) -> list[str]:
-        return [it for it in self.namespaces if it != "kube-system"]
+        return [it for it in self.namespaces if it not in ["default", "kube-system"]]
 
-    @property
-    def manifest_flags(self) -> str:
+    def manifest_flags(self, file: Path) -> str:
         # Some manifests name no namespace, and kubectl refuses --namespace for one that names several.
-        return f"--filename {self.file}" + (f" --namespace {self.home}" if len(self.add_on.namespaces) == 1 else "")
+        return f"--filename {file}" + (f" --namespace {self.home}" if len(self.add_on.namespaces) == 1 else "")
 
     def install(self) -> None:
         for namespace in self.new_namespaces:
             self.cluster.sh(f"kubectl create namespace {namespace}")
         if self.add_on.chart:
             flags = shlex.join([f"--set={value}" for value in self.add_on.values] + self.add_on.helm_flags)
-            self.cluster.sh(f"helm install {self.add_on.name} {self.file} --namespace {self.home} --wait --timeout {TIMEOUT_S}s {flags}")
+            self.cluster.sh(f"helm install {self.add_on.name} {self.files[0]} --namespace {self.home} --wait --timeout {TIMEOUT_S}s {flags}")
             return
-        self.cluster.sh(f"kubectl apply --server-side {self.manifest_flags}")
-        for namespace in self.add_on.namespaces:
-            self.wait_for_rollout(f"deployments,statefulsets,daemonsets --namespace {namespace}")
+        for file in self.files:
+            self.cluster.sh(f"kubectl apply --server-side {self.manifest_flags(file)}")
+            for namespace in self.add_on.namespaces:
+                self.wait_for_rollout(f"deployments,statefulsets,daemonsets --namespace {namespace}")
 
     def remove_user_objects(self) -> None:
         """Runs before the add-on is uninstalled, because only the add-on removes its finalizers."""
@@ -71,11 +72,11 @@ class Installation:
         self.cluster.sh(f"kubectl delete namespace {self.namespace} --timeout {TIMEOUT_S}s")
 
     def uninstall(self) -> None:
-        self.remove_user_objects()
         if self.add_on.chart:
             self.cluster.sh(f"helm uninstall {self.add_on.name} --namespace {self.home} --wait --timeout {TIMEOUT_S}s")
         else:
-            self.cluster.sh(f"kubectl delete {self.manifest_flags} --ignore-not-found --timeout {TIMEOUT_S}s")
+            for file in reversed(self.files):
+                self.cluster.sh(f"kubectl delete {self.manifest_flags(file)} --ignore-not-found --timeout {TIMEOUT_S}s")
         self.cluster.sh(f"kubectl delete namespace {' '.join(self.new_namespaces)} --ignore-not-found --timeout {TIMEOUT_S}s")
 
     def pods(self) -> list[Object]:

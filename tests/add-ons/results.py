@@ -23,6 +23,7 @@ def render(table: dict[str, AddOn], results: Results) -> str:
     for add_on in sorted(table.values(), key=lambda it: it.title.lower()):
         if runtimes := results.get(key(add_on)):
             changes = [f"`{it}`" for it in add_on.values + add_on.helm_flags]
+            changes += [f"the ConfigMap `{it}`" for it in add_on.config_maps]
             changes += [f"[`{it}`](../operate/replace-component.md)" for it in add_on.settings]
             version = f"{'chart' if add_on.chart else 'manifest'} {add_on.version}"
             rows.append(f"| {add_on.title} | {version} | {add_on.job} | {', '.join(changes) or 'none'} | {', '.join(runtimes)} |\n")

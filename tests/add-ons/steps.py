@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import shlex
 import subprocess
 import time
 from collections import Counter
@@ -43,6 +44,15 @@ def evictable_nodes(installation: Installation) -> set[str]:
     return nodes
 
 
+def in_stages(installations: list[Installation]) -> list[list[Installation]]:
+    """Puts each add-on in a later stage than the earlier ones that it needs."""
+    stage_of: dict[str, int] = {}
+    for it in installations:
+        earlier = [stage_of[name] for name in it.add_on.needs if name in stage_of]
+        stage_of[it.add_on.name] = max(earlier, default=-1) + 1
+    return [[it for it in installations if stage_of[it.add_on.name] == stage] for stage in sorted(set(stage_of.values()))]
+
+
 class Group:
     def __init__(self, cluster: Machines | Laptop, add_ons: list[AddOn], logs: Path, earlier_findings: list[Object]):
         self.cluster = cluster
@@ -53,7 +63,9 @@ class Group:
         self.earlier_findings = {kind_of(it) for it in earlier_findings}
 
     def run(self) -> dict[str, str]:
-        self.step("install", lambda it: it.install(), self.installations)
+        stages = in_stages(self.installations)
+        for stage in stages:
+            self.step("install", lambda it: it.install(), stage)
         self.step("job", lambda it: do_job(it, 1), self.working())
         self.step("logs", self.check_logs, self.installations)
         if isinstance(self.cluster, Machines):
@@ -63,7 +75,9 @@ class Group:
                 self.step("job after the drain", lambda it: do_job(it, 2), self.working())
             self.step("logs after the drain", self.check_logs, self.installations)
         self.step("doctor", self.check_doctor, self.working())
-        self.step("uninstall", lambda it: it.uninstall(), self.installations)
+        self.step("removal of the user's objects", lambda it: it.remove_user_objects(), self.installations)
+        for stage in reversed(stages):
+            self.step("uninstall", lambda it: it.uninstall(), stage)
         return self.failures
 
     def working(self) -> list[Installation]:
@@ -91,7 +105,10 @@ class Group:
             nodes = {it.add_on.name: evictable_nodes(it) for it in waiting}
             counts = Counter(node for names in nodes.values() for node in names)
             node = counts.most_common(1)[0][0] if counts else self.cluster.leader()
-            self.cluster.sh(f"kubectl drain {node} --ignore-daemonsets --delete-emptydir-data --timeout {TIMEOUT_S}s")
+            drain = f"kubectl drain {node} --ignore-daemonsets --delete-emptydir-data --timeout {TIMEOUT_S}s"
+            for selector in filter(None, (it.add_on.not_evictable for it in self.installations)):
+                self.cluster.sh(f"{drain} --disable-eviction --pod-selector {shlex.quote(selector)}")
+            self.cluster.sh(drain)
             # A pod with a local volume can only return to the same node.
             self.cluster.sh(f"kubectl uncordon {node}")
             print(f"drained {node}")
@@ -113,7 +130,7 @@ class Group:
 
     def check_doctor(self, installation: Installation) -> None:
         """A new finding counts against each add-on, unless it is about the namespace of another one."""
-        others = [namespace for it in self.installations if it is not installation for namespace in it.namespaces]
+        others = {namespace for it in self.installations for namespace in it.namespaces} - set(installation.namespaces)
 
         def is_clean() -> None:
             new = [it["message"] for it in doctor_findings(self.cluster) if kind_of(it) not in self.earlier_findings]

@@ -18,10 +18,13 @@ class AddOn:
     job: str
     chart: str = ""
     repository: str = ""
-    manifest: str = ""
+    manifests: list[str] = field(default_factory=list)
     namespaces: list[str] = field(default_factory=list)
+    needs: list[str] = field(default_factory=list)
     values: list[str] = field(default_factory=list)
     helm_flags: list[str] = field(default_factory=list)
+    config_maps: list[str] = field(default_factory=list)
+    not_evictable: str = ""
     settings: list[str] = field(default_factory=list)
     is_alone: bool = False
     on_docker: bool = False
@@ -32,12 +35,23 @@ class AddOn:
         self.namespaces = self.namespaces or [self.name]
 
     @property
-    def file_name(self) -> str:
-        return f"{self.chart}-{self.version}.tgz" if self.chart else f"{self.name}-{self.version}.yaml"
+    def file_names(self) -> list[str]:
+        if self.chart:
+            return [f"{self.chart}-{self.version}.tgz"]
+        if len(self.manifests) == 1:
+            return [f"{self.name}-{self.version}.yaml"]
+        return [f"{self.name}-{self.version}-{idx + 1}.yaml" for idx in range(len(self.manifests))]
 
     @property
-    def manifest_url(self) -> str:
-        return self.manifest.format(version=self.version)
+    def chart_source(self) -> list[str]:
+        """Returns the arguments that name the chart for `helm pull`."""
+        if self.repository.startswith("oci://"):
+            return [f"{self.repository}/{self.chart}"]
+        return [self.chart, "--repo", self.repository]
+
+    @property
+    def manifest_urls(self) -> list[str]:
+        return [it.format(version=self.version) for it in self.manifests]
 
 
 def read_table() -> dict[str, AddOn]:
@@ -46,14 +60,14 @@ def read_table() -> dict[str, AddOn]:
 
 
 def fetch(add_on: AddOn, charts: Path, folder: Path) -> None:
-    """Copies the chart or manifest into the test's folder, where the machines' user can read it."""
-    file = charts / add_on.file_name
-    if not file.exists():
-        print(f"downloading {file}")
-        charts.mkdir(parents=True, exist_ok=True)
-        if add_on.chart:
-            source = [add_on.chart, "--repo", add_on.repository, "--version", add_on.version]
-            run([folder / "bin/helm", "pull", "--destination", charts, *source])
-        else:
-            run(["curl", "--fail", "--location", "--no-progress-meter", "--remove-on-error", "--output", file, add_on.manifest_url])
-    shutil.copyfile(file, folder / add_on.file_name)
+    """Copies the chart or the manifests into the test's folder, where the machines' user can read them."""
+    for idx, name in enumerate(add_on.file_names):
+        file = charts / name
+        if not file.exists():
+            print(f"downloading {file}")
+            charts.mkdir(parents=True, exist_ok=True)
+            if add_on.chart:
+                run([folder / "bin/helm", "pull", "--destination", charts, "--version", add_on.version, *add_on.chart_source])
+            else:
+                run(["curl", "--fail", "--location", "--no-progress-meter", "--remove-on-error", "--output", file, add_on.manifest_urls[idx]])
+        shutil.copyfile(file, folder / name)
