@@ -37,7 +37,7 @@ left out:
 - why: it needs Windows, a GPU, SELinux or huge pages, or loads AppArmor profiles into the machine's kernel
   match: '\[Feature:(Windows|GPUDevicePlugin|SELinux|DownwardAPIHugePages)\]|\] AppArmor '
 - why: it measures performance, which says nothing on machines that share their cores
-  match: 'Feature:(Networking-Performance|PerformanceDNS|\w+ResourceUsageTracking|PodGarbageCollector)|volume-lifecycle-performance'
+  match: 'Feature:(Networking-Performance|PerformanceDNS|\w+ResourceUsageTracking|PodGarbageCollector)|(volume-lifecycle|pvc-deletion)-performance'
 - why: Kontiki does not answer queries of the node's logs
   match: 'Feature:NodeLogQuery'
 - why: Kontiki has no iSCSI volumes
@@ -56,6 +56,8 @@ left out:
   match: 'AttachRequired changes from true to false'
 - why: a volume of the built-in classes is created on the node of its first pod, so they need `WaitForFirstConsumer`
   match: '\[Driver: (local-path|standby)\.kontiki\.io\].*\(immediate-binding\)'
+- why: the nodes' containerd has no handler called `test-handler`, and unlike its neighbours, this test does not look for it first
+  match: 'RuntimeClass with scheduling with taints'
 - why: it needs a kernel with SCTP
   match: 'Feature:SCTPConnectivity'
 - why: this cluster has no IPv6
