@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::workload::{container_id, pid};
 
-fn manifest(driver: &str) -> String {
+fn manifest(driver: &str, access_mode: &str) -> String {
     format!(
         "apiVersion: storage.k8s.io/v1
 kind: CSIDriver
@@ -28,7 +28,7 @@ kind: PersistentVolumeClaim
 metadata: {{name: data}}
 spec:
   storageClassName: disks
-  accessModes: [ReadWriteOnce]
+  accessModes: [{access_mode}]
   resources: {{requests: {{storage: 1Gi}}}}
 ---
 apiVersion: v1
@@ -72,6 +72,10 @@ async fn get(kubectl: &Kubectl, kind: &str, name: &str) -> Option<Value> {
 }
 
 async fn start_driver_and_pod(cluster: &LocalCluster) -> (Driver, Value) {
+    start_with_access_mode(cluster, "ReadWriteOnce").await
+}
+
+async fn start_with_access_mode(cluster: &LocalCluster, mode: &str) -> (Driver, Value) {
     let kubectl = cluster.kubectl();
     let driver = Driver::start(cluster.scratch()).await;
     eventually("the CSINode lists the driver", || async {
@@ -81,7 +85,7 @@ async fn start_driver_and_pod(cluster: &LocalCluster) -> (Driver, Value) {
         (registered.next()?["nodeID"] == driver::NODE_ID).then_some(())
     })
     .await;
-    kubectl.apply(&manifest(&driver.name)).await.unwrap();
+    kubectl.apply(&manifest(&driver.name, mode)).await.unwrap();
     let pod = eventually("the pod runs with its volume", || async {
         let pod = get(&kubectl, "pod", "user").await?;
         (pod["status"]["phase"] == "Running").then_some(pod)
@@ -173,7 +177,7 @@ async fn pod_ends_although_its_volume_cannot_be_unstaged_or_staged() {
     driver.refuse(Some("NodeStageVolume"));
     eventually("the volume is detached", || async { (!is_attached().await).then_some(()) }).await;
 
-    kubectl.apply(&manifest(&driver.name)).await.unwrap();
+    kubectl.apply(&manifest(&driver.name, "ReadWriteOnce")).await.unwrap();
     eventually("the driver is asked to stage", || async {
         (last_call() == "NodeStageVolume").then_some(())
     })
@@ -182,6 +186,29 @@ async fn pod_ends_although_its_volume_cannot_be_unstaged_or_staged() {
     eventually("the volume is detached", || async { (!is_attached().await).then_some(()) }).await;
     let calls = driver.calls();
     assert_eq!(calls[calls.len() - 2..], ["NodeStageVolume", "ControllerUnpublishVolume"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exclusive_volume_is_published_for_one_pod_at_a_time() {
+    let cluster = LocalCluster::up(1, 1);
+    let kubectl = cluster.kubectl();
+    let (driver, first) = start_with_access_mode(&cluster, "ReadWriteOncePod").await;
+    // The copy names its node, so the scheduler does not hold it back.
+    let second = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "second"}, "spec": first["spec"]});
+    kubectl.apply(&second.to_string()).await.unwrap();
+    let selector = "involvedObject.name=second,reason=FailedMount";
+    eventually("the second pod is told why it waits", || async {
+        let events = kubectl.run(&["get", "events", "--field-selector", selector]).await.ok()?;
+        events.contains("already in use by another pod").then_some(())
+    })
+    .await;
+    assert_eq!(driver.count("NodePublishVolume"), 1);
+
+    kubectl.run(&["delete", "pod", "user"]).await.unwrap();
+    eventually("the second pod runs", || async {
+        (get(&kubectl, "pod", "second").await?["status"]["phase"] == "Running").then_some(())
+    })
+    .await;
 }
 
 async fn check_foreign_claim_is_rejected(kubectl: &Kubectl, volume: &str) {

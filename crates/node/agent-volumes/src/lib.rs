@@ -153,9 +153,7 @@ impl VolumeManager {
             }
             return host_path::ensure(&host.path, kind);
         }
-        if let Some(claim) = claims::name(pod, volume) {
-            self.exclusive.acquire(&self.cache, pod, &claim)?;
-        }
+        self.acquire_if_exclusive(pod, volume)?;
         let is_csi = csi::name(&self.cache, pod, volume).is_some();
         if volume.image.is_some() || is_csi || nfs::is_nfs(&self.cache, pod, volume) {
             // These are mounted by an earlier, asynchronous step.
@@ -180,6 +178,14 @@ impl VolumeManager {
         }
         let written = tokio::task::spawn_blocking(write).await;
         Ok(written.map_err(std::io::Error::other)??)
+    }
+
+    /// Fails if the volume is a `ReadWriteOncePod` claim that another pod uses.
+    fn acquire_if_exclusive(&self, pod: &Pod, volume: &Volume) -> Result<(), Error> {
+        match claims::name(pod, volume) {
+            Some(claim) => self.exclusive.acquire(&self.cache, pod, &claim),
+            None => Ok(()),
+        }
     }
 
     /// Lets other pods have the `ReadWriteOncePod` volumes of a pod that has ended.

@@ -40,9 +40,13 @@ pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, VolumeE
         if is_mounted && !changes {
             continue;
         }
-        let published = publish_one(volumes, pod, request, &target, !is_mounted)
-            .await
-            .map_err(|error| VolumeError::new(&volume.name, error));
+        // A driver must not be asked to publish a `ReadWriteOncePod` volume for a second pod.
+        let published = match volumes.acquire_if_exclusive(pod, volume) {
+            Ok(()) => publish_one(volumes, pod, request, &target, !is_mounted)
+                .await
+                .map_err(|error| VolumeError::new(&volume.name, error)),
+            Err(error) => Err(VolumeError::new(&volume.name, error)),
+        };
         all = all.and_then(|republish| Ok(republish | published?));
     }
     all
