@@ -193,6 +193,7 @@ async fn exclusive_volume_is_published_for_one_pod_at_a_time() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     let (driver, first) = start_with_access_mode(&cluster, "ReadWriteOncePod").await;
+    let n_calls = driver.count("NodePublishVolume");
     // The copy names its node, so the scheduler does not hold it back.
     let second = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "second"}, "spec": first["spec"]});
     kubectl.apply(&second.to_string()).await.unwrap();
@@ -202,7 +203,7 @@ async fn exclusive_volume_is_published_for_one_pod_at_a_time() {
         events.contains("already in use by another pod").then_some(())
     })
     .await;
-    assert_eq!(driver.count("NodePublishVolume"), 1);
+    assert_eq!(driver.count("NodePublishVolume"), n_calls);
 
     kubectl.run(&["delete", "pod", "user"]).await.unwrap();
     eventually("the second pod runs", || async {

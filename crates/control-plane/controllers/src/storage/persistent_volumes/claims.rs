@@ -231,8 +231,8 @@ impl Reconciler<'_> {
         true
     }
 
-    /// Binds a claim to the volume that it names, or keeps it pending. If the volume names the claim
-    /// too, the two need not match.
+    /// Binds a claim to the volume that it names, or keeps it pending. If the volume names the
+    /// claim too, the two need not match.
     fn bind_named(&mut self) -> Result<(), Error> {
         let name = claim_volume_name(&self.claim).to_owned();
         let Some(volume) = self.volume()? else {
