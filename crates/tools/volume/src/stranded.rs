@@ -69,6 +69,12 @@ fn newest_standby(
         .max_by_key(|(_, unix_ms)| *unix_ms)
 }
 
+/// Whether a backup was taken after a standby copy. Nodes report a copy's time in whole seconds, so
+/// a backup from the same second may well be the older one.
+fn is_newer(backup: &Backup, standby_unix_ms: u64) -> bool {
+    backup.unix_ms / 1000 > standby_unix_ms / 1000
+}
+
 /// The node of the newest copy that may be complete, if that node cannot be asked. A former standby
 /// is the newest until its successor is complete.
 fn unreachable_standby(record: &Record, inventory: &Inventory, dead: &str) -> Option<String> {
@@ -131,7 +137,7 @@ pub async fn find(
             (listing.and_then(|it| newest(&it).cloned()), volumes.get(claim_volume_name(claim)));
         let standby = newest_standby(&inventory, &name, volume)
             .filter(|_| !empty.contains(&name))
-            .filter(|(_, unix_ms)| !backup.as_ref().is_ok_and(|it| it.unix_ms > *unix_ms));
+            .filter(|(_, unix_ms)| !backup.as_ref().is_ok_and(|it| is_newer(it, *unix_ms)));
         if let Some((copy, _)) = &standby {
             placement.place(&name, &copy.node);
         }
@@ -237,6 +243,12 @@ mod tests {
 
     use super::*;
     use crate::inventory::{Directory, Status};
+
+    #[test]
+    fn backup_from_the_second_of_the_standby_is_not_preferred() {
+        let is_preferred = |unix_ms| is_newer(&Backup { unix_ms, ..Backup::default() }, 5000);
+        assert_eq!([4999, 5236, 6000].map(is_preferred), [false, false, true]);
+    }
 
     #[test]
     fn former_standby_is_waited_for_until_its_successor_is_complete() {
