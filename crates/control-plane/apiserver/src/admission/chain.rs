@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::{
     Effects, Operation, Phase, Plugin, Request, certificates, claim_resize, cluster_settings,
-    competition_warnings, declared_features, external_ips, limit_ranger, network_limits,
-    network_shares, pod_security, pod_topology_labels, policies, resource_quota, route_warnings,
-    service_account, storage_in_use, trace_context, webhooks,
+    competition_warnings, external_ips, limit_ranger, network_limits, network_shares, pod_resize,
+    pod_security, pod_topology_labels, policies, resource_quota, route_warnings, service_account,
+    storage_in_use, trace_context, webhooks,
 };
 use crate::request::{Context, Target, WriteOptions};
 use crate::server::ApiServer;
@@ -35,7 +35,8 @@ static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("ClusterTrustBundleAttest", &certificates::Attesting),
     ("DenyServiceExternalIPs", &external_ips::DenyServiceExternalIps),
     ("PodTopologyLabels", &pod_topology_labels::PodTopologyLabels),
-    ("NodeDeclaredFeatureValidator", &declared_features::DeclaredFeatures),
+    ("NodeDeclaredFeatureValidator", &pod_resize::DeclaredFeatures),
+    ("PodResizeValidator", &pod_resize::Feasibility),
     ("MutatingAdmissionPolicy", &policies::MutatingPolicies),
     ("MutatingAdmissionWebhook", &webhooks::Mutating),
     ("ValidatingAdmissionPolicy", &policies::Policies),

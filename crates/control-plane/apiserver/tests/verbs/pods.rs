@@ -257,7 +257,8 @@ async fn init_container_is_only_resized_on_a_node_that_declares_the_feature() {
     };
     assert_contains(&resize("initContainers", "init").await.unwrap_err(), "node \"n1\" not found");
 
-    create(&server, "nodes", "", json!({"metadata": {"name": "n1"}})).await;
+    let node = json!({"metadata": {"name": "n1"}, "status": {"allocatable": {"cpu": "4"}}});
+    create(&server, "nodes", "", node).await;
     resize("containers", "app").await.unwrap();
     let error = resize("initContainers", "init").await.unwrap_err();
     assert_eq!(error.reason, Reason::Forbidden);
@@ -267,6 +268,35 @@ async fn init_container_is_only_resized_on_a_node_that_declares_the_feature() {
     let declared = json!({"status": {"declaredFeatures": [FEATURE]}});
     patch(&server, &status, PatchType::Merge, declared).await.unwrap();
     resize("initContainers", "init").await.unwrap();
+}
+
+#[tokio::test]
+async fn resize_that_the_node_could_never_make_is_refused() {
+    let server = testing::server().await;
+    let requests = |cpu: &str, memory: &str| json!({"requests": {"cpu": cpu, "memory": memory}});
+    let mut web = pod("web");
+    web["spec"]["nodeName"] = "n1".into();
+    web["spec"]["containers"][0]["resources"] = requests("1", "1Mi");
+    create(&server, "pods", "default", web).await;
+    let status = json!({"allocatable": {"cpu": "2", "memory": "2Mi"}});
+    create(&server, "nodes", "", json!({"metadata": {"name": "n1"}, "status": status})).await;
+    let target = object("pods", "default", "web").with(Subresource::Resize);
+    let resize = |cpu: &str, memory: &str| {
+        let container = json!({"name": "app", "resources": requests(cpu, memory)});
+        patch(&server, &target, PatchType::Strategic, json!({"spec": {"containers": [container]}}))
+    };
+
+    resize("2", "2Mi").await.unwrap();
+    let error = resize("2001m", "3Mi").await.unwrap_err();
+    assert_eq!(error.reason, Reason::Forbidden);
+    assert_contains(&error, "cpu, requested: 2001, allocatable: 2000; memory, requested: 3145728,");
+    assert_eq!(error.details.unwrap().causes[0].reason, "NodeCapacity");
+
+    let windows = json!({"metadata": {"labels": {"kubernetes.io/os": "windows"}}});
+    patch(&server, &object("nodes", "", "n1"), PatchType::Merge, windows).await.unwrap();
+    resize("2", "2Mi").await.expect("a request that changes nothing is not checked");
+    let error = resize("1", "2Mi").await.unwrap_err();
+    assert_eq!(error.details.unwrap().causes[0].reason, "UnsupportedPlatform");
 }
 
 #[tokio::test]
