@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
@@ -106,6 +107,19 @@ impl ContainerDevices {
         env
     }
 
+    /// Creates a directory for each mount whose source does not exist. containerd does so for a
+    /// kubelet, and plugins rely on it.
+    pub fn create_missing_sources(&self) -> Result<(), PathError> {
+        for mount in self.edits().flat_map(|edits| &edits.mounts) {
+            let source = Path::new(&mount.host_path);
+            if source.is_absolute() && !source.exists() {
+                let mut builder = fs::DirBuilder::new();
+                builder.recursive(true).mode(0o755).create(source).map_err(with_path(source))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Applies all edits except environment variables. If two mounts or devices have the same path,
     /// the first one is kept.
     pub fn apply(&self, spec: &mut ContainerSpec) {
@@ -182,6 +196,20 @@ mod tests {
         assert_eq!(fs::read_to_string(&pod).unwrap(), POD_V1);
         fs::write(&pod, POD_V1.replace(r#""version":1"#, r#""version":2"#)).unwrap();
         assert_eq!(read_pod(&node, "u"), None);
+    }
+
+    #[test]
+    fn missing_source_of_a_mount_becomes_a_directory() {
+        let dir = TempDir::new();
+        let (missing, existing) = (dir.join("new/gpu"), dir.join("library"));
+        fs::write(&existing, "kept").unwrap();
+        let record = POD_V1
+            .replace("/opt/gpu", missing.to_str().unwrap())
+            .replace("/opt/other", existing.to_str().unwrap());
+        fs::write(dir.join(FILE), record).unwrap();
+        ContainerDevices(read(&dir.join(FILE)).unwrap()).create_missing_sources().unwrap();
+        assert!(missing.is_dir());
+        assert_eq!(fs::read_to_string(existing).unwrap(), "kept");
     }
 
     #[test]

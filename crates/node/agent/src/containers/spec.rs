@@ -179,6 +179,7 @@ pub fn container(
     let written_sources =
         files.add_mounts(&mut spec, pod, container, attempt, &env, can_recurse)?;
     options::apply(&mut spec, pod, pod_options, container, &image, options)?;
+    plugin_devices.create_missing_sources()?;
     plugin_devices.apply(&mut spec);
     mount_points::create(&spec, &written_sources)?;
     Ok(spec)
