@@ -206,8 +206,8 @@ async fn exclusive_volume_is_published_for_one_pod_at_a_time() {
     assert_eq!(driver.count("NodePublishVolume"), n_calls);
 
     kubectl.run(&["delete", "pod", "user"]).await.unwrap();
-    eventually("the second pod runs", || async {
-        (get(&kubectl, "pod", "second").await?["status"]["phase"] == "Running").then_some(())
+    eventually("the driver is asked to publish the volume for the second pod", || async {
+        (driver.count("NodePublishVolume") > n_calls).then_some(())
     })
     .await;
 }

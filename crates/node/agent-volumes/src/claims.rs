@@ -91,16 +91,18 @@ pub(crate) async fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> R
     check_local_path(path, spec.volume_mode.as_deref())
 }
 
-/// A kubelet formats and mounts a device that is meant to be a file system. We do not, and binding
-/// the device in its place would give the pod raw access to it.
+/// Checks that the path of a `local` volume suits its mode. A kubelet formats and mounts a device
+/// that is meant to be a file system. We do not, and binding the device in its place would give the
+/// pod raw access to it.
 fn check_local_path(path: PathBuf, volume_mode: Option<&str>) -> Result<(), Error> {
     let Ok(metadata) = path.metadata() else {
         return Err(Error::MissingPath(path));
     };
-    if metadata.file_type().is_block_device() && volume_mode != Some("Block") {
-        return Err(Error::UnmountedDevice(path));
+    match (volume_mode == Some("Block"), metadata.file_type().is_block_device()) {
+        (false, true) => Err(Error::UnmountedDevice(path)),
+        (true, false) => Err(Error::NotBlockDevice(path)),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Whether a volume of the pod is a device rather than a file system.
@@ -125,7 +127,7 @@ mod tests {
     use crate::testing::TempDir;
 
     #[test]
-    fn device_is_only_accepted_as_a_block_volume() {
+    fn path_has_to_suit_the_volume_mode() {
         let directory = TempDir::new();
         let device = directory.join("disk");
         // The major number 240 is reserved for local use, so the file leads to no real device.
@@ -135,5 +137,7 @@ mod tests {
         check_local_path(directory.to_path_buf(), Some("Filesystem")).unwrap();
         let error = check_local_path(device, Some("Filesystem")).unwrap_err();
         assert!(matches!(error, Error::UnmountedDevice(_)), "{error}");
+        let error = check_local_path(directory.to_path_buf(), Some("Block")).unwrap_err();
+        assert!(matches!(error, Error::NotBlockDevice(_)), "{error}");
     }
 }

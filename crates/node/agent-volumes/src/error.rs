@@ -63,6 +63,8 @@ pub enum Error {
          directory in the PersistentVolume, or set volumeMode: Block"
     )]
     UnmountedDevice(PathBuf),
+    #[error("the volume's mode is Block, but its path {0:?} is not a block device")]
+    NotBlockDevice(PathBuf),
     #[error(
         "the directory {path} of persistentvolume \"{volume}\" is missing; mount its disk, run `kontiki volume restore`, or \
          start empty with `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
