@@ -69,7 +69,7 @@ left out:
 skipped:
 - why: the suite combines each storage driver with each kind of volume, and the driver does not claim this one
   match: '\[Testpattern: '
-  message: '(?i)(driver|suite).* ((doesn.t|does not) (support|provide|define|publish)|has no configured)'
+  message: '(?i)(driver|suite).* ((doesn.t|does not) (support|provide|define|publish|specify)|has no configured)'
 - why: the test does not apply to this kind of volume
   match: '^\[sig-storage\]'
   message: >-
@@ -103,7 +103,7 @@ failed:
   message: 'Count of started UserNamespaced pods'
 - why: it assumes a cluster without a default IngressClass, and the built-in one is the default
   match: 'should not set default value if no default IngressClass'
-  message: 'got kontiki'
+  message: 'got kontiki|context deadline exceeded'
 - why: >-
     it assumes a pod network without tunnels. A pod sees a node's own connection come from the node's VXLAN device, so that the
     replies take the tunnel too

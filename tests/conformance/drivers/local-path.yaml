@@ -4,6 +4,7 @@ StorageClass:
 DriverInfo:
   Name: local-path.kontiki.io
   SupportedSizeRange: {Min: 1Mi}
+  StressTestOptions: {NumPods: 4, NumRestarts: 5}
   Capabilities:
     persistence: true
     exec: true

@@ -4,6 +4,7 @@ StorageClass:
 DriverInfo:
   Name: standby.kontiki.io
   SupportedSizeRange: {Min: 256Mi}
+  StressTestOptions: {NumPods: 4, NumRestarts: 5}
   Capabilities:
     persistence: true
     exec: true
