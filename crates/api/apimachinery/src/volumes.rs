@@ -162,7 +162,8 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
     storage.and_then(resources::parse).unwrap_or_default()
 }
 
-/// The reason why a volume cannot be bound to a claim, if there is one.
+/// The reason why a volume cannot be bound to a claim, if there is one. A volume that is reserved
+/// for the claim may have any class.
 pub fn mismatch_reason(
     volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,
@@ -173,9 +174,10 @@ pub fn mismatch_reason(
     let mode = |mode: &Option<String>| mode.clone().unwrap_or_else(|| "Filesystem".into());
     let modes = volume_spec.access_modes.as_deref().unwrap_or_default();
     let mut requested_modes = claim_spec.access_modes.iter().flatten();
+    let class = volume_spec.storage_class_name.as_deref().unwrap_or("");
     if capacity(volume) < requested_storage(claim) {
         Some("requested PV is too small")
-    } else if volume_spec.storage_class_name.as_deref().unwrap_or("") != claim_class_name(claim) {
+    } else if class != claim_class_name(claim) && !is_reserved_for(volume, claim) {
         Some("storageClassName does not match")
     } else if mode(&volume_spec.volume_mode) != mode(&claim_spec.volume_mode) {
         Some("incompatible volumeMode")

@@ -110,6 +110,16 @@ fn prebound_volumes_and_claims_wait_for_their_partner() {
 }
 
 #[test]
+fn reserved_volume_is_bound_whatever_its_class() {
+    let mut world = with_node();
+    world.create_and_settle(CLAIMS, claim("another-class"));
+    let mut reserved = volume("reserved", "9Gi", "Retain");
+    reserved["spec"]["claimRef"] = json!({"namespace": "default", "name": "data"});
+    world.create_and_settle(VOLUMES, reserved);
+    assert_eq!(phase(&world, CLAIMS, "data"), "Bound");
+}
+
+#[test]
 fn volume_and_claim_that_name_each_other_need_not_match() {
     let mut world = with_node();
     let mut reserved = volume("reserved", "9Gi", "Retain");
