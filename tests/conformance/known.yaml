@@ -44,6 +44,8 @@ left out:
   match: 'Driver: iscsi'
 - why: Kontiki does not format and mount the block device of a `local` volume, and the test would wait minutes for its pod
   match: 'Volume type: blockfswithoutformat|LocalVolumeType: block\] \[Testpattern: Pre-provisioned PV \((?!block volmode)'
+- why: nodes do not expand a `local` volume, and the test would wait ten minutes for the claim's new size
+  match: 'PersistentVolumes-expansion loopback local block volume'
 - why: it starts an NFS server in the machine's kernel, or upstream's NFS provisioner
   match: 'Driver: nfs|NFS|DynamicProvisioner External'
 - why: >-
@@ -71,14 +73,17 @@ skipped:
   match: '\[Testpattern: '
   message: '(?i)(driver|suite).* ((doesn.t|does not) (support|provide|define|publish|specify)|has no configured)'
 - why: the test does not apply to this kind of volume
-  match: '^\[sig-storage\]'
+  match: '^\[sig-storage\]|^External Storage '
   message: >-
-    should be covered by block volume case|only supports singleNodeVolume|not valid for Block volume mode|is not ephemeral|set fsGroup on
-    block device
+    should be covered by block volume case|only supports singleNodeVolume|not valid for Block volume mode|is (not )?ephemeral|set fsGroup on
+    block device|doesn.t work with pre-provisioned volume|Skipping CSIInlineVolume test|test for block mode|raw block volumes cannot be
+    read-only|Multiple generic ephemeral volumes with immediate binding
 - why: it reads the metrics of a controller that runs as a pod of upstream's control plane
   message: 'Snapshot controller metrics not found'
 - why: it needs a cloud
   message: 'Only supported for providers'
+- why: upstream has switched the test off, because it is flaky
+  message: 'skipping test until flakiness is resolved'
 - why: it needs six nodes
   message: 'at least 3 zones, with at least 2 schedulable nodes each'
 - why: the nodes' containerd has no handler called `test-handler`
