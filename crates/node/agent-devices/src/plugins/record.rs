@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::files::{self, PathError, with_path};
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
+use kontiki_agent_volumes::dirs::make_dir;
 use kontiki_runtime::{ContainerSpec, Device, Mount, RecursiveReadOnly};
 use serde::{Deserialize, Serialize};
 
@@ -113,8 +113,7 @@ impl ContainerDevices {
         for mount in self.edits().flat_map(|edits| &edits.mounts) {
             let source = Path::new(&mount.host_path);
             if source.is_absolute() && !source.exists() {
-                let mut builder = fs::DirBuilder::new();
-                builder.recursive(true).mode(0o755).create(source).map_err(with_path(source))?;
+                make_dir(source, 0o755).map_err(with_path(source))?;
             }
         }
         Ok(())
