@@ -161,7 +161,8 @@ impl RawClient {
     /// Writes raw bytes on an HTTP/1.1 connection, and reads until the server closes it.
     pub async fn raw(&self, parts: &[&[u8]]) -> Result<String> {
         let (mut reader, mut writer) = tokio::io::split(self.tls("http/1.1").await?);
-        let (parts, reading) = (parts.concat(), read_to_close(&mut reader));
+        let parts = parts.concat();
+        let reading = read_to_close(&mut reader);
         // The server may close the connection before all is written. Only its response matters.
         let writing = async move {
             let _ = writer.write_all(&parts).await;
@@ -175,7 +176,8 @@ impl RawClient {
 /// Reads until the peer closes or resets the connection.
 pub async fn read_to_close(reader: &mut (impl AsyncRead + Unpin)) -> Result<String> {
     let reading = async {
-        let (mut output, mut buffer) = (Vec::new(), [0; 4096]);
+        let mut output = Vec::new();
+        let mut buffer = [0; 4096];
         while let Ok(len) = reader.read(&mut buffer).await
             && len > 0
         {

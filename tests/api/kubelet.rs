@@ -162,7 +162,8 @@ async fn with_kubelet(allows_loopback: bool) -> Result<TestServer> {
     create(&server, PODS, &pod).await;
     let status = json!({"status": {"containerStatuses": [{"name": "app", "image": "i",
         "imageID": "i", "ready": true, "restartCount": 0, "state": {"running": {}}}]}});
-    let (node, path) = (server.node("stock"), format!("{PODS}/web/status"));
+    let node = server.node("stock");
+    let path = format!("{PODS}/web/status");
     node.patch("merge", &path, &status).await?.expect_code(&[200])?;
     Ok(server)
 }
@@ -248,7 +249,8 @@ async fn node_is_ready_only_while_its_lease_is_renewed() -> Result<()> {
         let node = server.admin().get(&format!("/api/v1/nodes/{name}")).await.unwrap();
         node.json().unwrap()["status"]["conditions"][0]["status"] == "Unknown"
     };
-    let (kubelet, path) = (server.node("renewing"), format!("{LEASES}/renewing"));
+    let kubelet = server.node("renewing");
+    let path = format!("{LEASES}/renewing");
     // The kubelet's clock is decades behind.
     let clock_ms = Cell::new(0);
     eventually_within(TIMEOUT, "the silent node is lost", || async {

@@ -191,7 +191,8 @@ async fn forged_gateway_identity_is_rejected() {
         let der = kontiki_pki::first_der(pem).unwrap();
         kontiki_pki::Subject::from_client_cert(&der).unwrap()
     };
-    let (old, new) = (subject(&gateway.identity().cert_pem), subject(&renewed.certificate_pem));
+    let old = subject(&gateway.identity().cert_pem);
+    let new = subject(&renewed.certificate_pem);
     assert_eq!((old.name, old.hosts), (new.name, new.hosts));
 }
 

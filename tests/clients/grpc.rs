@@ -17,7 +17,8 @@ mod objects;
 fn access(cluster: &LocalCluster) -> (String, PathBuf, PathBuf) {
     let access = kontiki_client::kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let dir = cluster.layout.dir();
-    let (ca, token) = (dir.join("pki/api-ca.crt"), cluster.layout.admin_token());
+    let ca = dir.join("pki/api-ca.crt");
+    let token = cluster.layout.admin_token();
     (access.endpoint().to_owned(), ca, token)
 }
 

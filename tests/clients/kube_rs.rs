@@ -121,7 +121,8 @@ async fn watchers_survive_leader_failover() {
     let config = watcher::Config::default().labels("watched=yes");
     let listing = watcher(maps.clone(), config.clone()).default_backoff();
     let streaming = watcher(maps.clone(), config.streaming_lists()).default_backoff();
-    let (mut listing, mut streaming) = (pin!(listing), pin!(streaming));
+    let mut listing = pin!(listing);
+    let mut streaming = pin!(streaming);
     for expected in ["has first", "listed"] {
         assert_eq!(next(&mut listing).await, expected);
         assert_eq!(next(&mut streaming).await, expected);

@@ -83,7 +83,8 @@ async fn run_all_tables(kubectl: &Kubectl) {
     for rejected in CUSTOM_REJECTED {
         let args: Vec<&str> = rejected.command.split(' ').collect();
         let error = kubectl.run_with(&args, rejected.input).await.unwrap_err();
-        let (command, error) = (rejected.command, format!("{error:#}"));
+        let command = rejected.command;
+        let error = format!("{error:#}");
         for fragment in rejected.expected {
             assert!(error.contains(fragment), "kubectl {command}: {error}");
         }

@@ -65,7 +65,9 @@ fn dashboard_is_importable_and_its_queries_parse() {
         (&json!("datasource"), &json!("datasource"), &json!("prometheus"))
     );
     let source = json!({"type": "prometheus", "uid": "${datasource}"});
-    let (mut ids, mut positions, mut rules) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    let mut ids = BTreeSet::new();
+    let mut positions = BTreeSet::new();
+    let mut rules = Vec::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         assert_eq!(panel["datasource"], source, "{panel}");
         assert!(panel["title"].is_string() && panel["type"].is_string());

@@ -143,7 +143,8 @@ async fn damaged_snapshot_is_replaced_and_an_emptied_destination_is_an_alarm() {
 #[tokio::test(flavor = "multi_thread")]
 async fn encrypted_s3_backup_can_be_restored() {
     let cluster = LocalCluster::up(1, 0);
-    let (client, scratch) = (cluster.client(), cluster.scratch());
+    let client = cluster.client();
+    let scratch = cluster.scratch();
     // Incompressible data, large enough for a multipart upload.
     let mut connection = client.connect().await.unwrap();
     let mut last_map = Value::Null;
@@ -154,7 +155,8 @@ async fn encrypted_s3_backup_can_be_restored() {
         let created = connection.send("POST", CONFIG_MAPS, last_map.to_string().into());
         created.await.unwrap().check().unwrap();
     }
-    let (identity, credentials) = (scratch.join("identity"), scratch.join("credentials"));
+    let identity = scratch.join("identity");
+    let credentials = scratch.join("credentials");
     run("age-keygen", &["-o", text(&identity)]).unwrap();
     std::fs::write(&credentials, ACCESS_KEY).unwrap();
     let address = free_address();
@@ -198,12 +200,15 @@ async fn encrypted_s3_backup_can_be_restored() {
     // The age program can decrypt it without Kontiki.
     let newest = list();
     let (_, name) = newest.trim().rsplit_once('/').unwrap();
-    let (encrypted, plain) = (scratch.join("encrypted"), scratch.join("plain"));
+    let encrypted = scratch.join("encrypted");
+    let plain = scratch.join("plain");
     curl(&["-o", text(&encrypted), &format!("{endpoint}/bucket/a%20b%2Bc/{name}")]);
     run("age", &["-d", "-i", text(&identity), "-o", text(&plain), text(&encrypted)]).unwrap();
     cluster.run_ok(&["snapshot", "status", text(&plain)]);
 
-    let (dir, api, peer) = (scratch.join("restored"), free_address(), free_address());
+    let dir = scratch.join("restored");
+    let api = free_address();
+    let peer = free_address();
     let addresses = ["--advertise", &api, "--advertise-peer", &peer];
     let restore = [&["snapshot", "restore", &to, "--to", text(&dir)], &s3[..], &addresses].concat();
     assert!(cluster.run_err(&restore).contains("--identity"));
@@ -222,7 +227,8 @@ async fn encrypted_s3_backup_can_be_restored() {
 async fn access_key_of_the_cluster_is_kept_in_a_secret_and_never_shown() {
     let cluster = LocalCluster::up(1, 0);
     let address = free_address();
-    let (_server, endpoint) = (start_s3_mock(&address), format!("http://{address}"));
+    let _server = start_s3_mock(&address);
+    let endpoint = format!("http://{address}");
     eventually("the bucket is created", || async {
         curl_s3(&["-X", "PUT", &format!("{endpoint}/bucket")])
     })

@@ -210,7 +210,8 @@ fn invalid_addresses_and_log_filters_are_named_in_the_error() {
         ("gateway", "log", "'kontiki=loud'"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let (path, data) = (dir.path().join("config"), dir.path().join("data"));
+        let path = dir.path().join("config");
+        let data = dir.path().join("data");
         let mut text = format!("\u{feff}data-dir = {data:?}\r\n{key} = {value}\r\n");
         if command == "server" {
             text.push_str("listen = '127.0.0.1:0'\r\npeer-listen = '127.0.0.1:0'\r\n");

@@ -203,7 +203,8 @@ fn check_report(cluster: &LocalCluster, (name, count): (&str, &str)) {
     // Requests to an overloaded cluster may time out.
     let may_fail = name == "overload";
     assert!(may_fail || report["firstFailure"].is_null(), "{report:#}");
-    let (figures, processes) = (&report["figures"], &report["processes"]);
+    let figures = &report["figures"];
+    let processes = &report["processes"];
     check_spreads(figures);
     check_spreads(processes);
     let names: Vec<&String> = processes.as_object().unwrap().keys().collect();

@@ -135,7 +135,8 @@ async fn health_is_for_administrators_at_replicas_and_gateways() {
         assert_eq!(health["notes"], json!([]));
 
         let with_token = |token| Client::new(admin.config().with_token(token)).unwrap();
-        let (anna, stranger) = (with_token("token-a"), with_token("wrong"));
+        let anna = with_token("token-a");
+        let stranger = with_token("wrong");
         assert_eq!(stranger.get("/dashboard/").await.unwrap().code, 200);
         assert_eq!(stranger.get(HEALTH).await.unwrap().code, 401);
         eventually("the user is known, and refused", || async {

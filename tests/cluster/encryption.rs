@@ -142,7 +142,8 @@ async fn more_writes(written: &AtomicU64) {
 async fn secrets_stay_encrypted_through_key_rotation_and_kills() {
     let cluster = LocalCluster::up(3, 0);
     let canary = Arc::new(Canary::new());
-    let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let written = Arc::new(AtomicU64::new(0));
+    let stop = Arc::new(AtomicBool::new(false));
     let writing = write(cluster.client(), canary.clone(), written.clone(), stop.clone());
     let writing = spawn(TaskKind::Command, writing);
     more_writes(&written).await;
@@ -151,7 +152,8 @@ async fn secrets_stay_encrypted_through_key_rotation_and_kills() {
         cluster.kontiki(&["history"]).status.success().then_some(())
     })
     .await;
-    let (kubectl, deleted) = (cluster.kubectl(), canary.secret("deleted").to_string());
+    let kubectl = cluster.kubectl();
+    let deleted = canary.secret("deleted").to_string();
     kubectl.apply(&deleted).await.unwrap();
     kubectl.run(&["delete", "secret", "deleted"]).await.unwrap();
     let before = settled(&cluster, 3, 0).await;
@@ -211,7 +213,8 @@ async fn joining_replica_encrypts_secrets_with_its_own_key() {
     let (api, _) = cluster.settings().server_ports[0];
     let token = cluster.join_token("server");
     let joined = cluster.scratch().join("joined");
-    let (listen, peer) = (free_address(), free_address());
+    let listen = free_address();
+    let peer = free_address();
     let join = format!("127.0.0.1:{api}");
     let settings = cluster.settings();
     let args = [
@@ -272,7 +275,8 @@ async fn restored_snapshot_decrypts_secrets_only_with_its_keyring() {
         assert!(!canary.is_in(&response.body), "{}", String::from_utf8_lossy(&response.body));
     }
     let file = cluster.scratch().join("cluster.snapshot");
-    let (file, restored) = (file.to_str().unwrap(), cluster.scratch().join("restored"));
+    let file = file.to_str().unwrap();
+    let restored = cluster.scratch().join("restored");
     cluster.run_ok(&["snapshot", "save", file]);
     cluster.run_ok(&["snapshot", "restore", file, "--to", restored.to_str().unwrap()]);
     assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
@@ -280,7 +284,8 @@ async fn restored_snapshot_decrypts_secrets_only_with_its_keyring() {
     let keyring = restored.join("pki").join(kontiki_server::KEYRING_FILE);
     let aside = cluster.scratch().join("keyring-aside");
     std::fs::rename(&keyring, &aside).unwrap();
-    let (listen, peer) = (free_address(), free_address());
+    let listen = free_address();
+    let peer = free_address();
     let args =
         ["--data-dir", restored.to_str().unwrap(), "--listen", &listen, "--peer-listen", &peer];
     let log = cluster.scratch().join("restored.log");

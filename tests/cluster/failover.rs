@@ -83,8 +83,8 @@ async fn paused_leader_is_replaced_and_acknowledges_no_lost_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn kubeconfig_fails_over_to_other_replicas() {
     let cluster = LocalCluster::up(3, 0);
-    let (original, copy) =
-        (cluster.layout.data("server-1").join("kubeconfig"), cluster.scratch().join("copy"));
+    let original = cluster.layout.data("server-1").join("kubeconfig");
+    let copy = cluster.scratch().join("copy");
     eventually("the kubeconfig lists the other replicas", || async {
         let text = std::fs::read_to_string(&original).ok()?;
         text.contains("kontiki-server-3").then(|| std::fs::write(&copy, text).unwrap())

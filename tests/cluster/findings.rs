@@ -16,7 +16,8 @@ async fn finding(client: &Client, check: &str, name: &str) -> Value {
 
 /// A Deployment without pods, because its ServiceAccount is missing.
 fn broken_deployment(namespace: &str, name: &str) -> String {
-    let (labels, containers) = (json!({"app": name}), json!([{"name": "c", "image": "i"}]));
+    let labels = json!({"app": name});
+    let containers = json!([{"name": "c", "image": "i"}]);
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"namespace": namespace, "name": name},
@@ -29,8 +30,10 @@ fn broken_deployment(namespace: &str, name: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_serve_findings_whose_start_outlives_the_leader() {
     let cluster = LocalCluster::up(3, 0);
-    let (kubectl, leader) = (cluster.kubectl(), cluster.leader().await);
-    let (follower, last) = (cluster.client_for(leader % 3 + 1), (leader + 1) % 3 + 1);
+    let kubectl = cluster.kubectl();
+    let leader = cluster.leader().await;
+    let follower = cluster.client_for(leader % 3 + 1);
+    let last = (leader + 1) % 3 + 1;
     let run = async |line: &str| kubectl.run(&line.split(' ').collect::<Vec<_>>()).await.unwrap();
     // No object tells since when the cluster has had no nodes, so only the record can.
     let no_nodes = finding(&follower, "nodes", "").await;

@@ -47,7 +47,8 @@ async fn full_disk_rejects_writes_and_loses_nothing() {
     let mut written = 0;
     let rejected = eventually("a write is rejected", || {
         written += 1;
-        let (client, name) = (&client, format!("filling-{written}"));
+        let client = &client;
+        let name = format!("filling-{written}");
         async move { create(client, &name).await.filter(|response| response.code != 201) }
     })
     .await;
@@ -126,7 +127,8 @@ async fn leader_with_a_full_disk_transfers_leadership() {
 async fn deletions_work_on_a_completely_full_disk_and_after_a_restart() {
     let disk = SmallDisk::mount();
     let cluster = LocalCluster::up_in(disk.path(), 1, 0);
-    let (client, kubectl) = (cluster.client(), cluster.kubectl());
+    let client = cluster.client();
+    let kubectl = cluster.kubectl();
     for namespace in ["first", "second"] {
         kubectl.run(&["create", "namespace", namespace]).await.unwrap();
         kubectl

@@ -7,7 +7,8 @@ use serde_json::Value;
 async fn version_reports_client_and_server() {
     let cluster = LocalCluster::up(1, 0);
     let versions: Value = serde_json::from_str(&cluster.run_ok(&["version", "--json"])).unwrap();
-    let (client, server) = (&versions["clientVersion"], &versions["serverVersion"]);
+    let client = &versions["clientVersion"];
+    let server = &versions["serverVersion"];
     assert_eq!(client["gitCommit"], server["gitCommit"], "{versions:#}");
     let short = cluster.run_ok(&["--version"]);
     let short = short.trim().strip_prefix("kontiki ").unwrap();

@@ -91,8 +91,8 @@ async fn whole_apply_is_taken_back_without_data_or_later_changes() {
     let patch = r#"{"data": {"b": "3", "c": "3"}}"#;
     cluster.kubectl().run(&["patch", "configmap", "app", "-p", patch]).await.unwrap();
     let client = cluster.client();
-    let (created, claim) =
-        (format!("{SHOP}/configmaps/app"), format!("{SHOP}/persistentvolumeclaims/data"));
+    let created = format!("{SHOP}/configmaps/app");
+    let claim = format!("{SHOP}/persistentvolumeclaims/data");
 
     // The Secret owns a claim by way of another object.
     let secret = format!("{SHOP}/secrets/owner");

@@ -19,8 +19,10 @@ async fn create_volume(kubectl: &Kubectl, name: &str, policy: &str) {
 
 #[tokio::test]
 async fn retained_volume_is_named_until_its_successor_is_retained() {
-    let (source, target) = (LocalCluster::up(1, 0), LocalCluster::up(1, 0));
-    let (old, new) = (source.kubectl(), target.kubectl());
+    let source = LocalCluster::up(1, 0);
+    let target = LocalCluster::up(1, 0);
+    let old = source.kubectl();
+    let new = target.kubectl();
     let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
             "spec": {"storageClassName": "", "accessModes": ["ReadWriteOnce"],

@@ -19,7 +19,8 @@ fn first_replica() -> FakeHost {
 
 fn join(cluster: &FakeHost, name: &str) -> FakeHost {
     let host = FakeHost::default();
-    let (command, flags) = (cluster.join_command("server"), FakeHost::replica_flags(name));
+    let command = cluster.join_command("server");
+    let flags = FakeHost::replica_flags(name);
     host.run(&format!("{command} --no-node {flags}"));
     host
 }
@@ -44,7 +45,8 @@ fn assert_contains(text: &str, part: &str) {
 async fn uninstall_never_costs_the_quorum_and_leaves_no_file() {
     let untouched = FakeHost::default().files();
     let first = first_replica();
-    let (second, third) = (join(&first, "second"), join(&first, "third"));
+    let second = join(&first, "second");
+    let third = join(&first, "third");
     let listed = members(&third, 3).await;
     assert!(listed.iter().all(|it| it["voter"] == true), "{listed:?}");
 
@@ -74,7 +76,8 @@ async fn uninstall_never_costs_the_quorum_and_leaves_no_file() {
 async fn restore_brings_the_settings_and_keeps_the_old_replicas_out() {
     const DATA: &str = "$ROOT/var/lib/kontiki/server";
     let first = FakeHost::default();
-    let (api, peer) = (free_address(), free_address());
+    let api = free_address();
+    let peer = free_address();
     let flags = format!("--no-node --name first --listen {api} --peer-listen {peer}");
     let backups = first.path("backups");
     let config = format!(
@@ -82,7 +85,8 @@ async fn restore_brings_the_settings_and_keeps_the_old_replicas_out() {
     );
     fs::write(first.path("first.toml"), config).unwrap();
     first.run(&format!("sudo kontiki install server {flags} --config $ROOT/first.toml"));
-    let (second, third) = (join(&first, "second"), join(&first, "third"));
+    let second = join(&first, "second");
+    let third = join(&first, "third");
     let wait_for_backups = async |n_expected: usize| {
         let n_listed = || first.shell("kontiki snapshot list $ROOT/backups").stdout.lines().count();
         eventually("a backup is taken", || async { (n_listed() == n_expected).then_some(()) })

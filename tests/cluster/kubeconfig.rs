@@ -130,7 +130,8 @@ fn start_proxy(endpoint: String) -> (String, mpsc::Receiver<String>) {
             let server = TcpStream::connect(&endpoint).unwrap();
             client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                let mut from = from.try_clone().unwrap();
+                let mut to = to.try_clone().unwrap();
                 thread::spawn(move || std::io::copy(&mut from, &mut to));
             }
         }

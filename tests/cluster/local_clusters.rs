@@ -101,7 +101,8 @@ async fn kubectl_reaches_the_new_cluster_through_the_files_of_kubeconfig() {
 #[tokio::test(flavor = "multi_thread")]
 async fn config_file_is_checked_first_and_survives_restarts() {
     let home = Home(tempfile::tempdir().unwrap());
-    let (given, dir) = (home.0.path().join("my.toml"), home.0.path().join(".kontiki"));
+    let given = home.0.path().join("my.toml");
+    let dir = home.0.path().join(".kontiki");
     let start = format!("start --port 0 --servers 1 --nodes 0 --config {}", given.display());
     std::fs::write(&given, "[server]\nevent-ttl = 'soon'").unwrap();
     let refused = home.output(&start);

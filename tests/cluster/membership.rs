@@ -67,7 +67,8 @@ async fn unreachable_joiner_is_not_added_and_logs_its_port() {
     joiner.config.advertise_peer = closed.to_string();
     joiner.start();
     joiner.wait_for_log(&format!("port {}/tcp", closed.port())).await;
-    let (peer, api) = (closed.to_string(), joiner.config.listen.to_string());
+    let peer = closed.to_string();
+    let api = joiner.config.listen.to_string();
     let add = ["member", "add", "2", "--name", "second"];
     let endpoints = ["--peer-endpoint", &peer, "--api-endpoint", &api];
     let output = first.kontiki(&[&add[..], &endpoints].concat());

@@ -56,7 +56,8 @@ fn logs(cluster: &LocalCluster) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn urls_are_set_together_with_other_keys_or_not_at_all_and_are_never_shown() {
-    let (cluster, receiver) = (LocalCluster::up(1, 0), Receiver::start().await);
+    let cluster = LocalCluster::up(1, 0);
+    let receiver = Receiver::start().await;
     assert!(cluster.run_err(&["notify", "test"]).contains("notify.to=URL"));
     let to = format!("notify.to=http://bot:canary@{}/canary", receiver.address);
     let key = cluster.scratch().join("key");
@@ -150,7 +151,8 @@ async fn silence_needs_the_right_to_change_the_object() {
 /// The finding here is a heartbeat URL that fails, because that needs no node.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_does_not_repeat_a_message() {
-    let (cluster, receiver) = (LocalCluster::up(3, 0), Receiver::start().await);
+    let cluster = LocalCluster::up(3, 0);
+    let receiver = Receiver::start().await;
     let to = format!("notify.to={}", receiver.url("hook"));
     cluster.run_ok(&["config", "set", &to, &format!("notify.heartbeat={}", receiver.url("gone"))]);
     let received = |path: &str| {
@@ -182,7 +184,8 @@ async fn new_leader_does_not_repeat_a_message() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_copy_names_itself_and_leaves_the_heartbeat_alone() {
-    let (cluster, receiver) = (LocalCluster::up(1, 0), Receiver::start().await);
+    let cluster = LocalCluster::up(1, 0);
+    let receiver = Receiver::start().await;
     let to = format!("notify.to={}", receiver.url("hook"));
     let heartbeat = format!("notify.heartbeat={}", receiver.url("beat"));
     cluster.run_ok(&["config", "set", &to, &heartbeat, "notify.cluster-name=prod"]);
@@ -190,7 +193,8 @@ async fn restored_copy_names_itself_and_leaves_the_heartbeat_alone() {
     let [file_text, dir_text] = [&file, &dir].map(|path| path.to_str().unwrap());
     cluster.run_ok(&["snapshot", "save", file_text]);
     cluster.run_ok(&["config", "unset", "notify"]);
-    let (api, peer) = (free_address(), free_address());
+    let api = free_address();
+    let peer = free_address();
     let addresses = ["--advertise", &api, "--advertise-peer", &peer];
     cluster
         .run_ok(&[&["snapshot", "restore", file_text, "--to", dir_text], &addresses[..]].concat());

@@ -22,7 +22,8 @@ struct Provider {
 impl Provider {
     fn new(dir: &Path) -> Self {
         let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let (cert, key) = (dir.join("provider.crt"), dir.join("provider.key"));
+        let cert = dir.join("provider.crt");
+        let key = dir.join("provider.key");
         std::fs::write(&cert, signed.cert.pem()).unwrap();
         std::fs::write(&key, signed.signing_key.serialize_pem()).unwrap();
         let address = free_address();
@@ -77,7 +78,8 @@ async fn review(client: &Client, token: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn oidc_login_survives_provider_outage_key_rotation_and_reload() {
     let cluster = LocalCluster::up(1, 0);
-    let (client, provider) = (cluster.client(), Provider::new(cluster.scratch()));
+    let client = cluster.client();
+    let provider = Provider::new(cluster.scratch());
     let file = cluster.scratch().join("authentication.yaml");
     let mut configuration = provider.configuration();
     write(&file, &configuration);
@@ -106,7 +108,8 @@ async fn oidc_login_survives_provider_outage_key_rotation_and_reload() {
     // A new key is fetched, and the old one is dropped.
     drop(running);
     let running = provider.start("ES256").await;
-    let (anna, ben) = (provider.login("kontiki", "anna"), provider.login("kontiki", "ben"));
+    let anna = provider.login("kontiki", "anna");
+    let ben = provider.login("kontiki", "ben");
     eventually("the new key is accepted", || user_of(&anna, &client)).await;
     assert_eq!(user_of(&first, &client).await, None);
 
@@ -130,7 +133,8 @@ async fn oidc_is_switched_on_changed_and_switched_off_without_a_restart() {
     let provider = Provider::new(cluster.scratch());
     let _running = provider.start("RS256").await;
     let token = provider.login("kontiki", "anna");
-    let (file, mut configuration) = (cluster.scratch().join("oidc.yaml"), provider.configuration());
+    let file = cluster.scratch().join("oidc.yaml");
+    let mut configuration = provider.configuration();
     let set =
         ["config", "set", "--from-file", &format!("authentication-config={}", file.display())];
     let expect_on_all_replicas = async |name: Option<&str>| {

@@ -144,7 +144,8 @@ async fn only_administrators_change_the_keys_of_replicas() {
 #[tokio::test(flavor = "multi_thread")]
 async fn quota_profiles_and_event_ttl_apply_without_a_restart() {
     let cluster = LocalCluster::up(1, 0);
-    let (client, kubectl) = (cluster.client(), cluster.kubectl());
+    let client = cluster.client();
+    let kubectl = cluster.kubectl();
     let spec = json!({"schedulerName": "packed", "containers": [{"name": "c", "image": "i"}]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
     let pod = pod.to_string();
@@ -229,7 +230,8 @@ async fn restored_cluster_leaves_the_destination_alone_until_it_is_told_to_conti
     last_backup(&cluster, |_| true).await;
     let original = snapshots(&backups);
 
-    let (api, peer) = (free_address(), free_address());
+    let api = free_address();
+    let peer = free_address();
     let addresses = ["--advertise", &api, "--advertise-peer", &peer];
     let restore = ["snapshot", "restore", backups_text, "--to", dir_text];
     let output = cluster.run_ok(&[&restore[..], &addresses].concat());

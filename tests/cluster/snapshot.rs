@@ -53,7 +53,8 @@ async fn snapshot_restores_unless_it_is_corrupt() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_only_removes_the_clusters_own_snapshots() {
-    let (cluster, other_cluster) = (LocalCluster::up(1, 0), LocalCluster::up(1, 0));
+    let cluster = LocalCluster::up(1, 0);
+    let other_cluster = LocalCluster::up(1, 0);
     let dir = tempfile::tempdir().unwrap();
     let files = || {
         let entries = std::fs::read_dir(&dir).unwrap();

@@ -54,8 +54,8 @@ async fn smallest_replica_limits_the_store_and_deletions_make_room() {
     assert!(message.contains("quota is 16 MiB, set by replica server-3"), "{message}");
 
     let mut connection = client.connect().await.unwrap();
-    let (path, small) =
-        (CONFIG_MAPS.replace("default", "kube-public"), r#"{"metadata":{"name":"a"}}"#);
+    let path = CONFIG_MAPS.replace("default", "kube-public");
+    let small = r#"{"metadata":{"name":"a"}}"#;
     let created = connection.send("POST", &path, small.into()).await;
     assert_eq!(created.unwrap().code, 201, "another namespace still has its share");
     for idx in 0..3 {

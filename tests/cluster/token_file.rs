@@ -8,7 +8,8 @@ use crate::reconfigure::{log, metric, user_of, wait_for_log};
 #[tokio::test(flavor = "multi_thread")]
 async fn token_file_is_reloaded_and_errors_are_reported() {
     let cluster = LocalCluster::up(1, 0);
-    let (client, file) = (cluster.client(), cluster.layout.pki().join("tokens.csv"));
+    let client = cluster.client();
+    let file = cluster.layout.pki().join("tokens.csv");
     std::fs::write(&file, "\u{feff}token-a,anna,1,\"dev,ops\"\r\n").unwrap();
     let anna = eventually("the new token works", || user_of("token-a", &client)).await;
     assert_eq!(anna["groups"][1], "ops");

@@ -88,8 +88,8 @@ async fn upgrade_survives_a_killed_command_and_a_reboot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_upgrade_and_only_where_it_is_turned_on() {
     let cluster = LocalCluster::up(1, 0);
-    let (policy, audit_log) =
-        (cluster.scratch().join("policy.yaml"), cluster.scratch().join("audit.log"));
+    let policy = cluster.scratch().join("policy.yaml");
+    let audit_log = cluster.scratch().join("audit.log");
     std::fs::write(
         &policy,
         "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n",

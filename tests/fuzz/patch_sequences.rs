@@ -71,7 +71,8 @@ async fn object(server: &ApiServer) -> Target {
         "default",
     );
     let thing = json!({"metadata": {"name": "a"}, "spec": {"x": "text".repeat(256), "list": [0]}});
-    let (context, options) = (admin(), WriteOptions::default());
+    let context = admin();
+    let options = WriteOptions::default();
     let created = server.create(&context, &things, thing.into(), &options);
     created.await.unwrap();
     Target { name: "a".into(), ..things }
@@ -83,7 +84,8 @@ fn patch_sequences_stay_within_the_limits() {
         let server = runtime.block_on(testing::server());
         let target = runtime.block_on(object(&server));
         let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
-        let (context, deepest) = (admin(), Cell::new(0));
+        let context = admin();
+        let deepest = Cell::new(0);
         fuzz("patch-sequence", ROUNDS, |input| {
             let patch: Value = steps(input)
                 .flat_map(|(kind, argument)| operations(kind, argument))

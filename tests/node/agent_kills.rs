@@ -82,7 +82,8 @@ fn is_aborted(state: &Value) -> bool {
 
 /// Whether a pod's status reports the expected outcome.
 fn has_expected_status(pod: &Value, code: Option<u64>) -> bool {
-    let (status, container) = (&pod["status"], &pod["status"]["containerStatuses"][0]);
+    let status = &pod["status"];
+    let container = &pod["status"]["containerStatuses"][0];
     let Some(code) = code else {
         let is_explained = container["restartCount"] == 0 || is_aborted(&container["lastState"]);
         return status["phase"] == "Running" && is_explained;
@@ -99,7 +100,8 @@ async fn difference(cluster: &LocalCluster, pods: &[Value], expected: &Expected)
     let all = containers(cluster).await;
     let mut uids = BTreeSet::new();
     for pod in pods {
-        let (name, uid) = (&pod["metadata"]["name"], pod["metadata"]["uid"].as_str().unwrap());
+        let name = &pod["metadata"]["name"];
+        let uid = pod["metadata"]["uid"].as_str().unwrap();
         let own: Vec<_> = all.iter().filter(|container| container.0 == uid).collect();
         let n_running = own.iter().filter(|(.., is_running)| *is_running).count();
         let code = expected.get(name.as_str().unwrap());

@@ -100,7 +100,8 @@ async fn pod_authenticates_with_its_mounted_token() {
         Some(id.split_once("://")?.1.to_owned())
     })
     .await;
-    let (pid, ip) = (pid(&container), service_ip(&kubectl).await);
+    let pid = pid(&container);
+    let ip = service_ip(&kubectl).await;
     let user = eventually("the token is accepted", || async { who_am_i(&pid, &ip) }).await;
     assert_eq!(user["username"], "system:serviceaccount:default:robot");
     assert_eq!(

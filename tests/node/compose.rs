@@ -84,7 +84,8 @@ volumes: {{bin: {{}}}}"
 async fn compose_services_keep_their_addresses_and_containers() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);
-    let (file, address) = (cluster.scratch().join("compose.yaml"), free_address());
+    let file = cluster.scratch().join("compose.yaml");
+    let address = free_address();
     let compose = |words: &[&str]| {
         cluster.run_ok(&[&["compose", "-f", file.to_str().unwrap(), "-p", "day"], words].concat())
     };

@@ -137,7 +137,8 @@ services:
 async fn pushed_images_are_pulled_and_replace_containers() {
     let scratch = tempfile::tempdir().unwrap();
     let registry = Registry::start(scratch.path()).await;
-    let (config, image) = (registry.log_in(scratch.path()), registry.image.as_str());
+    let config = registry.log_in(scratch.path());
+    let image = registry.image.as_str();
     let project = Project::new(&format!(
         "services:
   web: {{image: '{image}', command: [/bin/busybox, sleep, '1000'], stop_grace_period: 0s}}
@@ -182,7 +183,8 @@ async fn watch_syncs_runs_commands_and_rebuilds() {
         - {action: rebuild, path: version}",
     );
     let write = |path: &str, text: &str| {
-        let (path, temporary) = (project.folder.join(path), project.folder.join("saving"));
+        let path = project.folder.join(path);
+        let temporary = project.folder.join("saving");
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&temporary, text).unwrap();
         fs::rename(temporary, path).unwrap();

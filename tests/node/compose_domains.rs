@@ -22,14 +22,16 @@ fn web_server(page: &str) -> String {
 async fn compose_services_answer_behind_ingresses() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);
-    let (kubectl, file) = (cluster.kubectl(), cluster.scratch().join("compose.yaml"));
+    let kubectl = cluster.kubectl();
+    let file = cluster.scratch().join("compose.yaml");
     let line = |words: &[&'static str]| {
         [&["compose", "-f", file.to_str().unwrap(), "-p", "shop"], words].concat()
     };
     let compose = |words: &[&'static str]| cluster.run_ok(&line(words));
     // The separate networks give the project NetworkPolicies.
     let write = |domain: &str| {
-        let (web, admin) = (web_server("shop"), web_server("admin"));
+        let web = web_server("shop");
+        let admin = web_server("admin");
         let text = format!(
             "services:
   web:
@@ -46,7 +48,8 @@ networks: {{back: {{internal: true}}}}"
     let (http, https) = cluster.settings().ingress_ports;
     let proxy = SocketAddr::from((kontiki_config::primary_address(), http));
     let responds = async |host: &str, status: &str, body: &str| {
-        let (head, start) = (format!("/ HTTP/1.1\r\nHost: {host}"), format!("HTTP/1.1 {status}"));
+        let head = format!("/ HTTP/1.1\r\nHost: {host}");
+        let start = format!("HTTP/1.1 {status}");
         eventually("the proxy responds as expected", || async {
             get(proxy, &head).await.filter(|it| it.starts_with(&start) && it.contains(body))
         })

@@ -192,7 +192,8 @@ async fn handle(
 /// of a machine can serve the real one. The engine does not see the agent's mounts then, so pods
 /// must have no volumes.
 fn use_private_kubelet_dir() {
-    let (dir, none) = (Path::new(DIR).parent().unwrap(), None::<&str>);
+    let dir = Path::new(DIR).parent().unwrap();
+    let none = None::<&str>;
     std::fs::create_dir_all(dir).unwrap();
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     mount(none, "/", none, MsFlags::MS_SLAVE | MsFlags::MS_REC, none).unwrap();

@@ -119,12 +119,14 @@ async fn first_line_names_the_cause() {
     let check = |object: &str| {
         format!("/api/v1/namespaces/default/{object}/proxy?kontiki.io/check=connect")
     };
-    let (of_pod, of_service) = (check(&format!("pods/{pod}:8000")), check("services/loopback:80"));
+    let of_pod = check(&format!("pods/{pod}:8000"));
+    let of_service = check("services/loopback:80");
     assert!(kubectl.run(&["get", "--raw", &of_pod, "--as=ann"]).await.is_err());
     for (name, verb, listeners) in
         [("proxy", "get", json!(null)), ("portforward", "create", json!(["127.0.0.1:8000"]))]
     {
-        let (verb, resource) = (format!("--verb={verb}"), format!("--resource=pods/{name}"));
+        let verb = format!("--verb={verb}");
+        let resource = format!("--resource=pods/{name}");
         kubectl.run(&["create", "role", name, &verb, &resource]).await.unwrap();
         kubectl.run(&["create", "rolebinding", name, "--role", name, "--user=ann"]).await.unwrap();
         let answer = kubectl.run(&["get", "--raw", &of_pod, "--as=ann"]).await.unwrap();

@@ -16,7 +16,8 @@ const DESCRIBE: &str =
 
 fn build_image() {
     let folder = tempfile::tempdir().unwrap();
-    let (bin, archive) = (folder.path().join("bin"), folder.path().join("image.tar"));
+    let bin = folder.path().join("bin");
+    let archive = folder.path().join("image.tar");
     fs::create_dir(&bin).unwrap();
     fs::copy("/bin/busybox", bin.join("busybox")).unwrap();
     let tools = run_checked(Command::new("/bin/busybox").arg("--list"));
@@ -63,8 +64,10 @@ async fn in_pod(kubectl: &Kubectl, pod: &str, script: &str) -> String {
 #[tokio::test]
 async fn import_copies_files_with_their_owners_and_never_over_others() {
     build_image();
-    let (source, target) = (cluster(), cluster());
-    let (old, new) = (source.kubectl(), target.kubectl());
+    let source = cluster();
+    let target = cluster();
+    let old = source.kubectl();
+    let new = target.kubectl();
     deploy(&old, "used").await;
     deploy(&old, "idle").await;
     let script = format!("{FILL}; {DESCRIBE}");

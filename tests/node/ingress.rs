@@ -27,7 +27,8 @@ pub fn certificate() -> (CertificateDer<'static>, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let params = rcgen::CertificateParams::new(vec![HOST.to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    let (chain, key) = (STANDARD.encode(certificate.pem()), STANDARD.encode(key.serialize_pem()));
+    let chain = STANDARD.encode(certificate.pem());
+    let key = STANDARD.encode(key.serialize_pem());
     let secret = format!(
         "apiVersion: v1
 kind: Secret
@@ -41,7 +42,8 @@ data: {{tls.crt: {chain}, tls.key: {key}}}
 
 /// An Ingress with two hosts: one is served by pods, the other by the test's echo server.
 pub fn ingress(echo: SocketAddr) -> String {
-    let (ip, port) = (echo.ip(), echo.port());
+    let ip = echo.ip();
+    let port = echo.port();
     format!(
         "apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -177,7 +179,8 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     let kubectl = cluster.kubectl();
     let (http, https) = cluster.settings().ingress_ports;
     let address = |port| SocketAddr::from((kontiki_config::primary_address(), port));
-    let (http, https) = (address(http), address(https));
+    let http = address(http);
+    let https = address(https);
     let (old, secret) = certificate();
     for manifest in [secret, manifest("web", 4, 31090), ingress(echo().await)] {
         kubectl.apply(&manifest).await.unwrap();
@@ -201,8 +204,10 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     let mut socket = open_websocket(http).await.unwrap();
     let (new, secret) = certificate();
     let load = Arc::new(Load::default());
-    let (trust_both, plain_load) = (trusting(&[&old, &new]), Arc::clone(&load));
-    let (tls_load, socket_load) = (Arc::clone(&load), Arc::clone(&load));
+    let trust_both = trusting(&[&old, &new]);
+    let plain_load = Arc::clone(&load);
+    let tls_load = Arc::clone(&load);
+    let socket_load = Arc::clone(&load);
     let clients = [
         spawn(TaskKind::Command, async move {
             let mut tick = interval(PACE);
@@ -217,7 +222,8 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
             }
         }),
         spawn(TaskKind::Command, async move {
-            let (mut tick, mut pong) = (interval(PACE), [0; 4]);
+            let mut tick = interval(PACE);
+            let mut pong = [0; 4];
             while socket_load.next_tick(&mut tick).await {
                 let sent = socket.write_all(b"ping").await;
                 let echoed = sent.is_ok() && socket.read_exact(&mut pong).await.is_ok();

@@ -30,7 +30,8 @@ fn policy(rules: &Value) -> String {
 }
 
 async fn status(proxy: SocketAddr, name: &str) -> Option<u16> {
-    let (mut stream, mut start) = (TcpStream::connect(proxy).await.ok()?, [0; 12]);
+    let mut stream = TcpStream::connect(proxy).await.ok()?;
+    let mut start = [0; 12];
     let request = format!("GET / HTTP/1.1\r\nHost: {name}.test\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
     stream.read_exact(&mut start).await.ok()?;
@@ -40,7 +41,8 @@ async fn status(proxy: SocketAddr, name: &str) -> Option<u16> {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_namespace_sends_the_proxy_past_the_policy_of_another() {
     let cluster = LocalCluster::up(1, 1);
-    let (kubectl, node_ip) = (cluster.kubectl(), kontiki_config::primary_address());
+    let kubectl = cluster.kubectl();
+    let node_ip = kontiki_config::primary_address();
     let proxy = SocketAddr::from((node_ip, cluster.settings().ingress_ports.0));
     kubectl.apply(&policy(&json!([]))).await.unwrap();
     kubectl.apply(&manifest("web", 1, NODE_PORT)).await.unwrap();

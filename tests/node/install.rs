@@ -16,7 +16,8 @@ const USER: u32 = 65534;
 async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     let host = FakeHost::default();
     let state = || (host.files(), host.run("docker ps -aq"));
-    let (before, host_before) = (state(), host_state());
+    let before = state();
+    let host_before = host_state();
     let flags = FakeHost::replica_flags("both");
     chown(host.path("home"), Some(USER), Some(USER)).unwrap();
     let sudo = format!("SUDO_UID={USER} SUDO_GID={USER} sudo");
@@ -43,6 +44,7 @@ async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     assert_eq!(state(), before);
     let calls = fs::read_to_string(host.path("run/fake/calls")).unwrap();
     let stops: Vec<&str> = calls.lines().filter(|it| it.starts_with("stop")).collect();
-    let (agent, server) = ("stop kontiki@agent.service", "stop kontiki@server.service");
+    let agent = "stop kontiki@agent.service";
+    let server = "stop kontiki@server.service";
     assert_eq!(stops, [agent, agent, server]);
 }

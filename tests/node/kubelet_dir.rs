@@ -160,7 +160,8 @@ async fn seccomp_profile_is_found_in_the_kubelets_directory() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
-    let (dir, name) = ("/var/lib/kubelet/seccomp", cluster.settings().cluster_id);
+    let dir = "/var/lib/kubelet/seccomp";
+    let name = cluster.settings().cluster_id;
     let profile = json!({"defaultAction": "SCMP_ACT_ALLOW",
         "syscalls": [{"names": ["acct"], "action": "SCMP_ACT_ERRNO"}]});
     let install = format!("echo '{profile}' >/profiles/{name}");

@@ -187,7 +187,8 @@ fn check_client_certificate(cluster: &LocalCluster, endpoint: &str) {
 async fn nodes_of_one_machine_keep_their_own_kubelet_ports() {
     let cluster = LocalCluster::up(1, 2);
     let kubectl = cluster.kubectl();
-    let (first, second) = (endpoint(&kubectl, "node-1").await, endpoint(&kubectl, "node-2").await);
+    let first = endpoint(&kubectl, "node-1").await;
+    let second = endpoint(&kubectl, "node-2").await;
     assert_ne!(first, second);
     let code = |endpoint: &str| request(endpoint, "/healthz", &[]).0;
 

@@ -44,7 +44,8 @@ impl Load {
 
     #[track_caller]
     pub fn assert_no_failures(&self, target: &str) {
-        let (sent, failed) = (&self.sent, self.failed.load(Ordering::Relaxed));
+        let sent = &self.sent;
+        let failed = self.failed.load(Ordering::Relaxed);
         assert_eq!(failed, 0, "failures among {sent:?} requests to {target}");
     }
 }

@@ -33,7 +33,8 @@ async fn pods_volumes_and_backups_outlast_an_upgrade() {
     run_checked(Command::new("cp").arg(previous_binary().unwrap_or_else(kontiki_binary)).arg(&old));
     let mut cluster = LocalCluster::up_with_binary(old, 1, 1);
     let knows = |args: &[&str]| cluster.kontiki(&[args, &["--help"]].concat()).status.success();
-    let (has_backups, has_upgrade) = (knows(&["volume", "backup"]), knows(&["upgrade"]));
+    let has_backups = knows(&["volume", "backup"]);
+    let has_upgrade = knows(&["upgrade"]);
     let kubectl = cluster.kubectl();
     let back_up = async |cluster: &LocalCluster| {
         volume(cluster, "backup default/db");

@@ -38,7 +38,8 @@ pub fn host_state() -> Vec<String> {
 /// Fails if the host has gained or lost a line of [`host_state`].
 #[track_caller]
 pub fn assert_host_unchanged(before: &[String]) {
-    let (mut added, mut removed) = (host_state(), Vec::new());
+    let mut added = host_state();
+    let mut removed = Vec::new();
     for line in before {
         match added.iter().position(|it| it == line) {
             Some(index) => drop(added.remove(index)),
@@ -58,7 +59,8 @@ fn state_keys() -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_leaves_no_trace() {
-    let (before, keys_before) = (host_state(), state_keys());
+    let before = host_state();
+    let keys_before = state_keys();
     let cluster = LocalCluster::up(3, 2);
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest("web", 4, NODE_PORT)).await.unwrap();

@@ -36,7 +36,8 @@ impl Registry {
     }
 
     async fn start_with(dir: &Path, http: Value) -> Self {
-        let (users, config) = (dir.join("users"), dir.join("registry.yaml"));
+        let users = dir.join("users");
+        let config = dir.join("registry.yaml");
         std::fs::write(&users, format!("{USER}:{HASH}\n")).unwrap();
         let settings = json!({
             "version": 0.1,
@@ -74,7 +75,8 @@ impl Registry {
     /// Pushes a new image and removes the local copy. The engine would download nothing for an
     /// image that it has under another name.
     fn push_image(&self, dir: &Path) {
-        let (config, image) = (self.log_in(dir), self.image.as_str());
+        let config = self.log_in(dir);
+        let image = self.image.as_str();
         import_busybox(image);
         docker(&["--config", &config, "push", image]);
         docker(&["rmi", image]);

@@ -77,7 +77,8 @@ async fn dead_node_is_retired_in_several_runs_and_stops_its_pods_when_it_returns
 
     let runtime = cluster.runtime(&dead);
     let n_running = async || {
-        let (cluster_id, node) = (cluster.settings().cluster_id, dead.clone());
+        let cluster_id = cluster.settings().cluster_id;
+        let node = dead.clone();
         let selector = vec![(labels::CLUSTER, cluster_id), (labels::NODE, node)];
         runtime.list(selector).await.unwrap().iter().filter(|it| it.running).count()
     };

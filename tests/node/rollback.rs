@@ -10,7 +10,8 @@ const SERVES: &str = "exec /bin/busybox sleep 3600";
 async fn failed_release_keeps_the_old_pod_and_undo_passes_over_it() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);
-    let (file, kubectl) = (cluster.scratch().join("compose.yaml"), cluster.kubectl());
+    let file = cluster.scratch().join("compose.yaml");
+    let kubectl = cluster.kubectl();
     // Each release has a config and a variable of its own.
     let up = |version: &str, script: &str, flag: &str| {
         let text = format!(

@@ -89,7 +89,8 @@ async fn check_labels(cluster: &LocalCluster, pod: &Value) {
         ]);
         listed.await.unwrap().pop().unwrap()
     };
-    let (sandbox, main) = (find("POD").await, find("main").await);
+    let sandbox = find("POD").await;
+    let main = find("main").await;
     assert_eq!(main.id, id);
     assert_eq!(main.labels["io.kubernetes.sandbox.id"], sandbox.id);
     assert_eq!(main.labels["io.kubernetes.docker.type"], "container");

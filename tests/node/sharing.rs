@@ -109,7 +109,8 @@ impl Registry {
 
     /// Returns the blob's descriptor.
     fn add_blob(&mut self, name: &str, kind: &str, blob: Vec<u8>, is_stalling: bool) -> Value {
-        let (digest, size) = (digest(&blob), blob.len());
+        let digest = digest(&blob);
+        let size = blob.len();
         let content = (!is_stalling).then(|| blob.into());
         self.files.insert(format!("/v2/{name}/blobs/{digest}"), content);
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest, "size": size})
@@ -141,7 +142,8 @@ impl Drop for RemoveOnDrop {
 async fn stalled_pulls_leave_a_download_to_another_namespace() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (mut registry, red) = (Registry::default(), ["red-1", "red-2", "red-3", "red-4"]);
+    let mut registry = Registry::default();
+    let red = ["red-1", "red-2", "red-3", "red-4"];
     red.iter().for_each(|name| registry.add(&address, name, true));
     registry.add(&address, "blue", false);
     let registry = Arc::new(registry);

@@ -160,7 +160,8 @@ async fn volumes_of_one_pod_move_together_or_not_at_all() {
     let kubectl = cluster.kubectl();
     let run = async |line: &str| kubectl.run(&Vec::from_iter(line.split(' '))).await.unwrap();
     let deploy = async |claims: &[(&str, &str)]| {
-        let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+        let mut volumes = Vec::new();
+        let mut mounts = Vec::new();
         for (name, class) in claims {
             kubectl.apply(&small_claim(name, class)).await.unwrap();
             volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));

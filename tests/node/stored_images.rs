@@ -11,7 +11,8 @@ use crate::registry::docker;
 /// Uploads an archive of an image that the engine does not have. Returns the image's reference, and
 /// what the command has said about the upload.
 fn push(cluster: &LocalCluster, version: &str) -> (String, String) {
-    let (folder, archive) = (cluster.scratch().join("context"), cluster.scratch().join("app.tar"));
+    let folder = cluster.scratch().join("context");
+    let archive = cluster.scratch().join("app.tar");
     let tag = format!("kontiki-test-stored:{}", std::process::id());
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("version"), version).unwrap();

@@ -134,7 +134,8 @@ async fn check_slow_reader(cluster: &LocalCluster) {
     let argv = [SAMPLE, "--line", "4"].map(String::from).into();
     let spec = ExecSpec { argv, stdout: true, ..ExecSpec::default() };
     let mut session = cluster.runtime("node-1").exec_session(&id, &spec).await.unwrap();
-    let (mut n_bytes, mut is_running) = (0, true);
+    let mut n_bytes = 0;
+    let mut is_running = true;
     while let Some(Output::Stdout(bytes)) = session.streams.output.try_next().await.unwrap() {
         n_bytes += bytes.len();
         if is_running {

@@ -19,7 +19,8 @@ pub async fn cluster_with_backups() -> LocalCluster {
 
 /// Creates a key. Returns the directory for the backups, and the key's recipient.
 pub fn prepare_destination(cluster: &LocalCluster) -> (String, String) {
-    let (key, to) = (cluster.scratch().join("key"), cluster.scratch().join("backups"));
+    let key = cluster.scratch().join("key");
+    let to = cluster.scratch().join("backups");
     run_checked(Command::new("age-keygen").arg("-o").arg(&key));
     let recipient = run_checked(Command::new("age-keygen").arg("-y").arg(&key));
     (to.display().to_string(), recipient.trim().to_owned())
@@ -27,7 +28,8 @@ pub fn prepare_destination(cluster: &LocalCluster) -> (String, String) {
 
 pub fn turn_on_backups(cluster: &LocalCluster) {
     let (to, recipient) = prepare_destination(cluster);
-    let (to, recipients) = (format!("backup.to={to}"), format!("backup.recipients={recipient}"));
+    let to = format!("backup.to={to}");
+    let recipients = format!("backup.recipients={recipient}");
     let volumes = ["backup.volumes=true", "backup.volumes.interval=1d"];
     cluster.run_ok(&[&["config", "set", &to, &recipients], &volumes[..]].concat());
 }

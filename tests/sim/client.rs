@@ -54,7 +54,8 @@ pub async fn work(world: Arc<World>, client: u64, until: Instant) {
 /// Writes at each new leader, and then reads at its predecessor, whose lease may still be running.
 pub async fn read_at_old_leaders(world: Arc<World>, until: Instant) {
     let key = Key::new(ResourceId::new(RESOURCE), "default", "succession");
-    let (mut leader, mut n) = (world.leader().unwrap_or_else(|| world.any_replica()), 0);
+    let mut leader = world.leader().unwrap_or_else(|| world.any_replica());
+    let mut n = 0;
     while Instant::now() < until {
         pause(&world, 20).await;
         if let Some(new) = world.another_leader(leader) {
@@ -136,7 +137,8 @@ pub async fn write(world: &World, replica: Id, key: Key, unique: String) {
         }
         // A delete is conditional on the uid only.
         Some(object) if world.below(4) == 0 => {
-            let (key, uid) = (key.clone(), object.header.uid.clone());
+            let key = key.clone();
+            let uid = object.header.uid.clone();
             let expected = Expected::Uid(uid.to_string());
             let pre = Precondition::uid(uid);
             (Op::Delete { key, pre }, None, expected)

@@ -165,7 +165,8 @@ async fn user(world: Arc<World>, until: Instant) {
     .await;
     while Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(100 + world.below(600))).await;
-        let (action, n) = (world.below(3), world.below(6));
+        let action = world.below(3);
+        let n = world.below(6);
         write_with_retries(&world, |snapshot| match action {
             0 => scale(snapshot, 1 + n),
             _ => delete(snapshot, n as usize),

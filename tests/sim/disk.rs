@@ -47,7 +47,8 @@ pub fn open(process: &Process, durable: Arc<Mutex<Durable>>) -> (Disk, Arc<dyn S
     votes::recovered(&world.history(), process.id, term);
     let newest = snapshot::newest(process, &durable);
     let state = Arc::new(StoredState::open(process, durable, log.clone()));
-    let (host, store) = (Arc::new(process.clone()), state.store.clone());
+    let host = Arc::new(process.clone());
+    let store = state.store.clone();
     (Disk::new(log, state.clone(), host, store, newest), state)
 }
 

@@ -54,7 +54,8 @@ pub fn record_applied(
         (event.revision, change)
     };
     let changes = events.iter().map(change).collect();
-    let (position, hash) = ((process.id, index), store.hash());
+    let position = (process.id, index);
+    let hash = store.hash();
     world.trace((position, hash));
     let now = world.start_time.elapsed();
     world.history().record_applied(position, now, hash, changes);

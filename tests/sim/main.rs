@@ -187,7 +187,8 @@ fn entries_are_compressed_from_format_3_on_and_survive_faults() {
 #[test]
 fn runs_are_deterministic() {
     for seed in [3, 6, 178, 179] {
-        let (first, again) = (run(seed, None), run(seed, None));
+        let first = run(seed, None);
+        let again = run(seed, None);
         assert_eq!(first, again, "seed {seed}");
         assert_ne!(first.trace, run(seed + 2, None).trace);
     }
@@ -248,7 +249,8 @@ fn every_known_bug_is_found_half_1() {
 }
 
 fn run_part(part: u64) {
-    let (seed, bugs) = (std::env::var("KONTIKI_SIM_SEED"), bug::from_env());
+    let seed = std::env::var("KONTIKI_SIM_SEED");
+    let bugs = bug::from_env();
     match seed {
         Ok(seed) if part == 0 => {
             let seed = seed.parse().unwrap();

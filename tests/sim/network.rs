@@ -58,7 +58,8 @@ impl Network {
         let RunningReplica { process: receiver, consensus, .. } = self.find(to).await?;
         let (mut caller, reply) = oneshot::channel();
         spawn(async move {
-            let (sender, world) = (&self.0, &self.0.world);
+            let sender = &self.0;
+            let world = &self.0.world;
             let mut delivery = world.deliver(sender, &receiver).await;
             if delivery == Delivery::Arrived {
                 let response = tokio::select! {
@@ -86,7 +87,8 @@ impl Network {
 
     /// Sends a request a second time, a little later, and ignores the response.
     fn duplicate(&self, to: Id, request: Request, limit: Duration) {
-        let (network, from) = (self.clone(), self.0.id);
+        let network = self.clone();
+        let from = self.0.id;
         spawn(async move {
             sleep(Duration::from_millis(network.0.world.below(50))).await;
             let handle = move |inbound: Arc<dyn Inbound>| inbound.request(from, request);
@@ -139,7 +141,8 @@ impl Network {
         let backward = async {
             while let Some(response) = responses.next().await {
                 carry(&receiver.process, &self.0).await?;
-                let (follower, leader) = (receiver.process.id, self.0.id);
+                let follower = receiver.process.id;
+                let leader = self.0.id;
                 self.0.world.wait_while_responses_are_held(follower, leader).await;
                 let _ = reply.send(response);
             }
@@ -195,7 +198,8 @@ impl Transport for Network {
         request: Request,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (world, from) = (&self.0.world, self.0.id);
+        let world = &self.0.world;
+        let from = self.0.id;
         let is_vote = matches!(request.kind, RequestKind::Vote | RequestKind::PreVote);
         if is_vote && *world.unheard_candidate.lock() == Some(from) {
             return std::future::ready(Err(lost())).boxed();
@@ -216,7 +220,9 @@ impl Transport for Network {
         }
         let forged = (is_vote && world.has(Bug::VoteCountedUnheard))
             .then(|| wire::vote_granted(&request.payload));
-        let (world, kind, to) = (world.clone(), request.kind, to.id);
+        let world = world.clone();
+        let kind = request.kind;
+        let to = to.id;
         let handle = move |inbound: Arc<dyn Inbound>| inbound.request(from, request);
         let exchange = self.clone().exchange(to, limit, handle);
         async move {
@@ -252,7 +258,8 @@ impl Transport for Network {
         to: &Peer,
         requests: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<Messages, TransportError>> {
-        let (network, to) = (self.clone(), to.id);
+        let network = self.clone();
+        let to = to.id;
         async move {
             let receiver = match network.connect(to).await {
                 Err(_) if network.0.world.has(Bug::AppendAcknowledgedUnheard) => {
@@ -282,7 +289,8 @@ impl Transport for Network {
                 let (file, offset, data) = chunk.unwrap();
                 Ok(Chunk { file, offset, data: data.into(), sum: 0 })
             });
-            let (manifest, chunks) = (snapshot.manifest().clone(), stream::iter(chunks).boxed());
+            let manifest = snapshot.manifest().clone();
+            let chunks = stream::iter(chunks).boxed();
             inbound.install_snapshot(from, vote, Bytes::new(), manifest, chunks)
         };
         let limit = limit.min(KEEPALIVE_TIMEOUT);
@@ -291,7 +299,8 @@ impl Transport for Network {
     }
 
     fn has_exited(&self, to: &Peer) -> BoxFuture<'static, bool> {
-        let (process, to) = (self.0.clone(), to.id);
+        let process = self.0.clone();
+        let to = to.id;
         async move {
             sleep(Duration::from_millis(process.world.below(8))).await;
             process.world.refuses_connections(to, process.id)

@@ -78,7 +78,8 @@ impl LocalCluster {
     fn run_up(&self, servers: u32, nodes: u32, extra_args: &[&str]) {
         let runtime = runtime::flag().filter(|_| nodes > 0);
         let runtime_args: Vec<&str> = runtime.iter().flat_map(|it| ["--runtime", it]).collect();
-        let (servers, nodes) = (servers.to_string(), nodes.to_string());
+        let servers = servers.to_string();
+        let nodes = nodes.to_string();
         let args = ["up", "--detach", "--port", "0", "--servers", &servers, "--nodes", &nodes];
         self.run_ok(&[&args, extra_args, &runtime_args].concat());
         if runtime.is_some() {

@@ -80,7 +80,8 @@ impl FakeHost {
 
     /// The flags with which a replica listens on free ports.
     pub fn replica_flags(name: &str) -> String {
-        let (api, peer) = (free_address(), free_address());
+        let api = free_address();
+        let peer = free_address();
         format!("--name {name} --listen {api} --peer-listen {peer}")
     }
 

@@ -83,7 +83,8 @@ impl LocalCluster {
 
     /// The containers and sandboxes of all nodes, whatever their state.
     pub async fn containers(&self) -> Vec<Container> {
-        let (settings, mut all) = (self.settings(), Vec::new());
+        let settings = self.settings();
+        let mut all = Vec::new();
         for node in (1..=settings.nodes).map(Settings::node_name) {
             let runtime = self.runtime(&node);
             let selector =

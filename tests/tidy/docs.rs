@@ -16,10 +16,12 @@ const SKIPPED_FOLDERS: [&str; 4] = ["__pycache__", "dist", "node_modules", "targ
 /// checks also work in a source archive, and cover a page before it is added.
 fn text_files() -> BTreeMap<PathBuf, String> {
     let root = root();
-    let (mut files, mut folders) = (BTreeMap::new(), vec![root.clone()]);
+    let mut files = BTreeMap::new();
+    let mut folders = vec![root.clone()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap().flatten() {
-            let (path, kind) = (entry.path(), entry.file_type().unwrap());
+            let path = entry.path();
+            let kind = entry.file_type().unwrap();
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_hidden = name.starts_with('.') && name != ".github";
             if is_hidden || SKIPPED_FOLDERS.contains(&name.as_str()) || name.ends_with(".log") {
@@ -59,7 +61,8 @@ fn anchors(page: &str) -> BTreeSet<String> {
         let mut slug = heading.trim().to_lowercase().replace(' ', "-");
         slug.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
         // A repeated heading gets a number.
-        let (mut anchor, mut n_repeats) = (slug.clone(), 0);
+        let mut anchor = slug.clone();
+        let mut n_repeats = 0;
         while !found.insert(anchor) {
             n_repeats += 1;
             anchor = format!("{slug}-{n_repeats}");
@@ -126,7 +129,8 @@ fn problem(
 #[test]
 fn links_lead_to_files_and_headings() {
     let files = text_files();
-    let (mut n_links, mut problems) = (0, Vec::new());
+    let mut n_links = 0;
+    let mut problems = Vec::new();
     for (page, text) in files.iter().filter(|(path, _)| is_page(path)) {
         for link in relative_links(text) {
             n_links += 1;
@@ -143,7 +147,8 @@ fn links_lead_to_files_and_headings() {
 #[test]
 fn mentioned_pages_exist() {
     let files = text_files();
-    let (mut n_mentions, mut problems) = (0, Vec::new());
+    let mut n_mentions = 0;
+    let mut problems = Vec::new();
     for (file, text) in &files {
         for mention in mentions(text) {
             n_mentions += 1;

@@ -88,7 +88,8 @@ fn needed_by<'a>(packages: &'a [Value], name: &'a str, with_dev: bool) -> BTreeS
 
 #[test]
 fn code_map_lists_each_crate_once_by_layer() {
-    let (page, packages) = (architecture_page(), packages());
+    let page = architecture_page();
+    let packages = packages();
     let mut rows = code_map(&page);
     assert!(rows.is_sorted_by_key(|folder| layer(folder)), "the layers are {LAYERS:?}: {rows:?}");
     let mut folders: Vec<&str> =
@@ -100,8 +101,10 @@ fn code_map_lists_each_crate_once_by_layer() {
 
 #[test]
 fn dependencies_follow_the_code_map() {
-    let (page, packages) = (architecture_page(), packages());
-    let (rows, crates) = (code_map(&page), crates(&packages));
+    let page = architecture_page();
+    let packages = packages();
+    let rows = code_map(&page);
+    let crates = crates(&packages);
     let row = |name: &str| {
         let (folder, _) = crates[name];
         rows.iter()

@@ -157,7 +157,8 @@ fn files_have_a_header_and_a_limited_length() {
 
 #[test]
 fn tests_are_not_ignored_and_do_not_sleep() {
-    let (ignored, sleep) = (concat!("#[", "ignore"), concat!("thread::", "sleep"));
+    let ignored = concat!("#[", "ignore");
+    let sleep = concat!("thread::", "sleep");
     for (path, text) in project_sources() {
         assert!(!text.contains(ignored), "{} ignores a test", path.display());
         let in_tests = path.starts_with(root().join("tests"));

@@ -128,7 +128,8 @@ impl Writer {
     }
 
     async fn write(&mut self, operation: Operation) -> Result<()> {
-        let (name, data) = (&self.name, json!({"count": (self.count + 1).to_string()}));
+        let name = &self.name;
+        let data = json!({"count": (self.count + 1).to_string()});
         let metadata = json!({"name": name, "resourceVersion": self.revision.to_string()});
         let advance =
             Operation::Update(request(name, &json!({"metadata": metadata, "data": data})));
@@ -136,7 +137,8 @@ impl Writer {
         let batch = v2::BatchRequest { operations: operations.into(), atomic: true };
         let attempt = async |mut objects: Objects| {
             let results = objects.batch(batch.clone()).await?.into_inner().results;
-            let (advanced, written) = (&results[0], &results[1]);
+            let advanced = &results[0];
+            let written = &results[1];
             if let Some(counter) = &advanced.object {
                 return Ok(counter.revision);
             }

@@ -60,7 +60,8 @@ async fn connect(server: &str, ca_pem: &str, token: &str) -> Result<Objects> {
 
 /// Lists the names of all ConfigMaps, one page at a time.
 async fn names(objects: &mut Objects) -> Result<Vec<String>> {
-    let (mut names, mut page_token) = (Vec::new(), String::new());
+    let mut names = Vec::new();
+    let mut page_token = String::new();
     loop {
         let request = ListRequest {
             r#ref: config_map(""),

@@ -28,7 +28,8 @@ const OBJECTS: usize = 1000;
 async fn watches(server: &TestServer) -> Result<()> {
     let flooder = server.editor("flooder").await?;
     let path = format!("{CONFIG_MAPS}?watch=true&resourceVersion=0");
-    let (mut open, mut rejected) = (Vec::new(), None);
+    let mut open = Vec::new();
+    let mut rejected = None;
     'flood: for _ in 0..WATCHES / STREAMS {
         let mut connection = flooder.http2().await?;
         for _ in 0..STREAMS {

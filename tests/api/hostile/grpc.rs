@@ -65,7 +65,8 @@ fn create_request(json: Vec<u8>) -> Vec<u8> {
 
 /// Nested protobuf groups, which make a decoder recurse when it skips unknown fields.
 fn nested(depth: usize) -> Vec<u8> {
-    let (start, end) = ((100_u8 << 3) & 0x7f | 3, (100_u8 << 3) & 0x7f | 4);
+    let start = (100_u8 << 3) & 0x7f | 3;
+    let end = (100_u8 << 3) & 0x7f | 4;
     let group = |tag: u8| [tag | 0x80, 6];
     let mut message = group(start).repeat(depth);
     message.extend(group(end).repeat(depth));

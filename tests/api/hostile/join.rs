@@ -71,8 +71,8 @@ async fn create_token(server: &TestServer, role: &str) -> Result<String> {
 }
 
 async fn tokens(server: &TestServer) -> Result<()> {
-    let (node_token, server_token) =
-        (create_token(server, "node").await?, create_token(server, "server").await?);
+    let node_token = create_token(server, "node").await?;
+    let server_token = create_token(server, "server").await?;
     let token = Token::parse(&node_token)?;
     let rotated = Token::generate(token.ca_digest.clone()).to_string();
     let wrong = Token { secret: "0".repeat(32), ..token.clone() }.to_string();
@@ -111,7 +111,8 @@ async fn brute_force(server: &TestServer) -> Result<()> {
         codes.extend(try_join_all(guesses).await?.into_iter().map(|(code, _)| code));
     }
     let count = |expected: &str| codes.iter().filter(|code| *code == expected).count();
-    let (verified, limited) = (count(UNAUTHENTICATED), count(RESOURCE_EXHAUSTED));
+    let verified = count(UNAUTHENTICATED);
+    let limited = count(RESOURCE_EXHAUSTED);
     ensure!(verified + limited == GUESSES, "{verified} + {limited} of {GUESSES}");
     ensure!((1..=MAX_VERIFIED).contains(&verified), "{verified} guesses were verified");
     Ok(())

@@ -186,7 +186,8 @@ async fn submit_csr(client: &RawClient, name: &str, signer: &str, request: &str)
 
 async fn csrs(server: &TestServer) -> Result<()> {
     populate(server).await?;
-    let (node, admin) = (server.node(BAD), server.admin());
+    let node = server.node(BAD);
+    let admin = server.admin();
     // The usual binding that lets nodes renew their own certificates.
     let binding = json!({"metadata": {"name": "nodes-renew"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:nodes"}],

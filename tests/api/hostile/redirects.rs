@@ -31,7 +31,8 @@ async fn redirected(server: &TestServer) -> Result<()> {
         "HTTP/1.1 302 Found\r\nlocation: http://{trap_address}/\r\ncontent-length: 0\r\n\r\n"
     );
     let pair = server.authority().issue(&Subject::node(NODE))?;
-    let (endpoint, ca) = (server.admin().endpoint(), server.authority().cert_pem());
+    let endpoint = server.admin().endpoint();
+    let ca = server.authority().cert_pem();
     let channel = grpc::replica(endpoint, ca, &pair).await?;
     let agent = spawn(TaskKind::Command, async move {
         drop(serve(NodeServiceClient::new(channel), page).await);

@@ -27,14 +27,16 @@ async fn write_under_faults(
     let (_, ca, token) = access(cluster);
     let mut arguments = vec![ca.display().to_string(), token.display().to_string()];
     arguments.extend(cluster.settings().server_ports.iter().map(|it| loopback(it.0).to_string()));
-    let ((stdin, mut input), (output, stdout)) = (io::pipe().unwrap(), io::pipe().unwrap());
+    let (stdin, mut input) = io::pipe().unwrap();
+    let (output, stdout) = io::pipe().unwrap();
     let client = std::thread::spawn(move || client(arguments, stdin, stdout));
-    let (mut seen, mut longest) = (BufReader::new(output).lines(), Duration::ZERO);
+    let mut seen = BufReader::new(output).lines();
+    let mut longest = Duration::ZERO;
     for round in 0..n_faults {
         // The examples move on to the next replica, and so do the faults.
         let id = round as u32 % 3 + 1;
-        let (name, signal) =
-            (format!("server-{id}"), [Signal::SIGKILL, Signal::SIGSTOP][round % 2]);
+        let name = format!("server-{id}");
+        let signal = [Signal::SIGKILL, Signal::SIGSTOP][round % 2];
         for number in 0..WRITES_PER_FAULT {
             writeln!(input, "{round}-{number}").unwrap();
         }

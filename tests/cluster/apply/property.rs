@@ -103,13 +103,15 @@ impl Run {
         ]);
         let theirs = self.kubectl(&["apply"], THEIRS, &file).await;
         assert_eq!(ours.status.success(), theirs.is_ok(), "{ours:?} {theirs:?}");
-        let (after, expected) = (self.stored(OURS).await, self.stored(THEIRS).await);
+        let after = self.stored(OURS).await;
+        let expected = self.stored(THEIRS).await;
         let printed = String::from_utf8_lossy(&ours.stdout);
         assert_eq!(items(&plan["changes"]).len(), manifests.len());
         for (change, manifest) in items(&plan["changes"]).iter().zip(&manifests) {
             let plural = self.objects.resource_of(manifest).unwrap().plural;
             let name = format!("{plural}/{}", text(&manifest["metadata"]["name"]));
-            let (old, new) = (before.get(&name), after.get(&name));
+            let old = before.get(&name);
+            let new = after.get(&name);
             let context = format!(
                 "round {round}, {name}\nfile: {manifest}\nbefore: {}\nplan: {change}",
                 json!(old)
@@ -134,7 +136,8 @@ impl Run {
 
     async fn drift(&self) {
         for (_, kind, plural) in KINDS {
-            let (name, patch) = (self.generator.pick(&ORIGINS), self.generator.drift(kind));
+            let name = self.generator.pick(&ORIGINS);
+            let patch = self.generator.drift(kind);
             let type_ = match kind {
                 "Boat" => "application/merge-patch+json",
                 _ => "application/strategic-merge-patch+json",

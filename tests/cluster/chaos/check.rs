@@ -329,7 +329,9 @@ mod tests {
         let watched = |events| WatchSegment { after: 4, to: 8, events };
         let all = || vec![event(5, "a"), event(6, "b"), event(8, "c")];
         assert!(is_valid(writes(), vec![watched(all())], ("c", 8)));
-        let (mut gap, mut twice, mut mixed) = (all(), all(), all());
+        let mut gap = all();
+        let mut twice = all();
+        let mut mixed = all();
         gap.remove(1);
         twice.push(event(8, "c"));
         mixed.swap(0, 1);

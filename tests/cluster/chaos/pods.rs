@@ -159,7 +159,8 @@ async fn get(api: &mut Connection, path: &str) -> Option<Value> {
 
 /// Returns the pod with its UID if it is ready and not terminating.
 fn settled(pod: &Value) -> Option<(String, Pod)> {
-    let (metadata, container) = (&pod["metadata"], &pod["status"]["containerStatuses"][0]);
+    let metadata = &pod["metadata"];
+    let container = &pod["status"]["containerStatuses"][0];
     let is_settled = metadata["deletionTimestamp"].is_null() && container["ready"] == true;
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let found = Pod {

@@ -123,7 +123,8 @@ impl Probes {
             self.progress.extend(all.clone());
             all
         };
-        let (writers, watchers) = (register("write"), register("watch"));
+        let writers = register("write");
+        let watchers = register("watch");
         let first_object = self.threads.len() * CLIENTS;
         let mut stop = self.stop.subscribe();
         self.threads.push(std::thread::spawn(move || {
@@ -189,7 +190,8 @@ impl Progress {
 
     fn record_contact(&mut self) {
         let gap = self.last_contact.replace(Instant::now()).map(|at| at.elapsed());
-        let (gap, failures) = (gap.unwrap_or_default(), std::mem::take(&mut self.failures));
+        let gap = gap.unwrap_or_default();
+        let failures = std::mem::take(&mut self.failures);
         self.longest_gap = self.longest_gap.max(gap);
         if gap > EXPLAINED_GAP {
             eprintln!("no {} for {gap:.1?}: {failures:?}", self.name);

@@ -75,10 +75,11 @@ pub async fn serve(listener: TcpListener, to: SocketAddr, faults: SharedFaults) 
             let Ok(outbound) = TcpStream::connect(to).await else {
                 return;
             };
-            let (from, to) = (from.ip(), to.ip());
+            let from = from.ip();
+            let to = to.ip();
             let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
-            let ((inbound_read, inbound_write), (outbound_read, outbound_write)) =
-                (inbound.into_split(), outbound.into_split());
+            let (inbound_read, inbound_write) = inbound.into_split();
+            let (outbound_read, outbound_write) = outbound.into_split();
             // Both ends close when either direction ends.
             tokio::select! {
                 () = forward(inbound_read, outbound_write, (from, to), &faults) => {}

@@ -46,7 +46,8 @@ impl Switch {
         };
         switch.ip("link add br0 type bridge");
         switch.ip("link set br0 up");
-        let (link, hub) = (format!("kc{}", id % 100_000), switch.hub());
+        let link = format!("kc{}", id % 100_000);
+        let hub = switch.hub();
         switch.plug(HUB_SLOT, &link, id);
         ip(&format!("address add {hub}/24 dev {link}"));
         ip(&format!("link set {link} up"));

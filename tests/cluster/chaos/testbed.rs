@@ -33,7 +33,8 @@ impl Testbed {
     pub async fn start(replica_count: usize, program: PathBuf) -> Self {
         let mut replicas = Replicas::bootstrap(program.clone()).await;
         let hollow = (0..HOLLOW).map(|idx| {
-            let (kubeconfig, logs) = (replicas.kubeconfig(), replicas.logs.clone());
+            let kubeconfig = replicas.kubeconfig();
+            let logs = replicas.logs.clone();
             HollowAgent::start(format!("hollow-{idx}"), &program, &kubeconfig, logs)
         });
         let hollow = hollow.collect();

@@ -24,7 +24,8 @@ async fn debug_bundle_contains_no_secrets() {
         cluster.kubectl().apply(&object.to_string()).await.unwrap();
     }
     let file = cluster.scratch().join("debug.tar.gz");
-    let (dir, path) = (cluster.layout.dir(), file.to_str().unwrap());
+    let dir = cluster.layout.dir();
+    let path = file.to_str().unwrap();
     cluster.run_ok(&[
         "debug",
         "--data-dir",

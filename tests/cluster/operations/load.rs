@@ -35,7 +35,8 @@ pub struct Load {
 
 impl Load {
     pub async fn start(cluster: &LocalCluster) -> Self {
-        let (state, path) = (Arc::new(State::default()), cluster.kubeconfig());
+        let state = Arc::new(State::default());
+        let path = cluster.kubeconfig();
         let shared = state.clone();
         let work = async move {
             for n in 0.. {
@@ -80,7 +81,8 @@ impl Load {
         let stored = names(&cluster.client()).await;
         let lost: Vec<_> = written.difference(&stored).collect();
         assert!(lost.is_empty(), "{lost:?}");
-        let (rejected, written) = (self.state.rejected.load(Ordering::Relaxed), written.len());
+        let rejected = self.state.rejected.load(Ordering::Relaxed);
+        let written = written.len();
         assert!(rejected * 10 < written, "{rejected} writes rejected, {written} acknowledged");
         stored
     }

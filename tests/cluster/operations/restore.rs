@@ -38,7 +38,8 @@ fn serve(
     [api, peer]: [&str; 2],
     extra_args: &[&str],
 ) -> KillOnDrop {
-    let (dir, settings) = (cluster.scratch().join(name), cluster.settings());
+    let dir = cluster.scratch().join(name);
+    let settings = cluster.settings();
     let args = [
         ["--name", name],
         ["--data-dir", dir.to_str().unwrap()],
@@ -56,7 +57,8 @@ fn serve(
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_saved_under_load_restores_with_the_same_keys_and_tokens() {
     let cluster = LocalCluster::up(3, 0);
-    let (account_token, join_token) = (account_token(&cluster).await, cluster.join_token("server"));
+    let account_token = account_token(&cluster).await;
+    let join_token = cluster.join_token("server");
     let load = Load::start(&cluster).await;
     let acknowledged = load.acknowledged();
     let saved = cluster.scratch().join("backup.snapshot");
@@ -67,7 +69,8 @@ async fn snapshot_saved_under_load_restores_with_the_same_keys_and_tokens() {
 
     // Restore at another address, while the old cluster still runs.
     let seen = revision(&cluster.client()).await;
-    let (api, peer) = (free_address(), free_address());
+    let api = free_address();
+    let peer = free_address();
     let dir = cluster.scratch().join("restored");
     let to = ["--to", dir.to_str().unwrap()];
     let advertise = ["--advertise", &api, "--advertise-peer", &peer];
@@ -83,7 +86,8 @@ async fn snapshot_saved_under_load_restores_with_the_same_keys_and_tokens() {
     let restored = names(&client).await;
     let lost: Vec<_> = acknowledged.difference(&restored).collect();
     assert!(lost.is_empty(), "acknowledged before the save: {lost:?}");
-    let (restored, stored) = (written_by_load(&restored), written_by_load(&stored));
+    let restored = written_by_load(&restored);
+    let stored = written_by_load(&stored);
     assert!(stored.starts_with(&restored), "the snapshot is not a consistent prefix");
     assert!(revision(&client).await > seen, "the revision went backwards");
 

@@ -314,7 +314,8 @@ impl Service {
         assert_eq!(request.volume_context["kind"], "folder");
         let path = Path::new(&request.target_path);
         std::fs::create_dir_all(path).unwrap();
-        let (disk, none) = (self.disks.join(&request.volume_id), None::<&str>);
+        let disk = self.disks.join(&request.volume_id);
+        let none = None::<&str>;
         mount(Some(&disk), path, none, MsFlags::MS_BIND, none).unwrap();
     }
 }

@@ -103,7 +103,8 @@ impl Engine {
         let mut dir = tempfile::Builder::new();
         let dir = dir.prefix("kontiki-engine-").tempdir().unwrap();
         if let Some(size) = size {
-            let (data, options) = (dir.path().join("data"), format!("size={size}"));
+            let data = dir.path().join("data");
+            let options = format!("size={size}");
             std::fs::create_dir(&data).unwrap();
             let tmpfs = Some("tmpfs");
             mount(tmpfs, &data, tmpfs, MsFlags::empty(), Some(&*options)).unwrap();

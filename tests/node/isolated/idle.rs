@@ -35,7 +35,8 @@ async fn next_heartbeat(kubectl: &Kubectl) {
 /// binary's relocations.
 fn anonymous_bytes(pid: Pid) -> u64 {
     let maps = std::fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
-    let (mut is_file, mut kib) = (false, 0);
+    let mut is_file = false;
+    let mut kib = 0;
     for line in maps.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {

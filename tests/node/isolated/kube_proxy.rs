@@ -74,7 +74,8 @@ async fn kube_proxy_serves_services_while_dns_still_works() {
     let kubectl = cluster.kubectl();
     kubectl.apply(OBJECTS).await.unwrap();
     wait_ready(&kubectl, "web", 1).await;
-    let (service, health_check) = (node_port(NODE_PORT), node_port(HEALTH_CHECK_PORT));
+    let service = node_port(NODE_PORT);
+    let health_check = node_port(HEALTH_CHECK_PORT);
     eventually("the built-in rules serve the Service", || get(&service)).await;
 
     kubectl.apply(SETTINGS).await.unwrap();

@@ -51,7 +51,8 @@ impl Neighbour {
 
 /// Waits until the sample answers at localhost, and returns the addresses that the cluster serves.
 async fn served_addresses(cluster: &LocalCluster) -> Vec<(String, u16)> {
-    let (kubectl, settings) = (cluster.kubectl(), cluster.settings());
+    let kubectl = cluster.kubectl();
+    let settings = cluster.settings();
     for port in [NODE_PORT, settings.ingress_ports.0] {
         eventually("the sample answers at localhost", || async {
             let response = get((Ipv4Addr::LOCALHOST, port).into(), "/ HTTP/1.1\r\nHost: web").await;

@@ -96,7 +96,8 @@ impl Client {
     async fn run(self, load: Arc<Load>) {
         let mut websocket = open_websocket(self.http).await.unwrap();
         let mut response = open_long_response(self.http).await.unwrap();
-        let (mut tick, mut buffer) = (interval(PACE), vec![0; 1 << 16]);
+        let mut tick = interval(PACE);
+        let mut buffer = vec![0; 1 << 16];
         while load.next_tick(&mut tick).await {
             for is_served in self.probe().await {
                 load.count(is_served);

@@ -126,7 +126,8 @@ pub async fn check_readiness_gates(cluster: &LocalCluster, kubectl: &Kubectl) {
     };
     eventually("only the readiness gate is missing", || async {
         let pod = pod(kubectl, "gated").await?;
-        let (containers, ready) = (condition(&pod, "ContainersReady")?, condition(&pod, "Ready")?);
+        let containers = condition(&pod, "ContainersReady")?;
+        let ready = condition(&pod, "Ready")?;
         let is_gated = ready["reason"] == "ReadinessGatesNotReady" && ready["status"] == "False";
         (is_gated && containers["status"] == "True").then_some(())
     })

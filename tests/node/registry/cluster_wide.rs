@@ -10,7 +10,8 @@ use super::{PASSWORD, Registry, USER, pod, wait_for_reason};
 /// A registry with a self-signed certificate, which is also returned.
 async fn start_with_tls(dir: &Path) -> (Registry, String) {
     let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (certificate, key) = (dir.join("tls.crt"), dir.join("tls.key"));
+    let certificate = dir.join("tls.crt");
+    let key = dir.join("tls.key");
     std::fs::write(&certificate, signed.cert.pem()).unwrap();
     std::fs::write(&key, signed.signing_key.serialize_pem()).unwrap();
     let http = json!({"addr": "127.0.0.1:0", "tls": {"certificate": certificate, "key": key}});
@@ -20,7 +21,8 @@ async fn start_with_tls(dir: &Path) -> (Registry, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn running_node_pulls_from_a_private_mirror_with_its_own_authority() {
     let cluster = LocalCluster::up(1, 1);
-    let (origin_dir, mirror_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let origin_dir = tempfile::tempdir().unwrap();
+    let mirror_dir = tempfile::tempdir().unwrap();
     let origin = Registry::start(origin_dir.path()).await;
     let (mirror, authority) = start_with_tls(mirror_dir.path()).await;
     mirror.push_image(mirror_dir.path());

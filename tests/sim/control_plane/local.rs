@@ -78,7 +78,8 @@ impl LocalReplica {
         }
         let result = if world.one_in(TIMEOUT_ONE_IN) {
             // The caller times out, but the proposal still arrives, perhaps after later ones.
-            let (replica, delay) = (self.0.clone(), world.below(MAX_DELAY_MS));
+            let replica = self.0.clone();
+            let delay = world.below(MAX_DELAY_MS);
             spawn(async move {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
                 commit(&replica, proposal, lane, None).await;

@@ -102,17 +102,20 @@ fn config(name: &str, runtime: &Fake) -> AgentConfig {
 
 /// Records the runs of all containers except pause containers.
 fn observe(runtime: &Fake, world: &Arc<World>) {
-    let (world, indices) = (Arc::downgrade(world), Mutex::new(BTreeMap::new()));
+    let world = Arc::downgrade(world);
+    let indices = Mutex::new(BTreeMap::new());
     runtime.observe(Box::new(move |container: &kontiki_runtime::Container, kind| {
         let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
         let is_pause = label(labels::CONTAINER) == labels::PAUSE;
         let Some(world) = world.upgrade().filter(|_| !is_pause) else {
             return;
         };
-        let (id, now) = (container.id.clone(), world.history().tick());
+        let id = container.id.clone();
+        let now = world.history().tick();
         match kind {
             EventKind::Started => {
-                let (namespace, name) = (label(labels::POD_NAMESPACE), label(labels::POD_NAME));
+                let namespace = label(labels::POD_NAMESPACE);
+                let name = label(labels::POD_NAME);
                 let container = Container {
                     pod: Key::new(PODS, namespace, name),
                     uid: label(labels::POD_UID),
@@ -188,8 +191,10 @@ impl<'a> Session<'a> {
 
     /// Exchanges messages until the session breaks.
     async fn serve(mut self, agent: &Unconnected) -> Option<()> {
-        let (mut assignments, mut n_beats) = (Assignments::default(), 0);
-        let (mut beat_at, mut period) = (Instant::now(), Duration::from_secs(10));
+        let mut assignments = Assignments::default();
+        let mut n_beats = 0;
+        let mut beat_at = Instant::now();
+        let mut period = Duration::from_secs(10);
         while !self.world.is_finished() && self.world.node_fault(self.node).is_none() {
             let flush_delay = Duration::from_millis(20 + self.world.below(60));
             self.world.stalled(self.replica).await;

@@ -134,7 +134,8 @@ async fn sync(
     durable: Arc<Mutex<Durable>>,
     mut queue: mpsc::UnboundedReceiver<(Change, Done)>,
 ) {
-    let (world, id) = (&process.world, process.id);
+    let world = &process.world;
+    let id = process.id;
     while let Some((change, done)) = queue.recv().await {
         process.wait_for_disk().await;
         let is_vote = matches!(change, Change::Vote(_));

@@ -16,7 +16,8 @@ pub fn check(history: &History) {
     for containers in by_name.values_mut() {
         containers.sort_by_key(|container| container.started_at);
         for pair in containers.windows(2) {
-            let (ended_at, next_start) = (pair[0].ended_at, pair[1].started_at);
+            let ended_at = pair[0].ended_at;
+            let next_start = pair[1].started_at;
             let is_sequential = ended_at.is_some_and(|time| time < next_start);
             assert!(is_sequential, "containers overlap: {pair:#?}");
         }

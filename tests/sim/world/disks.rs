@@ -43,7 +43,8 @@ impl World {
             full.clear();
             return;
         }
-        let (one, all) = (self.any_replica(), self.below(3) == 0);
+        let one = self.any_replica();
+        let all = self.below(3) == 0;
         for id in self.replicas() {
             if all || id == one {
                 full.insert(id, self.below(RESERVE));

@@ -217,7 +217,8 @@ impl World {
 
     /// Asks a random replica to transfer leadership to a random replica.
     fn transfer_leadership(self: &Arc<Self>) {
-        let (replica, to) = (self.running(self.any_replica()), self.any_replica());
+        let replica = self.running(self.any_replica());
+        let to = self.any_replica();
         let (world, Some(replica)) = (self.clone(), replica) else {
             return;
         };
@@ -271,7 +272,8 @@ impl World {
     /// A random partition: one replica is isolated in one or both directions, or the link between
     /// two replicas is cut.
     fn partition(&self) -> BTreeSet<(Id, Id)> {
-        let (one, replicas) = (self.any_replica(), self.replicas());
+        let one = self.any_replica();
+        let replicas = self.replicas();
         let others = replicas.iter().copied().filter(|id| *id != one);
         match self.below(4) {
             0 => others.map(|other| (one, other)).collect(),

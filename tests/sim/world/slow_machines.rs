@@ -48,7 +48,8 @@ impl World {
         };
         let world = Self::bootstrap_with(seed, None, settings).await;
         *world.latency.lock() = latency;
-        let (first_term, until) = (world.highest_term(), Instant::now() + duration);
+        let first_term = world.highest_term();
+        let until = Instant::now() + duration;
         let clients = world.replicas().into_iter();
         let failures = join_all(clients.map(|id| world.count_failures(id, until))).await;
         let last_term = world.highest_term();

@@ -185,7 +185,8 @@ impl ClusterSettings {
     /// Reads the ConfigMap's `data`. A key that is empty or invalid keeps its default; the invalid
     /// ones are returned with their errors. The values of the replicas' keys are not checked.
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<(&str, Error)>) {
-        let (mut settings, mut errors) = (Self::default(), Vec::new());
+        let mut settings = Self::default();
+        let mut errors = Vec::new();
         for (key, text) in data {
             let text = trimmed(text);
             let parsed = match KEYS.iter().find(|(known, ..)| known == key) {
@@ -340,7 +341,8 @@ fn domain(text: &str) -> Result<String, Error> {
 }
 
 fn hosts(text: &str) -> Result<BTreeMap<String, Vec<IpAddr>>, Error> {
-    let (mut hosts, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+    let mut hosts = BTreeMap::<_, Vec<_>>::new();
+    let mut seen = BTreeSet::new();
     for (address, names) in table(text, "an IP address and its names, as in /etc/hosts")? {
         let address: IpAddr = address.parse().map_err(|_| invalid(address, "an IP address"))?;
         for name in names {

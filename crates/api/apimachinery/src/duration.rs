@@ -97,7 +97,8 @@ pub fn format(nanos: i64) -> String {
         let fraction = if digits == 0 { "" } else { fraction };
         format!("{}{point}{fraction}{name}", nanos / unit)
     };
-    let (minute, second) = (60_000_000_000, 1_000_000_000);
+    let minute = 60_000_000_000;
+    let second = 1_000_000_000;
     let text = match nanos {
         0 => "0s".to_owned(),
         1..1_000 => in_unit(nanos, 1, "ns"),

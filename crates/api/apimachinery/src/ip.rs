@@ -141,7 +141,8 @@ pub fn warnings(path: &str, text: &str) -> Vec<String> {
     let Some(ip) = parse(text) else {
         return Vec::new();
     };
-    let (quoted, canonical) = (go_quote(text), ip.to_string());
+    let quoted = go_quote(text);
+    let canonical = ip.to_string();
     if text.parse::<IpAddr>().is_err() || is_mapped(text) {
         return vec![format!(
             "{path}: non-standard IP address {quoted} will be considered invalid in a future Kubernetes release: \
@@ -164,7 +165,8 @@ pub fn cidr_warnings(path: &str, text: &str) -> Vec<String> {
         return Vec::new();
     };
     let mut warnings = Vec::new();
-    let (quoted, canonical) = (go_quote(text), go_quote(&cidr.trunc().to_string()));
+    let quoted = go_quote(text);
+    let canonical = go_quote(&cidr.trunc().to_string());
     if cidr.addr() != cidr.network() {
         let bits = if cidr.addr().is_ipv4() { 32 } else { 128 };
         let single = go_quote(&format!("{}/{bits}", cidr.addr()));

@@ -19,7 +19,9 @@ pub struct Block<'a> {
 
 pub fn parse(text: &str) -> Vec<Block<'_>> {
     let mut blocks = Vec::new();
-    let (mut label, mut has_headers, mut content) = (None, false, String::new());
+    let mut label = None;
+    let mut has_headers = false;
+    let mut content = String::new();
     for line in text.lines().map(str::trim_end) {
         if let Some(begun) = boundary(line, "-----BEGIN ") {
             (label, has_headers) = (Some(begun), false);

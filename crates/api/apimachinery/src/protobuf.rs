@@ -106,7 +106,8 @@ fn object(api_version: &str, kind: &str, raw: &[u8]) -> Result<Value, Error> {
 
 /// Splits an envelope into `apiVersion`, `kind` and the encoded object.
 fn open_envelope(bytes: &[u8]) -> Result<(String, String, &[u8]), Error> {
-    let (mut api_version, mut kind) = (String::new(), String::new());
+    let mut api_version = String::new();
+    let mut kind = String::new();
     let mut object: &[u8] = &[];
     let mut envelope = Reader::new(bytes);
     while let Some((number, raw)) = envelope.next()? {

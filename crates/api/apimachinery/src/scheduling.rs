@@ -69,7 +69,8 @@ pub fn add_daemon_set_tolerations(spec: &mut PodSpec) {
         // A toleration that only differs in `tolerationSeconds` is replaced, so that the pod is
         // never evicted.
         let same = |it: &Toleration| {
-            let (mut it, value) = (it.clone(), it.value.clone());
+            let value = it.value.clone();
+            let mut it = it.clone();
             it.toleration_seconds = None;
             it.value = value.filter(|value| !value.is_empty());
             it == desired

@@ -71,7 +71,8 @@ pub fn human_duration_ms(duration_ms: i64) -> String {
     if seconds < 0 {
         return "0s".to_owned();
     }
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     let two_units = |high: i64, high_unit: &str, low: i64, low_unit: &str| match low {
         0 => format!("{high}{high_unit}"),
         low => format!("{high}{high_unit}{low}{low_unit}"),

@@ -14,7 +14,8 @@ pub fn request_type() -> Type {
         let fields = ["group", "version", last].map(|field| (field, Type::String));
         Type::native("kubernetes.GroupVersion", fields)
     };
-    let (kind, resource) = (gvk("kind"), gvk("resource"));
+    let kind = gvk("kind");
+    let resource = gvk("resource");
     let user = Type::native(
         "kubernetes.UserInfo",
         [
@@ -68,7 +69,8 @@ pub fn policy_env(has_params: bool) -> Environment {
 
 /// `namespaceObject`, with the fields that upstream declares.
 fn namespace_type() -> Type {
-    let (strings, pairs) = (Type::list(Type::String), Type::map(Type::String, Type::String));
+    let strings = Type::list(Type::String);
+    let pairs = Type::map(Type::String, Type::String);
     let metadata = [
         ("name", Type::String),
         ("generateName", Type::String),

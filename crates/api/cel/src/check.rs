@@ -105,7 +105,8 @@ impl<'e> Checker<'e> {
             Expr::If(parts) => {
                 let [condition, then, otherwise] = &mut **parts;
                 self.expect(condition, &Type::Bool);
-                let (a, b) = (self.check(then), self.check(otherwise));
+                let a = self.check(then);
+                let b = self.check(otherwise);
                 self.unify(&a, &b).unwrap_or_else(|| {
                     self.issue(offset, no_overload("_?_:_", false, &[Type::Bool, a, b]))
                 })
@@ -206,7 +207,8 @@ impl<'e> Checker<'e> {
     }
 
     fn index(&mut self, offset: u32, index: &mut Index) -> Type {
-        let (ty, key) = (self.check(&mut index.operand), self.check(&mut index.key));
+        let ty = self.check(&mut index.operand);
+        let key = self.check(&mut index.key);
         let (inner, was_optional) = match &ty {
             Type::Optional(value) => ((**value).clone(), true),
             other => (other.clone(), false),

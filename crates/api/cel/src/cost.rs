@@ -252,7 +252,8 @@ impl<'e> Estimator<'e> {
     }
 
     fn index(&mut self, index: &Index, ty: &Type) -> Estimate<'e> {
-        let (operand, key) = (self.node(&index.operand), self.node(&index.key));
+        let operand = self.node(&index.operand);
+        let key = self.node(&index.key);
         let cost = total([operand.cost, key.cost, 1]);
         if index.is_optional || matches!(index.operand.ty, Type::Optional(_)) {
             return Estimate::computed(cost, ty);

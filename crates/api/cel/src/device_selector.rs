@@ -77,7 +77,8 @@ mod tests {
     #[test]
     fn nested_bindings_are_bounded() {
         let doubled = |times: usize| {
-            let (begins, ends) = ("cel.bind(a, a + a, ".repeat(times), ")".repeat(times));
+            let begins = "cel.bind(a, a + a, ".repeat(times);
+            let ends = ")".repeat(times);
             evaluate(&format!("cel.bind(a, 'long', {begins}a == a{ends})"))
         };
         assert_eq!(doubled(3), Ok(true));

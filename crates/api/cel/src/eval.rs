@@ -93,7 +93,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
     fn entries(&mut self, entries: &'p [Entry]) -> Result<Vec<(Value<'a>, Value<'a>)>, EvalError> {
         let mut items = Vec::with_capacity(entries.len());
         for entry in entries {
-            let (key, value) = (self.evaluate(&entry.key)?, self.evaluate(&entry.value)?);
+            let key = self.evaluate(&entry.key)?;
+            let value = self.evaluate(&entry.value)?;
             if let Some(value) = unwrap_element(value, entry.is_optional)? {
                 // In a literal, a later entry replaces one with the same key.
                 match self.find_entry(&items, &key)? {

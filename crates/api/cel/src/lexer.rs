@@ -163,7 +163,8 @@ impl Lexer<'_> {
     }
 
     fn number(&mut self) -> Result<TokenKind, Issue> {
-        let (start, rest) = (self.offset, self.rest());
+        let start = self.offset;
+        let rest = self.rest();
         let hex = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X"));
         let (literal, length) = match hex {
             Some(digits) => {
@@ -223,7 +224,8 @@ impl Lexer<'_> {
     fn string(&mut self, prefix: Prefix) -> Result<TokenKind, Issue> {
         let start = self.offset;
         let body = self.offset + prefix.length + prefix.quote.len();
-        let (mut offset, mut text) = (body, Vec::new());
+        let mut offset = body;
+        let mut text = Vec::new();
         loop {
             let rest = &self.source[offset..];
             if rest.starts_with(prefix.quote) {

@@ -263,7 +263,8 @@ mod tests {
 
     #[test]
     fn exponentially_large_result_is_an_error() {
-        let (doubling, ends) = ("cel.bind(a, [a, a], ".repeat(40), ")".repeat(40));
+        let doubling = "cel.bind(a, [a, a], ".repeat(40);
+        let ends = ")".repeat(40);
         let text = "x".repeat(1000);
         let source = format!("cel.bind(a, '{text}', {doubling}Object{{a: a}}{ends})");
         let error = outcome(PatchType::ApplyConfiguration, &source);

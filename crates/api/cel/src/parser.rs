@@ -305,7 +305,8 @@ impl Parser {
     }
 
     fn list(&mut self, offset: u32) -> Parsed {
-        let (mut elements, mut child_depth) = (Vec::new(), 0);
+        let mut elements = Vec::new();
+        let mut child_depth = 0;
         while !self.consume("]") {
             let is_optional = self.consume("?");
             let value = self.expression()?;
@@ -335,7 +336,8 @@ impl Parser {
     /// Parses the entries of a map or a struct up to the closing brace. Also returns the depth of
     /// the deepest.
     fn entries(&mut self, key: fn(&mut Self) -> Parsed) -> Result<(Vec<Entry>, u16), Issue> {
-        let (mut entries, mut child_depth) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut child_depth = 0;
         while !self.consume("}") {
             let is_optional = self.consume("?");
             let key = key(self)?;

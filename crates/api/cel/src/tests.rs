@@ -38,7 +38,8 @@ fn widget() -> Json {
 fn evaluate(source: &str) -> Result<Json, String> {
     let environment = environment();
     let program = Program::compile(source, &environment).map_err(|error| error.to_string())?;
-    let (object, widget) = (object(), widget());
+    let object = object();
+    let widget = widget();
     let variables = Variables::new()
         .with("object", Value::from_json(&object))
         .with("self", Value::from_typed_json(&widget, &environment.variables["self"]));

@@ -27,7 +27,8 @@ pub fn parse_schema_duration(text: &str) -> Option<TimeDelta> {
     if let Some(duration) = parse_duration(text) {
         return Some(duration);
     }
-    let (mut total, mut rest) = (None, text);
+    let mut total = None;
+    let mut rest = text;
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let after_number = rest[start..].trim_start_matches(|c: char| c.is_ascii_digit());
         let number = &rest[start..rest.len() - after_number.len()];
@@ -57,8 +58,10 @@ pub(crate) fn parse_schema_timestamp(text: &str) -> Option<DateTime<Utc>> {
 /// Formats a duration in seconds, like protobuf's JSON mapping.
 pub(crate) fn format_duration(duration: TimeDelta) -> String {
     let nanos = duration.num_nanoseconds().unwrap_or(i64::MAX);
-    let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
-    let (seconds, rest) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
+    let sign = if nanos < 0 { "-" } else { "" };
+    let nanos = nanos.unsigned_abs();
+    let seconds = nanos / 1_000_000_000;
+    let rest = nanos % 1_000_000_000;
     if rest == 0 {
         return format!("{sign}{seconds}s");
     }

@@ -109,7 +109,8 @@ impl Type {
     /// The nesting depth of lists, maps and optionals. Map keys do not count, because they are
     /// scalars.
     pub(super) fn depth(&self) -> usize {
-        let (mut ty, mut levels) = (self, 0);
+        let mut ty = self;
+        let mut levels = 0;
         loop {
             ty = match ty {
                 Self::List(list) => &list.element,

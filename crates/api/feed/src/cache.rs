@@ -82,7 +82,8 @@ impl FeedCache {
                 self.shared = SharedObjects::default();
             }
         }
-        let (mut changed, mut is_consistent) = (ChangedObjects::default(), false);
+        let mut changed = ChangedObjects::default();
+        let mut is_consistent = false;
         for change in changes {
             if let Some(update) = update_in(&change)? {
                 let update = FeedUpdate::decode(update)?;

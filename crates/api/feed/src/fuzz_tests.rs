@@ -41,7 +41,8 @@ impl Known {
 
 /// An update that carries a whole slice.
 fn slice_update(slice: CompactSlice) -> FeedUpdate {
-    let (header, endpoints) = (Some(slice.header), slice.endpoints.into_values().collect());
+    let header = Some(slice.header);
+    let endpoints = slice.endpoints.into_values().collect();
     let slice = FeedSlice { name: "web-1".into(), header, endpoints, ..FeedSlice::default() };
     let position = Some(FeedPosition { epoch: 1, revision: 2 });
     FeedUpdate { slices: vec![slice], position, ..FeedUpdate::default() }
@@ -76,7 +77,8 @@ fn plain(update: &[u8]) -> Vec<Change> {
 }
 
 fn whole(resource: &ResourceId, json: &[u8]) -> Vec<Change> {
-    let (resource, object_json) = (resource.to_string(), Bytes::copy_from_slice(json));
+    let resource = resource.to_string();
+    let object_json = Bytes::copy_from_slice(json);
     let name = "web-1".into();
     vec![AssignmentChange { resource, name, object_json, ..AssignmentChange::default() }.into()]
 }
@@ -99,7 +101,8 @@ fn damaged_update_is_rejected_or_leaves_the_state_of_a_resume() {
         let compressed = Content::CompressedFeedUpdate(compress(input));
         assert_eq!(read(&corpus[0], vec![compressed.into()]), known);
         let changes = [plain(&corpus[0]), plain(input)].concat();
-        let (mut cache, mut tracker) = (FeedCache::default(), ProgressTracker::default());
+        let mut cache = FeedCache::default();
+        let mut tracker = ProgressTracker::default();
         let observed =
             tracker.observe(&Assignment { changes: changes.clone(), ..Assignment::default() });
         let Some(known) = known else {

@@ -53,10 +53,12 @@ fn common_items(old: &[u8], new: &[u8]) -> usize {
 
 /// The offsets of the nearest item that both texts have.
 fn next_match(old: &[u8], new: &[u8]) -> Option<(usize, usize)> {
-    let (old, new) = (items(old), items(new));
+    let old = items(old);
+    let new = items(new);
     (1..old.len() + new.len()).find_map(|distance| {
         (0..=distance).find_map(|idx| {
-            let (a, b) = (old.get(idx)?, new.get(distance - idx)?);
+            let a = old.get(idx)?;
+            let b = new.get(distance - idx)?;
             (a.1 == b.1).then_some((a.0, b.0))
         })
     })

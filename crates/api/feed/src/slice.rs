@@ -94,7 +94,8 @@ pub fn removed_endpoint((address, occurrence): EndpointId) -> FeedEndpoint {
 fn present_endpoint((address, occurrence): EndpointId, endpoint: &Endpoint) -> FeedEndpoint {
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let hints = endpoint.hints.clone().unwrap_or_default();
-    let (nodes, zones) = (hints.for_nodes, hints.for_zones);
+    let nodes = hints.for_nodes;
+    let zones = hints.for_zones;
     // An absent `ready` means true, and an absent `serving` defaults to `ready`.
     let ready = conditions.ready != Some(false);
     FeedEndpoint {

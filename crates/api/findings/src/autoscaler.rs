@@ -29,7 +29,8 @@ pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Ve
     let mut causes = Vec::new();
     match related.target {
         Lookup::Missing => {
-            let (kind, name) = (&spec.scale_target_ref.kind, &spec.scale_target_ref.name);
+            let kind = &spec.scale_target_ref.kind;
+            let name = &spec.scale_target_ref.name;
             causes.push(
                 failure(format!("Its target, {kind} {name}, does not exist.")).remedy(
                     "Correct `scaleTargetRef`, or create the target in the same namespace.",

@@ -19,7 +19,8 @@ pub fn cause(
     classes: Option<&[StorageClass]>,
     events: &[Event],
 ) -> Option<Cause> {
-    let (namespace, name) = (namespace_of(claim), name_of(claim));
+    let namespace = namespace_of(claim);
+    let name = name_of(claim);
     let volume = claim_volume_name(claim);
     if claim.metadata.deletion_timestamp.is_some() {
         let finalizers = claim.metadata.finalizers.or_empty().join(", ");

@@ -176,7 +176,8 @@ impl Container<'_> {
             }
             return Some(self.not_ready(run));
         }
-        let (title, state) = (&self.title, waiting(self.status));
+        let title = &self.title;
+        let state = waiting(self.status);
         let message = state.map_or("", |it| it.message.or_empty());
         let reason = state.map_or("", |it| it.reason.or_empty());
         // After its back-off, a container is created again, which may include a pull.
@@ -232,7 +233,8 @@ impl Container<'_> {
     fn missing_image(&self, waiting_message: &str) -> Cause {
         // While the pull backs off, the status no longer says why it failed.
         let failure = newest(&self.events, is_pull_failure);
-        let (title, image) = (&self.title, self.spec.image.or_empty());
+        let title = &self.title;
+        let image = self.spec.image.or_empty();
         Cause::of(Reason::ImageUnavailable, format!("{title} cannot get its image {image}."))
             .detail(failure.map_or(waiting_message, |it| it.message.or_empty()))
             .remedy("Check the image's name and tag. A private registry needs `imagePullSecrets`, and an image of your own needs `kontiki image load`.")
@@ -247,7 +249,8 @@ impl Container<'_> {
         }
         let since_ms = last_seen_ms(pull)?;
         let duration = time::human_since(since_ms, self.now_ms);
-        let (title, image) = (&self.title, self.spec.image.or_empty());
+        let title = &self.title;
+        let image = self.spec.image.or_empty();
         let summary = format!("{title} has been waiting {duration} for the pull of {image}.");
         let mut cause = Cause::of(Reason::Starting, summary);
         cause.since_ms = since_ms;
@@ -256,7 +259,8 @@ impl Container<'_> {
 
     /// Why a run of the container has ended.
     fn exit(&self, exit: &ContainerStateTerminated, is_previous: bool) -> Cause {
-        let (title, message) = (&self.title, exit.message.or_empty());
+        let title = &self.title;
+        let message = exit.message.or_empty();
         if matches!(exit.reason.or_empty(), "ContainerCannotRun" | "StartError") {
             return Cause::of(Reason::CannotStart, format!("{title} cannot run its command."))
                 .detail(message)
@@ -275,8 +279,10 @@ impl Container<'_> {
         } else {
             let code = exit.exit_code;
             let meaning = exit_code_meaning(code);
-            let (namespace, pod) = (namespace_of(self.pod), name_of(self.pod));
-            let (name, previous) = (&self.spec.name, if is_previous { " --previous" } else { "" });
+            let namespace = namespace_of(self.pod);
+            let pod = name_of(self.pod);
+            let name = &self.spec.name;
+            let previous = if is_previous { " --previous" } else { "" };
             Cause::new(format!("{title} exited with code {code}{meaning}."))
                 .output(message)
                 .remedy(format!("See `kubectl logs -n {namespace} {pod} -c {name}{previous}`."))
@@ -337,7 +343,8 @@ impl Container<'_> {
     }
 
     fn not_ready(&self, run: &ContainerStateRunning) -> Cause {
-        let (title, started) = (&self.title, run.started_at.as_ref());
+        let title = &self.title;
+        let started = run.started_at.as_ref();
         let age = age(started, self.now_ms);
         let (kind, probe) = match &self.spec.startup_probe {
             Some(probe) if self.status.started == Some(false) => ("startup", Some(probe)),

@@ -69,7 +69,8 @@ pub fn missed_run(
     events: &[Event],
     now_ms: u64,
 ) -> Option<Cause> {
-    let (namespace, spec) = (namespace_of(cron_job), &cron_job.spec);
+    let namespace = namespace_of(cron_job);
+    let spec = &cron_job.spec;
     let missed = |summary: String| {
         let mut cause = Cause::of(Reason::ScheduleMissed, summary);
         cause.since_ms = due.at_ms;
@@ -78,7 +79,8 @@ pub fn missed_run(
     let is_exclusive = spec.concurrency_policy.or_empty() == "Forbid";
     if is_exclusive && let Some(job) = jobs.unwrap_or_default().iter().find(|job| !is_finished(job))
     {
-        let (name, age) = (name_of(*job), age(job.metadata.creation_timestamp.as_ref(), now_ms));
+        let name = name_of(*job);
+        let age = age(job.metadata.creation_timestamp.as_ref(), now_ms);
         let summary =
             format!("The run of {} is blocked by Job {name}, which is {age} old.", due.text);
         return Some(missed(summary).detail("Its `concurrencyPolicy` is Forbid.").remedy(format!(

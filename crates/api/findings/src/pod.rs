@@ -105,7 +105,8 @@ fn terminating(pod: &Pod) -> Cause {
 }
 
 fn unscheduled(pod: &Pod, claims: Vec<Cause>) -> Vec<Cause> {
-    let (spec, since) = (pod.spec.as_ref(), scheduling_time(pod));
+    let spec = pod.spec.as_ref();
+    let since = scheduling_time(pod);
     let gates = spec.into_iter().flat_map(|it| it.scheduling_gates.or_empty());
     let gates = Vec::from_iter(gates.map(|gate| gate.name.as_str())).join(", ");
     if !gates.is_empty() {

@@ -48,7 +48,8 @@ impl Kinds {
         &self,
         definitions: impl IntoIterator<Item = (&'a str, u64, R)>,
     ) -> Self {
-        let (mut kinds, mut names) = (self.clone(), HashSet::new());
+        let mut kinds = self.clone();
+        let mut names = HashSet::new();
         for (name, revision, read) in definitions {
             if self.0.families.get(name).is_none_or(|(cached, _)| *cached != revision) {
                 kinds = kinds.with_definition(name, revision, &read().unwrap_or_default());
@@ -160,10 +161,8 @@ mod tests {
 
     #[test]
     fn custom_kinds_follow_their_definitions() {
-        let (a, b) = (
-            definition("as.x.example.com", &["v1", "v2"]),
-            definition("bs.x.example.com", &["v1beta1"]),
-        );
+        let a = definition("as.x.example.com", &["v1", "v2"]);
+        let b = definition("bs.x.example.com", &["v1beta1"]);
         let read = |value: &Value| {
             let value = value.clone();
             move || Some(value)

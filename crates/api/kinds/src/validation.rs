@@ -106,7 +106,8 @@ pub fn deep_equal(a: &Value, b: &Value) -> bool {
                 BY_VALUE.contains(&field) && (field != "resources" || a["containers"].is_null())
             };
             let is_equal = |field: &String| {
-                let (a, b) = (&a[field], &b[field]);
+                let a = &a[field];
+                let b = &b[field];
                 (a.is_object() == b.is_object() || is_by_value(field)) && deep_equal(a, b)
             };
             let only_in_b = keys(b).filter(|field| a.get(field.as_str()).is_none());
@@ -143,7 +144,8 @@ pub fn validate_immutable(errors: &mut Errors, path: Path<'_>, new: &Value, old:
 
 /// Reports a field of the spec if an update changes it.
 pub fn validate_immutable_in_spec(errors: &mut Errors, new: &Value, old: &Value, field: &str) {
-    let (new, old) = (&new["spec"][field], &old["spec"][field]);
+    let new = &new["spec"][field];
+    let old = &old["spec"][field];
     validate_immutable(errors, SPEC.child(field), new, old);
 }
 

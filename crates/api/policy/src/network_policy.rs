@@ -13,7 +13,8 @@ const MAX_SELECTOR_TERMS: usize = 10_000;
 
 /// Describes the limit that a policy exceeds, if any.
 pub fn policy_excess(spec: &NetworkPolicySpec) -> Option<String> {
-    let (ingress, egress) = (spec.ingress.iter().flatten(), spec.egress.iter().flatten());
+    let ingress = spec.ingress.iter().flatten();
+    let egress = spec.egress.iter().flatten();
     if ingress.clone().count() + egress.clone().count() > MAX_RULES {
         return Some(format!("it has more than {MAX_RULES} rules; merge them"));
     }

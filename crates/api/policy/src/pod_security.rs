@@ -106,7 +106,8 @@ impl Policy {
     /// Parses a namespace's labels, and returns the errors of invalid ones. An invalid level counts
     /// as `restricted` for `enforce`, and as `privileged` for `audit` and `warn`.
     pub fn from_labels(namespace: &Value) -> (Self, Vec<FieldError>) {
-        let (mut policy, mut errors) = (Self::default(), Vec::new());
+        let mut policy = Self::default();
+        let mut errors = Vec::new();
         let label = |name: &str| {
             namespace.pointer("/metadata/labels")?.get(format!("{PREFIX}{name}"))?.as_str()
         };

@@ -220,8 +220,9 @@ fn check_fits(
             .collect::<Vec<_>>()
             .join(",")
     };
-    let (requested, used, hard) =
-        (format_exceeded(requested), format_exceeded(used), format_exceeded(hard));
+    let requested = format_exceeded(requested);
+    let used = format_exceeded(used);
+    let hard = format_exceeded(hard);
     Err(format!("{EXCEEDED_QUOTA}: {name}, requested: {requested}, used: {used}, limited: {hard}"))
 }
 

@@ -133,7 +133,8 @@ impl TlsCertificate {
 
     /// The problem of a certificate that is not valid yet, is expiring or has expired.
     pub fn date_problem(&self, secret: &str, now_ms: u64) -> Option<Problem> {
-        let (start, end) = (|| rfc3339(self.not_before_ms), || rfc3339(self.not_after_ms));
+        let start = || rfc3339(self.not_before_ms);
+        let end = || rfc3339(self.not_after_ms);
         let invalid = ProblemKind::InvalidReference;
         let (kind, cause) = match self.validity(now_ms) {
             Validity::Valid => return None,

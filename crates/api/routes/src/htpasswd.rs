@@ -65,7 +65,8 @@ mod tests {
         let sha = |rounds| format!("$5$rounds={rounds}$salt${}", "a".repeat(43));
         assert_eq!(Hash::parse(&bcrypt(MAX_BCRYPT_COST)), Some(Hash::Bcrypt));
         assert_eq!(Hash::parse(&sha(MAX_SHA_ROUNDS)), Some(Hash::ShaCrypt));
-        let (bcrypt, sha) = (bcrypt(MAX_BCRYPT_COST + 1), sha(MAX_SHA_ROUNDS + 1));
+        let bcrypt = bcrypt(MAX_BCRYPT_COST + 1);
+        let sha = sha(MAX_SHA_ROUNDS + 1);
         for text in [&bcrypt, &sha, "", "$", "$5", "$apr1$x$", "rqXexS6ZhobKA"] {
             assert_eq!(Hash::parse(text), None, "{text}");
         }

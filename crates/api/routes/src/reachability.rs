@@ -15,7 +15,8 @@ pub const POD_NETWORK_CONDITION: &str = "kontiki.io/PodNetworkReachable";
 pub fn pod_network_condition(node: &Value) -> Option<&Value> {
     let conditions = node["status"]["conditions"].as_array()?;
     let find = |type_: &str| conditions.iter().find(|it| it["type"] == type_);
-    let (ready, own) = (find("Ready")?, find(POD_NETWORK_CONDITION)?);
+    let ready = find("Ready")?;
+    let own = find(POD_NETWORK_CONDITION)?;
     (own["lastHeartbeatTime"] == ready["lastHeartbeatTime"]).then_some(own)
 }
 
@@ -23,6 +24,7 @@ pub fn pod_network_condition(node: &Value) -> Option<&Value> {
 pub fn broken_pod_network(node: &Node) -> Option<&NodeCondition> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     let find = |type_: &str| conditions.iter().find(|it| it.type_ == type_);
-    let (ready, own) = (find("Ready")?, find(POD_NETWORK_CONDITION)?);
+    let ready = find("Ready")?;
+    let own = find(POD_NETWORK_CONDITION)?;
     (own.status == "False" && own.last_heartbeat_time == ready.last_heartbeat_time).then_some(own)
 }

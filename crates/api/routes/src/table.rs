@@ -181,7 +181,8 @@ impl Table {
 
     /// Adds the candidates of one rule.
     fn add_rule(&mut self, candidates: &[Arc<Candidate>]) {
-        let (rule, source) = (&candidates[0].rule, &candidates[0].source);
+        let rule = &candidates[0].rule;
+        let source = &candidates[0].source;
         for (listener, host) in rule.listeners_and_hosts() {
             for address in listener.addresses() {
                 let list = if rule.response.is_some() {
@@ -226,7 +227,8 @@ impl Table {
         listener: &Listener,
         user: &Source,
     ) -> Option<&mut ListenerTable> {
-        let (protocol, has_reservations) = (listener.protocol(), self.reserved_hosts.is_some());
+        let protocol = listener.protocol();
+        let has_reservations = self.reserved_hosts.is_some();
         let port = self.port_mut(address, listener.port(), protocol.port_protocol())?;
         let entry = port.listeners.entry(&listener.host, || ListenerTable {
             protocol,

@@ -30,7 +30,8 @@ pub fn check(scale: &mut Value) -> Result<Checked, schema::Error> {
 /// The column definitions and the cells of a `Scale` in a Table.
 pub fn columns_and_cells(scale: &Value, now_unix_ms: u64) -> (Value, Value) {
     let replicas = |part: &str| scale[part]["replicas"].as_i64().unwrap_or_default();
-    let (name, age) = (crate::table::name(scale), crate::table::age(scale, now_unix_ms));
+    let name = crate::table::name(scale);
+    let age = crate::table::age(scale, now_unix_ms);
     let columns = COLUMNS.iter().map(Column::definition).collect();
     (columns, json!([name, replicas("spec"), replicas("status"), age]))
 }

@@ -154,7 +154,9 @@ pub fn compare<'a>(
     listings: impl IntoIterator<Item = (&'a str, &'a Listing)>,
     volumes: impl IntoIterator<Item = &'a LocalVolume>,
 ) -> (Vec<Directory>, BTreeMap<String, Choice>) {
-    let (mut all, mut listed_nodes, mut reported) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    let mut all = BTreeMap::new();
+    let mut listed_nodes = BTreeSet::new();
+    let mut reported = Vec::new();
     for (node, listing) in listings {
         reported.extend(&listing.choices);
         listed_nodes.extend(listing.directories.is_some().then_some(node));

@@ -13,7 +13,9 @@ pub(crate) fn read(text: &str, limits: &mut Limits) -> Result<Vec<Document>, Err
     let mut documents = Vec::new();
     let (n_bytes, mut n_lines) = read_json(text, &mut documents)?;
     let text = &text[n_bytes..];
-    let (mut start, mut end, mut n_lines_before) = (0, 0, n_lines);
+    let mut start = 0;
+    let mut end = 0;
+    let mut n_lines_before = n_lines;
     for line in text.split_inclusive('\n') {
         n_lines += 1;
         if let Some(rest) = line.strip_prefix("---").map(str::trim) {
@@ -52,7 +54,8 @@ fn read_yaml(
 /// that they span. The rest is read as YAML, except after two or more objects: then the text is a
 /// JSON stream, and anything else is an error.
 fn read_json(text: &str, documents: &mut Vec<Document>) -> Result<(usize, usize), Error> {
-    let (mut end, mut n_lines) = (0, 0);
+    let mut end = 0;
+    let mut n_lines = 0;
     if !text.trim_start().starts_with('{') {
         return Ok((end, n_lines));
     }

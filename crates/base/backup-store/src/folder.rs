@@ -82,7 +82,8 @@ impl Folder {
             // A file system that is not mounted must not look like one without backups.
             with_timeout(fs::metadata(&self.0)).await?;
             let start = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
-            let (mut listing, mut pending) = (Listing::default(), vec![start.to_owned()]);
+            let mut listing = Listing::default();
+            let mut pending = vec![start.to_owned()];
             while let Some(folder) = pending.pop() {
                 let is_listed = |name: &str| name.starts_with(prefix) && !name.ends_with(PARTIAL);
                 let found = with_timeout(self.read_folder(&folder, is_listed)).await?;

@@ -115,7 +115,8 @@ impl Store {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        let (size_bytes, end) = (range.end - range.start, range.end);
+        let size_bytes = range.end - range.start;
+        let end = range.end;
         let bytes = self.read_part(name, Some(range)).await?;
         ensure!(
             bytes.len() as u64 == size_bytes,

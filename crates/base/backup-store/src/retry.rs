@@ -25,7 +25,9 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(
     classify: impl Fn(&Error) -> Retry,
     attempt: impl Fn() -> F,
 ) -> Result<T> {
-    let (start, mut backoff, mut has_warned) = (Instant::now(), BACKOFF, false);
+    let start = Instant::now();
+    let mut backoff = BACKOFF;
+    let mut has_warned = false;
     loop {
         let error = match attempt().await {
             Ok(value) => return Ok(value),
@@ -56,7 +58,8 @@ mod tests {
 
     /// Whether an operation outlasts an outage, and how many attempts it makes.
     async fn outlasts(outage_s: u64, policy: fn() -> Retry) -> (bool, u32) {
-        let (start, n_attempts) = (Instant::now(), Cell::new(0));
+        let start = Instant::now();
+        let n_attempts = Cell::new(0);
         let attempt = || async {
             n_attempts.set(n_attempts.get() + 1);
             anyhow::ensure!(start.elapsed().as_secs() >= outage_s, "down");

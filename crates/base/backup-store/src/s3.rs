@@ -111,7 +111,9 @@ impl S3 {
 
     /// Uploads an object, in parts if it is large, and returns its size.
     pub(crate) async fn put(&self, file: &str, content: Content) -> Result<u64> {
-        let (session, bucket, key) = (self.session()?, &self.bucket, self.key(file));
+        let session = self.session()?;
+        let bucket = &self.bucket;
+        let key = self.key(file);
         let mut parts = Parts::new(content);
         let first = parts.next().await?;
         if first.len() < PART_BYTES {
@@ -199,9 +201,11 @@ impl S3 {
     }
 
     pub(crate) async fn list(&self, prefix: &str, depth: Depth) -> Result<Listing> {
-        let (session, key_prefix) = (self.session()?, self.key(prefix));
+        let session = self.session()?;
+        let key_prefix = self.key(prefix);
         let name = |key: &str| Some(format!("{prefix}{}", key.strip_prefix(&key_prefix)?));
-        let (mut listing, mut cursor) = (Listing::default(), None);
+        let mut listing = Listing::default();
+        let mut cursor = None;
         for _ in 0..MAX_PAGES {
             let list = |credentials: &Credentials| {
                 self.sign_list(credentials, &key_prefix, depth, cursor.as_ref())

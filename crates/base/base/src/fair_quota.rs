@@ -99,7 +99,8 @@ impl Share {
 
     /// An empty share of the same quota, client and namespace.
     pub fn sibling(&self) -> Self {
-        let (quota, namespace) = (Arc::clone(&self.quota), self.namespace.clone());
+        let quota = Arc::clone(&self.quota);
+        let namespace = self.namespace.clone();
         Self { quota, client: self.client, namespace, amount: 0 }
     }
 
@@ -136,7 +137,8 @@ impl Share {
         if amount == self.amount {
             return Ok(());
         }
-        let (client, namespace) = (self.client.as_ref(), self.namespace.as_ref());
+        let client = self.client.as_ref();
+        let namespace = self.namespace.as_ref();
         let mut usage = self.quota.usage.lock();
         let total = usage.total - self.amount + amount;
         if let Some(growth) = amount.checked_sub(self.amount) {

@@ -351,7 +351,8 @@ macro_rules! catalog {
         impl Collector for &'static Metrics {
             fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
                 $(
-                    let (name, metric) = (concat!("kontiki_", stringify!($field)), &self.$field);
+                    let name = concat!("kontiki_", stringify!($field));
+                    let metric = &self.$field;
                     metric.encode(describe(&mut encoder, name, $help, metric.metric_type())?)?;
                 )*
                 Ok(())

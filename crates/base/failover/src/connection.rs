@@ -168,7 +168,8 @@ impl ReplicaPicker {
         let Some((list, lists)) = &mut connection.watch else {
             return std::future::pending().await;
         };
-        let (mut n_messages, mut heard) = (0_u32, Instant::now());
+        let mut n_messages = 0_u32;
+        let mut heard = Instant::now();
         let failure = loop {
             let n_doublings = self.n_silent.load(Ordering::Relaxed).min(MAX_DOUBLINGS);
             let interval = Duration::from_millis(list.interval_ms.into());

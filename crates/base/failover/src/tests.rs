@@ -108,7 +108,8 @@ async fn connect(picker: &ReplicaPicker) -> Result<Connection, NoReplica> {
 async fn skips_replicas_that_are_down_paused_or_leaderless() {
     let (_paused, paused) = listen().await;
     let (_, down) = listen().await;
-    let (leaderless, serving) = (Replica::start().await, Replica::start().await);
+    let leaderless = Replica::start().await;
+    let serving = Replica::start().await;
     serving.serve(0, &[&serving]);
     let all = [&paused, &down, &leaderless.endpoint, &serving.endpoint];
     let expected = &serving.endpoint;
@@ -125,7 +126,8 @@ async fn skips_replicas_that_are_down_paused_or_leaderless() {
 #[tokio::test]
 async fn discovers_new_members_and_remembers_them_across_restarts() {
     let folder = tempfile::tempdir().unwrap();
-    let (first, second) = (Replica::start().await, Replica::start().await);
+    let first = Replica::start().await;
+    let second = Replica::start().await;
     let start = || {
         let configured = vec![first.endpoint.clone()];
         ReplicaPicker::new(configured).with_file(folder.path().join("replicas.json"))
@@ -151,7 +153,8 @@ async fn discovers_new_members_and_remembers_them_across_restarts() {
 async fn rejects_replicas_superseded_by_a_recovery() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("replicas.json");
-    let (old, recovered) = (Replica::start().await, Replica::start().await);
+    let old = Replica::start().await;
+    let recovered = Replica::start().await;
     let configured = vec![old.endpoint.clone(), recovered.endpoint.clone()];
     let start = || ReplicaPicker::new(configured.clone()).with_file(file.clone());
     recovered.serve(1, &[&recovered]);

@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn failed_write_keeps_the_old_file_and_leaves_no_other() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, temporary) = (dir.path().join("a"), dir.path().join("a.new"));
+        let path = dir.path().join("a");
+        let temporary = dir.path().join("a.new");
         fs::write(&path, "old").unwrap();
         let failed = replace(&path, &temporary, Mode::DEFAULT, Durability::Unsynced, |file| {
             file.write_all(b"half")?;
@@ -101,7 +102,8 @@ mod tests {
         fs::write(&target, "target").unwrap();
         fs::write(&temporary, "left by a crash").unwrap();
         std::os::unix::fs::symlink(&target, &path).unwrap();
-        let (mode, durability) = (Mode::Exact(0o766), Durability::SyncFileAndDirectory);
+        let mode = Mode::Exact(0o766);
+        let durability = Durability::SyncFileAndDirectory;
         replace(&path, &temporary, mode, durability, |file| file.write_all(b"new")).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new");
         assert_eq!(fs::read_to_string(&target).unwrap(), "target");

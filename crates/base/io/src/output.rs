@@ -166,7 +166,8 @@ pub fn size(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes} B");
     }
-    let (mut value, mut unit) = (bytes as f64 / 1024.0, "KiB");
+    let mut value = bytes as f64 / 1024.0;
+    let mut unit = "KiB";
     for larger in ["MiB", "GiB", "TiB", "PiB", "EiB"] {
         if value.round() >= 1024.0 {
             (value, unit) = (value / 1024.0, larger);

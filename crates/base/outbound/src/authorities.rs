@@ -103,8 +103,10 @@ mod tests {
             let found = load(root.path(), variables(pairs)).unwrap();
             certificates.each_ref().map(|it| found.contains(it))
         };
-        let (file, folders) = (path("own.pem"), format!("{}:{}", path("none"), path("own")));
-        let (file, folders) = (("SSL_CERT_FILE", &*file), ("SSL_CERT_DIR", &*folders));
+        let file = path("own.pem");
+        let folders = format!("{}:{}", path("none"), path("own"));
+        let file = ("SSL_CERT_FILE", &*file);
+        let folders = ("SSL_CERT_DIR", &*folders);
         assert_eq!(trusted(&[]), [true, true, false, false]);
         assert_eq!(trusted(&[file]), [false, true, true, false]);
         assert_eq!(trusted(&[folders]), [true, false, false, true]);

@@ -107,7 +107,8 @@ impl Proxy {
     /// The user and the password, if the URL has any.
     pub(crate) fn login(&self) -> Option<(String, String)> {
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let (user, password) = (self.0.username(), self.0.password().unwrap_or_default());
+        let user = self.0.username();
+        let password = self.0.password().unwrap_or_default();
         (!user.is_empty() || !password.is_empty()).then(|| (decode(user), decode(password)))
     }
 

@@ -27,7 +27,8 @@ pub async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
 ) -> Option<Result<T, E>> {
     let mut waiting = attempts.into_iter().take(MAX_ATTEMPTS);
-    let (mut running, mut failure) = (FuturesUnordered::new(), None);
+    let mut running = FuturesUnordered::new();
+    let mut failure = None;
     loop {
         running.extend(waiting.next());
         tokio::select! {

@@ -25,7 +25,8 @@ pub(crate) async fn run_duplex<T>(
     inbound: impl Future<Output = ()>,
     outbound: impl Future<Output = T>,
 ) {
-    let (mut inbound, mut outbound) = (pin!(inbound), pin!(outbound));
+    let mut inbound = pin!(inbound);
+    let mut outbound = pin!(outbound);
     tokio::select! {
         () = &mut inbound => drop(timeout(CLOSE_TIMEOUT, outbound).await),
         _kept = &mut outbound => drop(timeout(DRAIN_TIMEOUT, inbound).await),
@@ -35,9 +36,10 @@ pub(crate) async fn run_duplex<T>(
 /// Copies bytes between two connections. Unlike with tokio's `copy_bidirectional`, a failure of one
 /// direction does not discard what is under way in the other.
 pub async fn splice(one: impl AsyncRead + AsyncWrite, other: impl AsyncRead + AsyncWrite) {
-    let ((from_one, to_one), (from_other, to_other)) =
-        (tokio::io::split(one), tokio::io::split(other));
-    let (mut forth, mut back) = (pin!(copy(from_one, to_other)), pin!(copy(from_other, to_one)));
+    let (from_one, to_one) = tokio::io::split(one);
+    let (from_other, to_other) = tokio::io::split(other);
+    let mut forth = pin!(copy(from_one, to_other));
+    let mut back = pin!(copy(from_other, to_one));
     let _ = tokio::select! {
         ended = &mut forth => timeout(DRAIN_TIMEOUT, async { ended?; back.await }).await,
         ended = &mut back => timeout(DRAIN_TIMEOUT, async { ended?; forth.await }).await,
@@ -54,7 +56,8 @@ async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin)
 /// Reads a stream whose receiver has gone, so that its sender can go on reading its own input.
 /// Fails if the stream does not end within the limits.
 pub(crate) async fn discard(from: impl AsyncRead + Unpin) -> io::Result<()> {
-    let (mut rest, mut sink) = (from.take(MAX_DISCARDED_BYTES), tokio::io::sink());
+    let mut rest = from.take(MAX_DISCARDED_BYTES);
+    let mut sink = tokio::io::sink();
     match timeout(DRAIN_TIMEOUT, tokio::io::copy(&mut rest, &mut sink)).await? {
         Ok(MAX_DISCARDED_BYTES) => Err(io::ErrorKind::BrokenPipe.into()),
         // A failed read is an end too.
@@ -68,8 +71,8 @@ mod tests {
 
     #[tokio::test]
     async fn ping_to_a_closed_server_does_not_cost_its_output() {
-        let ((mut client, near), (far, mut server)) =
-            (tokio::io::duplex(16), tokio::io::duplex(1 << 16));
+        let (mut client, near) = tokio::io::duplex(16);
+        let (far, mut server) = tokio::io::duplex(1 << 16);
         server.write_all(&[7; 1 << 16]).await.unwrap();
         drop(server);
         client.write_all(b"ping").await.unwrap();

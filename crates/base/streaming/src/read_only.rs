@@ -41,7 +41,8 @@ pub async fn run(
         Delivery::Complete => DRAIN_TIMEOUT,
     };
     let (read, write) = tokio::io::split(io);
-    let (mut reader, mut writer) = (Reader::new(read, buffered), Writer::new(write));
+    let mut reader = Reader::new(read, buffered);
+    let mut writer = Writer::new(write);
     let is_client_reading = loop {
         let written = tokio::select! {
             event = reader.next() => match event {

@@ -194,7 +194,8 @@ mod tests {
         };
         let inner_header =
             trace::remote_child_span(Some(PARENT), "outer", String::new, request).await;
-        let (inner, outer) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
+        let inner = spans.recv().await.unwrap();
+        let outer = spans.recv().await.unwrap();
         assert_eq!((&*inner.name, &*outer.name), ("inner", "outer"));
         assert!(inner.attributes.contains(&KeyValue::new("kontiki.about", "details")));
         assert!(outer.attributes.contains(&KeyValue::new("http.response.status_code", 503)));
@@ -206,8 +207,8 @@ mod tests {
         assert_eq!(outer.parent_span_id.to_string(), "b7ad6b7169203331");
         assert_eq!(outer.span_context.trace_id().to_string(), PARENT[3..35]);
 
-        let (unsampled, future_version) =
-            (PARENT.replace("-01", "-00"), PARENT.replace("00-0a", "01-0a"));
+        let unsampled = PARENT.replace("-01", "-00");
+        let future_version = PARENT.replace("00-0a", "01-0a");
         for ignored in ["", "00-0-0-01", &unsampled, &future_version] {
             assert_eq!(
                 trace::remote_child_span(Some(ignored), "x", String::new, header()).await,

@@ -284,7 +284,8 @@ mod tests {
 
     #[test]
     fn help_lists_every_command_once() {
-        let (help, root) = (message("--help"), Cli::command());
+        let help = message("--help");
+        let root = Cli::command();
         let first_words =
             || help.lines().filter_map(|line| line.strip_prefix("  ")?.split([' ', ',']).next());
         for command in root.get_subcommands().filter(|it| !it.is_hide_set()) {

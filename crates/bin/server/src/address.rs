@@ -121,7 +121,8 @@ impl Tracker {
         let Some(recorded) = members.find(|member| member.id == self.consensus.id()) else {
             return Ok(PERIOD);
         };
-        let (old_peer, old_api) = (&recorded.peer_endpoint, &recorded.api_endpoint);
+        let old_peer = &recorded.peer_endpoint;
+        let old_api = &recorded.api_endpoint;
         let detected = primary_address();
         let mut peer = self.peer.desired(old_peer, detected);
         let mut api = self.api.desired(old_api, detected);
@@ -164,7 +165,8 @@ impl Tracker {
     /// Called if the recorded peer endpoint still reaches this replica.
     async fn keep_what_works(&self, recorded: &Member, peer: &mut String, api: &mut String) {
         let initial = self.config.initial_members.iter().find(|member| member.id == recorded.id);
-        let (old_peer, old_api) = (&recorded.peer_endpoint, &recorded.api_endpoint);
+        let old_peer = &recorded.peer_endpoint;
+        let old_api = &recorded.api_endpoint;
         let initial_peer = initial.map(|member| member.peer_endpoint.as_str());
         if self.peer.yields_to(old_peer, peer, initial_peer) {
             peer.clone_from(old_peer);
@@ -179,7 +181,8 @@ impl Tracker {
     }
 
     fn log_move(&self, recorded: &Member, peer: &str, api: &str) {
-        let (old_peer, old_api) = (&recorded.peer_endpoint, &recorded.api_endpoint);
+        let old_peer = &recorded.peer_endpoint;
+        let old_api = &recorded.api_endpoint;
         tracing::info!(%old_peer, %old_api, %peer, %api, "the cluster has recorded this replica's new address");
         if api != self.config.advertise && api != old_api {
             tracing::warn!(
@@ -215,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_detected_endpoint_follows_the_machine_but_not_to_loopback() {
-        let (recorded, detected) = ("10.0.0.1:6444", advertised("10.0.0.1:6444"));
+        let recorded = "10.0.0.1:6444";
+        let detected = advertised("10.0.0.1:6444");
         assert_eq!(detected.desired(recorded, NEW), "10.0.0.2:6444");
         assert_eq!(detected.desired(recorded, Ipv4Addr::LOCALHOST), recorded);
         assert!(detected.yields_to("name:6444", recorded, None));
@@ -224,7 +228,8 @@ mod tests {
 
     #[test]
     fn a_configured_endpoint_wins_unless_it_is_invalid_or_initial_members_disagree() {
-        let (recorded, configured) = ("10.0.0.1:6444", advertised("name:6444"));
+        let recorded = "10.0.0.1:6444";
+        let configured = advertised("name:6444");
         assert_eq!(configured.desired(recorded, NEW), "name:6444");
         assert!(!configured.yields_to(recorded, "name:6444", None));
         assert!(configured.yields_to(recorded, "name:6444", Some(recorded)));

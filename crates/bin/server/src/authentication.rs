@@ -34,7 +34,8 @@ pub struct Authentication {
 impl Authentication {
     /// Loads both files. At the start, an unusable one is an error.
     pub fn load(config: &ServerConfig) -> Result<Self> {
-        let (tokens, oidc) = (Arc::<Tokens>::default(), Arc::<OidcSources>::default());
+        let tokens = Arc::<Tokens>::default();
+        let oidc = Arc::<OidcSources>::default();
         let mut watched = Vec::new();
         if let Some(path) = &config.token_auth_file {
             let tokens = Arc::clone(&tokens);

@@ -120,7 +120,8 @@ impl Authorities {
     /// Keeps the keys of ServiceAccount tokens in line with the rotation. They change while the
     /// step is applied, because nodes request new tokens as soon as they hear of it.
     pub fn follow_token_keys(&self, store: &Store, issuer: Arc<TokenIssuer>) {
-        let (followed_store, followed) = (store.clone(), Mutex::new(0));
+        let followed_store = store.clone();
+        let followed = Mutex::new(0);
         let update = Arc::new(move || {
             let mut followed = lock(&followed);
             let snapshot = followed_store.snapshot();
@@ -166,14 +167,16 @@ impl Authorities {
         let admin = api.ensure(&self.dir, "admin", &Subject::admin())?;
         let addresses = lock(&self.addresses).clone();
         let server = format!("https://{}", addresses.endpoint);
-        let (path, ca_pem) = (&self.kubeconfig, api.cert_pem());
+        let path = &self.kubeconfig;
+        let ca_pem = api.cert_pem();
         kubeconfig::write_with_replicas(path, &server, &addresses.replicas, ca_pem, &admin)
     }
 
     /// The contents of `SERVER_FILES`, by name.
     pub fn files(&self) -> BTreeMap<String, String> {
         let current = self.current();
-        let (api, peers) = (current.api.pair(), current.peers.pair());
+        let api = current.api.pair();
+        let peers = current.peers.pair();
         let front_proxy = current.front_proxy.pair();
         let contents = [
             &api.cert_pem,

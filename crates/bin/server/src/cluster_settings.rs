@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn replica_that_starts_last_wins_and_the_others_leave_its_settings() {
-        let (old, new) = (recorder(1, "1", Some("/a")), recorder(2, "2", Some("/b")));
+        let old = recorder(1, "1", Some("/a"));
+        let new = recorder(2, "2", Some("/b"));
         let stored = new.next(&old.own, &[1, 2], true);
         assert_eq!(stored, new.own);
         assert_eq!(old.next(&stored, &[1, 2], false), stored);
@@ -239,7 +240,8 @@ mod tests {
 
     #[test]
     fn schedule_is_recorded_as_long_as_a_member_has_it() {
-        let (with, without) = (recorder(1, "1", Some("/a")), recorder(2, "1", None));
+        let with = recorder(1, "1", Some("/a"));
+        let without = recorder(2, "1", None);
         assert_eq!(without.next(&with.own, &[1, 2], true), with.own);
         assert_eq!(without.next(&with.own, &[2], false).backup, None);
         let dropped = recorder(1, "1", None).next(&with.own, &[1, 2], true);

@@ -23,7 +23,8 @@ pub(crate) async fn run(consensus: Consensus) {
     }
     consensus.offer_newest_format();
     let mut leadership = consensus.leadership();
-    let (mut pause, mut logged) = (FIRST_PAUSE, None);
+    let mut pause = FIRST_PAUSE;
+    let mut logged = None;
     while !is_newest() {
         let is_leader = leadership.borrow_and_update().is_leader;
         if is_leader {

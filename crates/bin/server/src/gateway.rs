@@ -54,7 +54,8 @@ async fn run_gateway(config: GatewayConfig) -> Result<()> {
     let upgrades = kontiki_upgrade::serve_requests(picker.clone(), certificate, move || {
         !*is_unavailable.borrow()
     });
-    let (repair, connections) = (GatewayRepair::new(&config, picker), clients.connections());
+    let repair = GatewayRepair::new(&config, picker);
+    let connections = clients.connections();
     let renewal =
         renew(cert_files, remote.clone(), cert, served_cert, clients, repair, unavailable.clone());
     let renewal = spawn(TaskKind::Housekeeping, renewal);

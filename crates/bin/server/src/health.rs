@@ -124,7 +124,8 @@ impl Health {
             sleep_until(next_round).await;
             // This round also serves the requests that have arrived during the pause.
             let _ = self.is_requested.notified().now_or_never();
-            let (started, is_first) = (Instant::now(), starts.is_none());
+            let started = Instant::now();
+            let is_first = starts.is_none();
             // An object that makes a check panic would otherwise end each leader in turn.
             let outcome = AssertUnwindSafe(self.check(&mut starts)).catch_unwind().await;
             let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("a check has panicked")));
@@ -139,8 +140,8 @@ impl Health {
     async fn check(&self, starts: &mut Option<Starts>) -> Result<Report> {
         self.consensus.read_barrier().await.context("cannot confirm the leadership")?;
         let facts = self.facts.gather().await;
-        let (snapshot, now_ms) =
-            (self.consensus.store().snapshot(), SystemClock::shared().unix_ms());
+        let snapshot = self.consensus.store().snapshot();
+        let now_ms = SystemClock::shared().unix_ms();
         let starts = starts.get_or_insert_with(|| Starts::load(&self.consensus, now_ms));
         let mut report =
             kontiki_health::check(&Input { snapshot: &snapshot, facts: &facts, now_ms });
@@ -172,7 +173,8 @@ impl Health {
     /// A round that has started after this call, if one is wanted and can be had soon, and
     /// otherwise the last.
     async fn recent_round(&self, freshness: Freshness) -> Option<Round> {
-        let (asked, mut rounds) = (Instant::now(), self.rounds.subscribe());
+        let asked = Instant::now();
+        let mut rounds = self.rounds.subscribe();
         let is_affordable = self.pacer.lock().next_round(asked) <= asked + MAX_PACING_DELAY;
         if (freshness == Freshness::New && is_affordable) || rounds.borrow().is_none() {
             self.is_requested.notify_one();

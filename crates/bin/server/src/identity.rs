@@ -86,7 +86,8 @@ fn check_store(identity: &Identity, data_dir: &Path) -> Result<()> {
     let store = data_dir.join(STORE);
     let is_empty = std::fs::read_dir(&store).map_or(true, |mut files| files.next().is_none());
     if is_empty && data_dir.join(HAD_STORE).exists() {
-        let (id, store) = (identity.replica_id, store.display());
+        let id = identity.replica_id;
+        let store = store.display();
         bail!(
             "{store} is missing, so replica {id} has lost its log and vote. Remove it (`kontiki member remove {id}`) and \
              join this machine as a new replica with an empty data directory, or restore a snapshot"
@@ -158,7 +159,8 @@ async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
 pub fn next_cluster_id(cluster_id: &str) -> String {
     let now_unix_s = SystemClock::shared().unix_ms() / 1000;
     let generation = now_unix_s.max(generation(cluster_id).saturating_add(1));
-    let (lineage, random) = (lineage(cluster_id), kontiki_pki::random_hex(4));
+    let lineage = lineage(cluster_id);
+    let random = kontiki_pki::random_hex(4);
     format!("{lineage}+{generation}-{random}")
 }
 
@@ -174,7 +176,8 @@ pub(crate) fn founders(config: &ServerConfig, replica_id: u64) -> Vec<Member> {
         matched_index: None,
     };
     if config.initial_members.is_empty() {
-        let (peer, api) = (&config.advertise_peer, &config.advertise);
+        let peer = &config.advertise_peer;
+        let api = &config.advertise;
         return vec![member(replica_id, &config.name, peer, api)];
     }
     config

@@ -365,7 +365,9 @@ fn serve(
         let shutdown = async move {
             let _ = stopping.wait_for(|stop| *stop).await;
         };
-        let (tls, routers, state) = (tls.clone(), routers.clone(), state.clone());
+        let tls = tls.clone();
+        let routers = routers.clone();
+        let state = state.clone();
         let serving = kontiki_rest::serve(listener, tls, routers, state, Box::pin(shutdown));
         spawn(TaskKind::Listener, serving)
     };
@@ -480,7 +482,8 @@ fn manager_options(
     outages: Arc<Outages>,
     live: Arc<LiveSettings>,
 ) -> Result<kontiki_controller_manager::Options> {
-    let (consensus, dispatcher) = (consensus.clone(), dispatcher.clone());
+    let consensus = consensus.clone();
+    let dispatcher = dispatcher.clone();
     let authorities = authorities.clone();
     let pod_listen = config.pod_relay.or(config.pod_listen);
     let settings = kontiki_controllers::Settings {

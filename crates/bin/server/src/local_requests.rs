@@ -63,7 +63,8 @@ pub(crate) async fn create(
 ) -> Result<()> {
     let kind = kontiki_kinds::by_resource(resource).context("unknown resource")?;
     let target = Target::collection(kind, namespace);
-    let (context, options) = (server_context(), WriteOptions::default());
+    let context = server_context();
+    let options = WriteOptions::default();
     match api.create(&context, &target, object.into(), &options).await {
         Err(status) if status.reason != Reason::AlreadyExists => Err(anyhow!(status.message)),
         _ => Ok(()),

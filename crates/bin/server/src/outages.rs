@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn lost_quorum_and_pause_count_as_outages() {
-        let (clock, contact) = (ManualClock::new(100_000), watch::Sender::new(Contact::Confirmed));
+        let clock = ManualClock::new(100_000);
+        let contact = watch::Sender::new(Contact::Confirmed);
         let outages = Outages::new(clock.clone(), contact.subscribe());
         let after = |seconds| {
             clock.advance(Duration::from_secs(seconds));

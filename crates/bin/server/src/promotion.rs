@@ -46,7 +46,8 @@ pub async fn run(config: ServerConfig, identity: Identity, consensus: Consensus)
     if !needs_vote(&config, &identity) {
         return;
     }
-    let (picker, mut backoff) = (picker(&config), RETRY);
+    let picker = picker(&config);
+    let mut backoff = RETRY;
     loop {
         let attempt = timeout(ATTEMPT_TIMEOUT, become_voter(&config, &consensus, &picker)).await;
         match attempt.unwrap_or_else(|_| Err(anyhow!("the attempt timed out"))) {

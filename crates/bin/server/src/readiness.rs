@@ -56,7 +56,8 @@ pub fn unavailable(mut contact: watch::Receiver<Contact>) -> watch::Receiver<boo
 fn quorum(consensus: Consensus, contact: watch::Receiver<Contact>) -> CheckFn {
     let last = Arc::new(Mutex::new((Instant::now(), Ok(()))));
     Arc::new(move || {
-        let (consensus, last) = (consensus.clone(), Arc::clone(&last));
+        let consensus = consensus.clone();
+        let last = Arc::clone(&last);
         let is_lost = *contact.borrow() == Contact::Lost;
         Box::pin(async move {
             if is_lost {

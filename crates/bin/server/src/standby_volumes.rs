@@ -49,7 +49,8 @@ pub(crate) async fn run(api: ApiServer, consensus: Consensus) {
 
 async fn lead(api: &ApiServer, consensus: &Consensus) {
     let (changed, _subscription) = setting::watch(consensus, PERSISTENT_VOLUMES);
-    let (nodes, mut running) = (Arc::new(Nodes::new(api)), BTreeMap::new());
+    let nodes = Arc::new(Nodes::new(api));
+    let mut running = BTreeMap::new();
     loop {
         let mut earlier = std::mem::take(&mut running);
         for stored in consensus.store().snapshot().list(PERSISTENT_VOLUMES, None, None) {
@@ -170,14 +171,16 @@ impl Cluster for Volume {
             .get_or_insert_default()
             .insert(RECORD.into(), json!(record).to_string());
         let target = Target::object(&persistent_volume::KIND, "", &self.name);
-        let (context, options) = (server_context(), WriteOptions::default());
+        let context = server_context();
+        let options = WriteOptions::default();
         let updated = self.api.update(&context, &target, json!(volume).into(), &options).await;
         updated.map(drop).map_err(|status| anyhow!(status.message))
     }
 
     async fn delete_pod(&self, pod: &PodRef, is_forced: bool) -> Result<()> {
         let target = Target::object(&pod::KIND, &pod.namespace, &pod.name);
-        let (uid, grace_period_seconds) = (pod.uid.clone(), is_forced.then_some(0));
+        let uid = pod.uid.clone();
+        let grace_period_seconds = is_forced.then_some(0);
         let options = DeleteOptions { uid, grace_period_seconds, ..DeleteOptions::default() };
         let deleted = self.api.delete(&server_context(), &target, &options).await;
         deleted.map(drop).map_err(|status| anyhow!(status.message))

@@ -18,7 +18,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fails if a later generation of the cluster serves at the address of another member, or at the
 /// address in `[join]`.
 pub(crate) async fn check(config: &ServerConfig, consensus: &Consensus) -> Result<()> {
-    let (dir, cluster_id) = (&config.data_dir, consensus.cluster_id());
+    let dir = &config.data_dir;
+    let cluster_id = consensus.cluster_id();
     let marker = dir.join(SUPERSEDED);
     let successor = match recorded(dir, cluster_id) {
         Some(successor) => successor,

@@ -10,7 +10,8 @@ use kontiki_upgrade::Upgrader;
 pub fn own_handler(consensus: Consensus) -> Option<OwnHandler> {
     let upgrader = Upgrader::current()?;
     Some(Box::new(move |request, is_ready| {
-        let (upgrader, consensus) = (upgrader.clone(), consensus.clone());
+        let upgrader = upgrader.clone();
+        let consensus = consensus.clone();
         async move {
             let mut response = upgrader.handle(request, is_ready).await;
             // Report the format of the data on disk, not the newest that this binary can read,

@@ -27,7 +27,8 @@ impl ApiServer {
         ops: &[Op],
         lane: Lane,
     ) -> Result<Vec<OpResult>, Status> {
-        let (store, writer) = (self.store(), quota_writer(context, ops));
+        let store = self.store();
+        let writer = quota_writer(context, ops);
         let _reservation = store.quota().reserve(&store.snapshot(), ops, writer)?;
         let id = self.options().random.bits();
         let mut attempts = self.attempts(context);

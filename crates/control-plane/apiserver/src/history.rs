@@ -56,7 +56,8 @@ pub(crate) fn is_component(user: &str) -> bool {
 impl ApiServer {
     /// The operation that records `write` in the history, if it belongs there.
     pub(crate) fn attribution(&self, context: &Context, target: &Target, write: &Op) -> Option<Op> {
-        let (key, user) = (write.key(), context.user.name.as_str());
+        let key = write.key();
+        let user = context.user.name.as_str();
         let is_about_status = matches!(
             target.subresource,
             Some(Subresource::Status | Subresource::Approval | Subresource::Binding)
@@ -93,7 +94,8 @@ impl ApiServer {
         if key.resource != NAMESPACES {
             return Vec::new();
         }
-        let (kinds, snapshot) = (self.kinds(), self.store().snapshot());
+        let kinds = self.kinds();
+        let snapshot = self.store().snapshot();
         let namespaced = kinds.stored().filter(|kind| kind.namespaced());
         let mut resources: Vec<_> = namespaced.map(|kind| kind.resource()).collect();
         resources.retain(|resource| !NEVER_RECORDED.contains(resource));

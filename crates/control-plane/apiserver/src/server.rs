@@ -112,7 +112,8 @@ pub struct ApiServer(pub(crate) Arc<Inner>);
 impl ApiServer {
     /// `backend` is the Raft store, or an in-memory one in tests.
     pub fn new(backend: impl ReplicatedStore, options: Options) -> Self {
-        let (store, clock) = (backend.store().clone(), &options.clock);
+        let store = backend.store().clone();
+        let clock = &options.clock;
         let random = Arc::clone(&options.random);
         let outbound =
             outbound::Client::new(store.clone(), clock.clone(), random, options.outbound.clone());

@@ -187,8 +187,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     fn with_view<T>(&self, snapshot: &Snapshot, read: impl FnOnce(&View<'_>) -> T) -> T {
         let settings = (self.options.settings)();
         let clock = &self.options.clock;
-        let (now_ms, leader_for) =
-            (clock.unix_ms(), clock.monotonic().saturating_sub(self.leader_term.since));
+        let now_ms = clock.unix_ms();
+        let leader_for = clock.monotonic().saturating_sub(self.leader_term.since);
         let elected_ms = now_ms.saturating_sub(leader_for.as_millis() as u64);
         read(&View {
             snapshot,
@@ -296,7 +296,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if !self.pipelines[priority].can_proceed() {
             return;
         }
-        let (snapshot, start) = (self.backend.store().snapshot(), self.options.clock.monotonic());
+        let snapshot = self.backend.store().snapshot();
+        let start = self.options.clock.monotonic();
         let mut bundles = Bundle::for_each_lane();
         while self.pipelines[priority].can_propose()
             && let Some(prepared) = self.pipelines[priority].admitted.pop_front()
@@ -403,7 +404,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             name: component,
             field_manager: CONTROLLERS[item.0].field_manager(),
         };
-        let (kinds, quota) = (self.served.kinds().clone(), self.backend.store().quota());
+        let kinds = self.served.kinds().clone();
+        let quota = self.backend.store().quota();
         let writer = self.options.component(snapshot, actor).with_quota(quota);
         let key = item.clone();
         let mut preparing = Box::pin(async move {

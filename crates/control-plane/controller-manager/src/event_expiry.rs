@@ -124,7 +124,8 @@ impl Queue {
             if let Some(new) = new
                 && let Some(position) = position(&new)
             {
-                let (namespace, name) = (new.key.namespace.clone(), new.key.name.clone());
+                let namespace = new.key.namespace.clone();
+                let name = new.key.name.clone();
                 self.by_time.insert(position, EventName { namespace, name });
             }
             if (idx + 1).is_multiple_of(SLICE_SIZE) {

@@ -67,7 +67,8 @@ impl Events {
         let events = self.recorder.lock().take(writer.registry.now_ms, BATCH_SIZE);
         let backend = backend.clone();
         self.in_flight = Some(Box::pin(async move {
-            let (mut ops, mut size_bytes) = (Vec::new(), 0);
+            let mut ops = Vec::new();
+            let mut size_bytes = 0;
             for event in events {
                 match event.write(&mut writer).await {
                     Ok(event_ops) => {

@@ -81,7 +81,8 @@ impl Feed {
             return false;
         }
         // Subscribe before reading the revision, so that no event in between is missed.
-        let (shared, followed) = (self.shared.clone(), resource.clone());
+        let shared = self.shared.clone();
+        let followed = resource.clone();
         let waker = Arc::new(move || shared.collect(&followed));
         let subscription =
             self.shared.store.subscribe(&Interest::resource(resource.clone()), waker);
@@ -162,7 +163,8 @@ impl Shared {
 
 /// Whether a controller is likely to react to an event.
 fn is_urgent(event: &Event) -> bool {
-    let (resource, header) = (&event.object.key.resource, &event.object.header);
+    let resource = &event.object.key.resource;
+    let header = &event.object.header;
     ![CONFIG_MAPS, EVENTS, LEASES, SECRETS].contains(&resource)
         || event.kind == EventKind::Deleted
         || header.deleting

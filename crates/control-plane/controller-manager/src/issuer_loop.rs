@@ -23,7 +23,8 @@ pub async fn run<B: ReplicatedStore + Clone>(
     if !options.runs(NAME) {
         return std::future::pending().await;
     }
-    let (mut events, recorded) = (Events::new(ACTOR, &options), Arc::new(Notify::new()));
+    let mut events = Events::new(ACTOR, &options);
+    let recorded = Arc::new(Notify::new());
     let writer_options = options.clone();
     let cluster = Cluster {
         backend: Arc::new(backend.clone()),
@@ -65,8 +66,8 @@ mod tests {
 
     #[test]
     fn burst_of_the_issuers_events_drops_none_of_another_namespace() {
-        let (events, recorded) =
-            (Events::new(ACTOR, &crate::testing::options()), Arc::new(Notify::new()));
+        let events = Events::new(ACTOR, &crate::testing::options());
+        let recorded = Arc::new(Notify::new());
         let record = record_into(&events, Arc::clone(&recorded));
         for (idx, namespace) in std::iter::repeat_n("blue", 40_000).chain(["red"]).enumerate() {
             let key = Key::new(INGRESSES, namespace, idx.to_string());

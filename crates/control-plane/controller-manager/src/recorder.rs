@@ -224,7 +224,8 @@ mod tests {
 
     #[test]
     fn events_can_involve_custom_resources() {
-        let (store, key) = (Store::default(), Key::new(HTTP_ROUTES, "default", "web"));
+        let store = Store::default();
+        let key = Key::new(HTTP_ROUTES, "default", "web");
         let expected = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute"});
         let mut route = expected.clone();
         route["metadata"] = json!({"name": "web", "namespace": "default"});
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn normal_events_are_dropped_before_warnings_and_both_are_counted() {
-        let (mut recorder, shed_before) = (Recorder::default(), METRICS.events_shed_total.get());
+        let mut recorder = Recorder::default();
+        let shed_before = METRICS.events_shed_total.get();
         for (warning, limit) in [(false, MAX_PENDING_NORMAL), (true, MAX_PENDING)] {
             for n in recorder.pending.len()..=limit {
                 let record = EventRecord {

@@ -89,7 +89,8 @@ async fn propose_until_known<B: ReplicatedStore + Clone>(
     proposal: Proposal,
     random: &dyn Random,
 ) -> Result<Vec<OpResult>, ProposeError> {
-    let (mut backoff, mut in_doubt) = (RETRY, false);
+    let mut backoff = RETRY;
+    let mut in_doubt = false;
     loop {
         let result = backend.propose(proposal.clone(), Lane::System).await;
         in_doubt |= matches!(result, Err(ProposeError::Unknown));
@@ -211,7 +212,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
 
     async fn send(&mut self, decisions: &[Decision]) {
         let mut writer = self.options.component(&self.backend.store().snapshot(), Actor::Scheduler);
-        let (mut ops, mut size_bytes) = (Vec::new(), 0);
+        let mut ops = Vec::new();
+        let mut size_bytes = 0;
         let mut pending = Vec::new();
         let mut with_devices = Vec::new();
         for decision in decisions {
@@ -310,7 +312,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
 
     fn propose(&mut self, pending: Vec<PendingDecision>, proposal: Proposal) {
         let proposal = proposal.fenced(self.leader_term.term);
-        let (backend, random) = (self.backend.clone(), self.options.random.clone());
+        let backend = self.backend.clone();
+        let random = self.options.random.clone();
         self.in_flight.push(Box::pin(async move {
             (pending, propose_until_known(&backend, proposal, &*random).await)
         }));
@@ -322,7 +325,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let sleep = tokio::time::sleep(Duration::from_millis(due.unwrap_or(3_600_000)));
         // Only a decision clears a deadline that has passed, so waiting for one would be a busy
         // loop for as long as proposals in flight prevent decisions.
-        let (has_work, can_decide) = (self.scheduler.has_work(), self.can_decide());
+        let has_work = self.scheduler.has_work();
+        let can_decide = self.can_decide();
         tokio::select! {
             biased;
             Some((pending, results)) = self.in_flight.next(), if !self.in_flight.is_empty() => {

@@ -98,7 +98,8 @@ mod tests {
     fn each_object_is_listed_once() {
         let store =
             store_with(&[("nodes", SLICE_SIZE), ("pods", 2 * SLICE_SIZE + 1), ("secrets", 1)]);
-        let (snapshot, mut sweep) = (store.snapshot(), Sweep::default());
+        let snapshot = store.snapshot();
+        let mut sweep = Sweep::default();
         sweep.add(["leases", "nodes", "pods", "pods", "secrets"].map(ResourceId::new));
         let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
         assert_eq!(drain(&mut sweep, &snapshot), all);

@@ -93,7 +93,8 @@ pub(crate) use watches;
 /// concern its node, phase and address, and a pod never leaves its node or runs again after it has
 /// ended. But it may lose its address.
 pub fn maps_to_same_keys(previous: &Object, object: &Object) -> bool {
-    let (old, new) = (&previous.header, &object.header);
+    let old = &previous.header;
+    let new = &object.header;
     let is_pod = object.key.resource == PODS;
     old == new
         || is_pod

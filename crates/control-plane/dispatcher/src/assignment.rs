@@ -68,8 +68,10 @@ struct NodeObjects {
 }
 
 fn node_objects(snapshot: &Snapshot, node: &str, pods: &[SentPod]) -> NodeObjects {
-    let (mut objects, mut referenced) = (BTreeMap::new(), BTreeSet::new());
-    let (mut needed, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+    let mut objects = BTreeMap::new();
+    let mut referenced = BTreeSet::new();
+    let mut needed = BTreeSet::new();
+    let mut namespaces = BTreeSet::new();
     for SentPod { object, references } in pods {
         needed.extend(references.0.iter().cloned());
         referenced.extend(claims(snapshot, references).map(|(_, volume)| volume));

@@ -182,7 +182,8 @@ mod tests {
 
     #[test]
     fn reports_carry_ages_and_never_move_a_heartbeat_back() {
-        let (follower, leader) = (Heartbeats::default(), Heartbeats::default());
+        let follower = Heartbeats::default();
+        let leader = Heartbeats::default();
         let node: Arc<str> = Arc::from("n1");
         follower.record(&node, 1_000);
         let report = follower.take_report(1_250);

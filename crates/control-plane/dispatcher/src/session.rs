@@ -144,7 +144,8 @@ impl Session {
         machine: Option<String>,
         outgoing: Outgoing,
     ) -> Result<(Self, Registration), Status> {
-        let (replica, node) = (Arc::clone(&writer.replica), Arc::clone(&writer.node));
+        let replica = Arc::clone(&writer.replica);
+        let node = Arc::clone(&writer.node);
         if *replica.stopping.borrow() {
             return Err(Status::unavailable("this replica is stopping"));
         }

@@ -137,8 +137,10 @@ async fn operations(
     pending: &mut PendingUpdates,
     committed: &mut CommitOutcome,
 ) -> (Vec<Op>, Vec<OpSource>) {
-    let (mut agent, node) = (writer.component(), &*writer.node);
-    let (mut ops, mut sources) = (Vec::new(), Vec::new());
+    let mut agent = writer.component();
+    let node = &*writer.node;
+    let mut ops = Vec::new();
+    let mut sources = Vec::new();
     let mut size_bytes = 0;
     if let Some(status) = pending.node_status.take() {
         let op =

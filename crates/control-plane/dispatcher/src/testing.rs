@@ -74,7 +74,8 @@ impl TestCluster {
     }
 
     pub(crate) fn delete(&self, resource: &str, namespace: &str, name: &str) {
-        let (key, pre) = (Key::new(ResourceId::new(resource), namespace, name), Precondition::NONE);
+        let key = Key::new(ResourceId::new(resource), namespace, name);
+        let pre = Precondition::NONE;
         self.op(Op::Delete { key, pre });
     }
 

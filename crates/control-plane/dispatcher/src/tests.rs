@@ -438,7 +438,8 @@ async fn sessions_are_authorized_replaced_and_redirected() {
 #[tokio::test]
 async fn followers_report_heartbeats_to_the_leader() {
     let cluster = TestCluster::new();
-    let (leader, follower) = (cluster.replica(1), cluster.replica(2));
+    let leader = cluster.replica(1);
+    let follower = cluster.replica(2);
     let (_agent, _) = Agent::start(&follower, "n1").await;
     assert_eq!(leader.last_heartbeat_unix_ms("n1"), None);
     report_to(&follower.replica, 1).await;
@@ -448,7 +449,8 @@ async fn followers_report_heartbeats_to_the_leader() {
 #[tokio::test(start_paused = true)]
 async fn follower_reads_the_heartbeats_of_the_leader() {
     let cluster = TestCluster::new();
-    let (leader, follower) = (cluster.replica(1), cluster.replica(2));
+    let leader = cluster.replica(1);
+    let follower = cluster.replica(2);
     let (_agent, _) = Agent::start(&leader, "n1").await;
     assert!(follower.heartbeats_of_leader().await.contains_key("n1"));
     assert_eq!(follower.last_heartbeat_unix_ms("n1"), None);
@@ -484,7 +486,8 @@ async fn follower_has_no_heartbeat_time_without_a_session() {
 #[tokio::test]
 async fn logs_work_when_the_session_is_on_another_replica() {
     let cluster = TestCluster::new();
-    let (local, remote) = (cluster.replica(1), cluster.replica(2));
+    let local = cluster.replica(1);
+    let remote = cluster.replica(2);
     let (mut agent, _) = Agent::start(&remote, "n1").await;
     let request = LogRequest { pod_uid: "u".into(), ..LogRequest::default() };
     let reader = kontiki_base::task::spawn(

@@ -80,7 +80,8 @@ pub(crate) struct Tunnels {
 
 impl Tunnels {
     pub(crate) fn new() -> Self {
-        let (total, per_user) = (limits::TUNNELS, limits::TUNNELS_PER_USER);
+        let total = limits::TUNNELS;
+        let per_user = limits::TUNNELS_PER_USER;
         Self {
             pending: Mutex::default(),
             limiter: ConcurrencyLimiter::new("tunnels", total, per_user, &METRICS.tunnels),

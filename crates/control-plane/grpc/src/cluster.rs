@@ -286,7 +286,8 @@ impl ClusterService for Service {
     ) -> RpcResult<proto::AddMemberResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/AddMember";
         let new = request.get_ref().clone();
-        let (id, promote) = (new.id, !new.learner_only);
+        let id = new.id;
+        let promote = !new.learner_only;
         let member = Member {
             id,
             name: new.name,

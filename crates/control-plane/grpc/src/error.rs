@@ -21,7 +21,8 @@ const MAX_FIELDS: usize = 128;
 /// `RetryInfo` for retry delays. Long texts and the last fields are cut until it fits into
 /// `MAX_ERROR_BYTES`.
 pub fn to_tonic(status: &Status) -> tonic::Status {
-    let (mut text_bytes, mut n_fields) = (MAX_ERROR_BYTES, MAX_FIELDS);
+    let mut text_bytes = MAX_ERROR_BYTES;
+    let mut n_fields = MAX_FIELDS;
     loop {
         let error = abridged(status, text_bytes, n_fields);
         if header_bytes(&error) <= MAX_ERROR_BYTES || n_fields == 0 {

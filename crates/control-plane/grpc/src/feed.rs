@@ -52,7 +52,8 @@ fn encode_event(event: &Event) -> proto::FeedEvent {
 }
 
 fn encode_object(object: &Object) -> proto::FeedObject {
-    let (labels, fields) = (object.header.labels.iter(), object.header.fields.iter());
+    let labels = object.header.labels.iter();
+    let fields = object.header.fields.iter();
     proto::FeedObject {
         namespace: object.key.namespace.to_string(),
         name: object.key.name.to_string(),
@@ -102,7 +103,8 @@ fn object(resource: &ResourceId, message: proto::FeedObject) -> Result<Arc<Objec
         fields: kontiki_state::Fields::new(&pairs(message.fields)),
         ..Header::default()
     };
-    let (revision, created) = (message.revision, message.created_revision);
+    let revision = message.revision;
+    let created = message.created_revision;
     Ok(Arc::new(Object::new(key, revision, created, header, message.json)))
 }
 

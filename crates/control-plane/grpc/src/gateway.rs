@@ -146,7 +146,8 @@ async fn serve(io: TrackedIo<DuplexStream>, api: ApiServer, rest: Router, client
         let mut request = request.map(Body::new);
         client.add_extensions(&mut request);
         if client.is_gateway() && request.uri().path() == CHANGES_PATH {
-            let (api, uri) = (api.clone(), request.uri().clone());
+            let api = api.clone();
+            let uri = request.uri().clone();
             let poll = async move { Ok(revocations::poll(&api, uri.query()).await) };
             return future::Either::Left(poll);
         }

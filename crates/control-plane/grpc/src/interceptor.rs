@@ -147,7 +147,9 @@ impl CallInterceptor {
         attributes: &RequestAttributes,
     ) -> Result<Option<Seat>, Status> {
         let target = attributes.target.as_ref();
-        let (verb, method, page_size) = (attributes.verb, attributes.method, attributes.page_size);
+        let verb = attributes.verb;
+        let method = attributes.method;
+        let page_size = attributes.page_size;
         self.api.acquire_seat(context, verb, method, target, page_size).await.1
     }
 

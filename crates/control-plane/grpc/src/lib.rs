@@ -87,7 +87,8 @@ pub fn routes(
     let cluster = ClusterServiceServer::from_arc(cluster)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let (auditor, clock) = (api.options().auditor.clone(), api.options().clock.clone());
+    let auditor = api.options().auditor.clone();
+    let clock = api.options().clock.clone();
     let join = JoinServiceServer::new(join::Service::new(authority, auditor, clock))
         .max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);

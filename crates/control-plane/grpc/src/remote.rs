@@ -123,7 +123,8 @@ impl RemoteReplicas {
     fn pool(&self, endpoint: &str) -> Arc<ConnectionPool> {
         let mut pools = self.pools.lock();
         let pool = pools.entry(endpoint.to_owned()).or_insert_with(|| {
-            let (identity, picker) = (self.identity.clone(), self.picker.clone());
+            let identity = self.identity.clone();
+            let picker = self.picker.clone();
             Arc::new(ConnectionPool::new(endpoint.to_owned(), identity, picker))
         });
         Arc::clone(pool)
@@ -238,7 +239,8 @@ impl Replicas for RemoteReplicas {
             let (senders, mut opened) = mpsc::unbounded_channel();
             let response = self
                 .call_with_failover(move |mut client| {
-                    let (forwarded, senders) = (forwarded.clone(), senders.clone());
+                    let forwarded = forwarded.clone();
+                    let senders = senders.clone();
                     Box::pin(async move {
                         let (sender, receiver) = mpsc::channel(pipe::QUEUE_LEN);
                         let first = futures::stream::iter([Content::Client(forwarded)]);

@@ -214,7 +214,8 @@ mod tests {
 
     /// The intervals in the lists that arrive while the session sends a message every second.
     async fn during_session(lists: &mut Lists, activity: &SessionActivity) -> Vec<Duration> {
-        let (end, mut intervals) = (Instant::now() + 2 * SURGE_TIME, Vec::new());
+        let end = Instant::now() + 2 * SURGE_TIME;
+        let mut intervals = Vec::new();
         while Instant::now() < end {
             if let Ok(list) = timeout(Duration::from_secs(1), lists.next()).await {
                 let interval_ms = list.unwrap().unwrap().interval_ms;
@@ -227,7 +228,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn session_replaces_keep_alives_only_for_clients_that_count_it() {
-        let ((_sender, service), activity) = (start(), SessionActivity::default());
+        let (_sender, service) = start();
+        let activity = SessionActivity::default();
         let mut older = subscribe(&service, &activity, false).await;
         assert!(during_session(&mut older, &activity).await.len() > 20);
         let mut lists = subscribe(&service, &activity, true).await;
@@ -238,7 +240,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn replica_with_many_clients_announces_slack_after_a_change() {
-        let ((sender, service), activity) = (start(), SessionActivity::default());
+        let (sender, service) = start();
+        let activity = SessionActivity::default();
         let _others = vec![Arc::clone(&service.streams); 2000];
         let mut lists = subscribe(&service, &activity, true).await;
         for _ in 0..2 {

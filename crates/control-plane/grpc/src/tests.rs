@@ -171,7 +171,8 @@ async fn pages_of_large_objects_fit_into_messages() {
         };
         client.create(admin(request)).await.unwrap();
     }
-    let (mut n_listed, mut page_token) = (0, String::new());
+    let mut n_listed = 0;
+    let mut page_token = String::new();
     loop {
         let request =
             proto::ListRequest { r#ref: maps.clone(), page_token, ..proto::ListRequest::default() };
@@ -299,7 +300,8 @@ async fn impersonation_is_applied_and_authorized() {
 
 #[tokio::test]
 async fn batch_whose_results_exceed_a_message_reports_every_outcome() {
-    let (server, mut creations) = (testing::server().await, Vec::new());
+    let server = testing::server().await;
+    let mut creations = Vec::new();
     let mut client = ObjectServiceClient::new(guarded_routes(server));
     // The results name each key a second time, in `managedFields`.
     let data: serde_json::Map<_, _> =

@@ -133,7 +133,8 @@ fn check_holders(
 
 fn unreachable(address: IpAddr, user: &ObjectRef, why: &str, remedy: String) -> Finding {
     let cause = format!("{} cannot be reached at {address}: {why}.", subject(user));
-    let (check, severity) = (Check::ADDRESSES, Severity::Error);
+    let check = Check::ADDRESSES;
+    let severity = Severity::Error;
     Finding::new(check, user.clone(), severity, "AddressUnreachable", cause, remedy)
 }
 
@@ -161,7 +162,8 @@ fn not_held(address: IpAddr, user: &ObjectRef) -> Finding {
 }
 
 fn lost_route(node: &NodeRecord) -> Option<Finding> {
-    let (name, addresses) = (node.name(), node.addresses().filter(|_| node.is_live())?);
+    let name = node.name();
+    let addresses = node.addresses().filter(|_| node.is_live())?;
     let cause = match addresses.route_lost.intersection(&addresses.held).next() {
         Some(address) => format!(
             "Node {name} has lost its default route, and no better node can take {address}, so \
@@ -173,7 +175,8 @@ fn lost_route(node: &NodeRecord) -> Option<Finding> {
         ),
     };
     let remedy = format!("Restore the default route of {name}'s machine.");
-    let (object, reason) = (ObjectRef::node(name), "NoDefaultRoute");
+    let object = ObjectRef::node(name);
+    let reason = "NoDefaultRoute";
     Some(Finding::new(Check::ADDRESSES, object, Severity::Warning, reason, cause, remedy))
 }
 

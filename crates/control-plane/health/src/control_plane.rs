@@ -82,7 +82,8 @@ fn behind(Backlog { delay_s, n_rollouts }: Backlog) -> Option<Finding> {
     let cause = format!(
         "The control plane is {delay_s} s behind with its work, and drops most Normal Events. Rollouts that wait to begin: {n_rollouts}."
     );
-    let (object, reason) = (ObjectRef::cluster(), "ControlPlaneBehind");
+    let object = ObjectRef::cluster();
+    let reason = "ControlPlaneBehind";
     let finding = Finding::new(Check::REPLICAS, object, Severity::Warning, reason, cause, REMEDY);
     Some(finding.with_hold(LAG_HOLD))
 }
@@ -136,14 +137,16 @@ fn check_store(usage: &StoreUsage, report: &mut Report) {
         _ if causes.is_empty() => return,
         _ => (Severity::Warning, "EventsFilling", "Shorten event-ttl"),
     };
-    let (object, cause) = (ObjectRef::cluster(), causes.join(" "));
+    let object = ObjectRef::cluster();
+    let cause = causes.join(" ");
     let remedy = format!("{remedy}, {MORE_ROOM}");
     report.findings.push(Finding::new(Check::STORE, object, severity, reason, cause, remedy));
 }
 
 /// All replicas hold the same authorities, so the finding is about the cluster.
 fn check_certificates(input: &Input<'_>, machines: &Machines<'_>, report: &mut Report) {
-    let (mut expiries, mut unchecked) = (Vec::new(), Vec::new());
+    let mut expiries = Vec::new();
+    let mut unchecked = Vec::new();
     for replica in &input.facts.replicas {
         match replica.answer.as_ref().map(|it| &it.first_expiry) {
             Ok(Some((expiry_s, name))) => expiries.push((*expiry_s, name, &replica.name)),

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn failing_hook_is_an_error_only_on_the_holder() {
-        let (working, failing) = (["True", "True"], ["True", "False"]);
+        let working = ["True", "True"];
+        let failing = ["True", "False"];
         assert_eq!(found(Some("n1"), [working, ["Unknown", "True"]], &[]), None);
         let warning = found(Some("n1"), [working, ["True", "Unknown"]], &[]).unwrap();
         assert_eq!(
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn address_without_a_ready_holder_is_blamed_on_its_dead_node() {
-        let (dead, node) = (["Unknown", "True"], ObjectRef::node("n1"));
+        let dead = ["Unknown", "True"];
+        let node = ObjectRef::node("n1");
         let earlier = [Finding::new(Check::NODES, node.clone(), Severity::Error, "Down", "", "")];
         for (holder, caused_by) in [(None, None), (Some("n1"), Some(node))] {
             let finding = found(holder, [dead, dead], &earlier).unwrap();

@@ -27,7 +27,9 @@ const NO_NODES_HOLD: Duration = Duration::from_secs(90);
 const MAX_QUOTED_NODES: usize = 2;
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
-    let (mut n_ready, mut unchecked, mut broken_paths) = (0, Vec::new(), Vec::new());
+    let mut n_ready = 0;
+    let mut unchecked = Vec::new();
+    let mut broken_paths = Vec::new();
     for object in input.snapshot.list(NODES, None, None) {
         let node = match object.typed::<Node>() {
             Ok(node) => node,
@@ -69,7 +71,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
 }
 
 fn finding(object: ObjectRef, severity: Severity, cause: &Cause, text: String) -> Finding {
-    let (reason, remedy) = (cause.reason.to_string(), cause.remedy.clone().unwrap_or_default());
+    let reason = cause.reason.to_string();
+    let remedy = cause.remedy.clone().unwrap_or_default();
     let mut finding = Finding::new(Check::NODES, object, severity, &reason, text, remedy);
     finding.remedy.command.clone_from(&cause.command);
     finding.with_since(cause.since_ms)

@@ -35,8 +35,11 @@ const MAX_EXAMINED: usize = 500;
 type Result<T> = std::result::Result<T, String>;
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
-    let (snapshot, round) = (input.snapshot, Round::new(input.snapshot, input.now_ms));
-    let (mut workloads, mut jobs, mut pods) = (Vec::new(), Vec::new(), Vec::new());
+    let snapshot = input.snapshot;
+    let round = Round::new(input.snapshot, input.now_ms);
+    let mut workloads = Vec::new();
+    let mut jobs = Vec::new();
+    let mut pods = Vec::new();
     for suspect in scan::suspects(snapshot, input.now_ms) {
         match &suspect.key.resource {
             PODS => pods.push(suspect),
@@ -50,7 +53,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     let summary =
         format!("{}, none in trouble", counted(scan::count_workloads(snapshot), "workload"));
     examine(&round, report, Check::WORKLOADS, summary, workloads);
-    let (n_jobs, n_cron_jobs) = (snapshot.count(JOBS), snapshot.count(CRON_JOBS));
+    let n_jobs = snapshot.count(JOBS);
+    let n_cron_jobs = snapshot.count(CRON_JOBS);
     let summary = format!(
         "{} and {}, none in trouble",
         counted(n_jobs, "Job"),

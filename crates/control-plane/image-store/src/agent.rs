@@ -161,7 +161,8 @@ impl Agent<'_> {
             None => request.body(Body::empty())?,
         };
         let response = self.cluster.request(self.node, request).await?;
-        let (status, body) = (response.status(), response.into_body());
+        let status = response.status();
+        let body = response.into_body();
         if status.is_success() {
             return Ok(body);
         }

@@ -77,7 +77,8 @@ impl ImageStore {
         if records.is_empty() || !self.backups.is_uploader() {
             return Ok(());
         }
-        let (last, now) = (self.backups.last_snapshot(), self.clock.monotonic());
+        let last = self.backups.last_snapshot();
+        let now = self.clock.monotonic();
         let destination = match self.backups.destination().await {
             Ok(Some(destination)) if !last.series.is_empty() => destination,
             Ok(_) => return Ok(()),
@@ -144,7 +145,8 @@ impl ImageStore {
             return Ok(false);
         };
         self.backups.ensure_writable().await?;
-        let (stored, sources) = (folder.list().await?, self.sources(&record, ""));
+        let stored = folder.list().await?;
+        let sources = self.sources(&record, "");
         for blob in record.blobs() {
             let is_damaged = record.backup.damaged.contains(&blob);
             // The upload of another image may have repaired the file.
@@ -178,7 +180,8 @@ impl ImageStore {
     ) -> Result<()> {
         let has_config = blob == image.id();
         let layers = if has_config { Vec::new() } else { vec![format!("sha256:{blob}")] };
-        let (export, mut failure) = (Export { has_config, layers }, anyhow!("no node has it"));
+        let export = Export { has_config, layers };
+        let mut failure = anyhow!("no node has it");
         for source in sources {
             let writing = async {
                 folder.write(blob, self.agent(source).export(image, &export).await?).await
@@ -208,7 +211,8 @@ impl ImageStore {
     /// Has the images whose files are gone uploaded again.
     async fn check_files(&self, namespace: &str, folder: &Folder) -> Result<()> {
         let records = record::in_namespace(&self.cluster.snapshot(), namespace);
-        let (stored, location) = (folder.list().await?, Some(folder.location()));
+        let stored = folder.list().await?;
+        let location = Some(folder.location());
         for record in records {
             let lost = &record.blobs() - &stored;
             if record.backup.folder == location && !lost.is_empty() {
@@ -280,10 +284,12 @@ impl ImageStore {
         destination: &Destination,
         records: &[Arc<Record>],
     ) -> Result<Verification> {
-        let (series, mut result) = (self.backups.last_snapshot().series, Verification::default());
+        let series = self.backups.last_snapshot().series;
+        let mut result = Verification::default();
         let mut is_intact = BTreeMap::new();
         for record in records {
-            let (image, namespace) = (record.image.clone(), record.image.namespace());
+            let image = record.image.clone();
+            let namespace = record.image.namespace();
             let folder = destination.folder(&series, namespace);
             if !record.is_wanted() {
                 continue;

@@ -46,7 +46,9 @@ impl ImageStore {
     }
 
     async fn transfer(&self, record: &Record, node: &str, export: Export) -> Result<()> {
-        let (image, target, mut failures) = (&record.image, self.agent(node), Vec::new());
+        let image = &record.image;
+        let target = self.agent(node);
+        let mut failures = Vec::new();
         for source in self.sources(record, node) {
             let outcome = match self.agent(&source).export(image, &export).await {
                 Ok(transfer) => target.put(image, transfer).await,

@@ -148,7 +148,8 @@ mod tests {
     fn full_list_of_holders_only_changes_for_a_better_one() {
         let names: Vec<_> = (0..=MAX_HOLDERS).map(|idx| format!("n{idx}")).collect();
         let names: Vec<_> = names.iter().map(String::as_str).collect();
-        let (fake, full) = (Fake::with_nodes(&names), record(1, &[1], &names[1..]));
+        let fake = Fake::with_nodes(&names);
+        let full = record(1, &[1], &names[1..]);
         let mut record = full.clone();
         add_holder(Nodes::new(&fake.store.snapshot(), false), &mut record, "n0");
         assert_eq!(record, full);

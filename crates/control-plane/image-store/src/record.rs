@@ -147,8 +147,8 @@ pub(crate) fn in_namespace(snapshot: &Snapshot, namespace: &str) -> Vec<Arc<Reco
 
 /// The wanted images that the namespace's users may know about.
 pub(crate) fn owned_by(snapshot: &Snapshot, namespace: &str) -> Vec<Arc<Record>> {
-    let (mut records, uid) =
-        (in_namespace(snapshot, namespace), namespace_uid(snapshot, namespace));
+    let mut records = in_namespace(snapshot, namespace);
+    let uid = namespace_uid(snapshot, namespace);
     records.retain(|it| it.is_wanted() && uid.as_deref() == Some(&*it.namespace_uid));
     records
 }
@@ -165,7 +165,8 @@ impl ImageStore {
         image: &ClusterImage,
         change: impl Fn(&Snapshot, Option<Record>) -> Option<Record> + Send + Sync,
     ) -> Result<()> {
-        let (name, mut failure) = (name_of(image), anyhow!("it keeps changing"));
+        let name = name_of(image);
+        let mut failure = anyhow!("it keeps changing");
         for _ in 0..WRITE_ATTEMPTS {
             let snapshot = self.cluster.snapshot();
             let before = find(&snapshot, image);

@@ -51,7 +51,8 @@ impl ImageStore {
             let records = record::owned_by(&snapshot, image.namespace());
             (namespace_uid, placement::rank(candidates, image, description, &records))
         };
-        let (mut needs, mut failure) = (Vec::new(), None);
+        let mut needs = Vec::new();
+        let mut failure = None;
         for node in candidates.into_iter().take(MAX_ASKED_NODES) {
             match self.agent(&node).offer(image, offer).await {
                 Ok(missing) if missing.is_held => {
@@ -170,7 +171,8 @@ impl ImageStore {
         });
         recording.await.map_err(unavailable)?;
         let outcome = self.replicate(&*self.find(image)?).await;
-        let (snapshot, record) = (self.cluster.snapshot(), self.find(image)?);
+        let snapshot = self.cluster.snapshot();
+        let record = self.find(image)?;
         let mut stored = describe(self.nodes(&snapshot), &record);
         if placement::lacks_second_copy(self.nodes(&snapshot), &record) {
             let cause = outcome.map_or_else(

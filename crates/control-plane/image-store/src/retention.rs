@@ -56,7 +56,8 @@ pub(crate) fn expiring(
     let wanted = records.iter().filter(|it| it.is_wanted());
     let mut unused: Vec<_> = wanted.filter_map(|it| Some((it.unused_since_unix_ms?, it))).collect();
     unused.sort_by_key(|(since_unix_ms, _)| Reverse(*since_unix_ms));
-    let (mut expiring, mut size_bytes) = (Vec::new(), 0_u64);
+    let mut expiring = Vec::new();
+    let mut size_bytes = 0_u64;
     for (n_newer, (since_unix_ms, record)) in unused.into_iter().enumerate() {
         // The image's own size is added afterwards, so that the newest one always fits.
         let is_excess = n_newer >= MAX_UNUSED_IMAGES

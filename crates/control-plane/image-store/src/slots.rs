@@ -31,7 +31,8 @@ impl Slots {
         &self,
         namespace: &str,
     ) -> Result<[OwnedSemaphorePermit; 2], Status> {
-        let (own, all) = (self.semaphore(namespace), self.all.clone());
+        let own = self.semaphore(namespace);
+        let all = self.all.clone();
         let acquiring =
             async { Some([own.acquire_owned().await.ok()?, all.acquire_owned().await.ok()?]) };
         timeout(QUEUE_TIMEOUT, acquiring).await.ok().flatten().ok_or_else(|| {
@@ -60,7 +61,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn busy_namespace_leaves_slots_to_others() {
-        let (slots, mut held) = (Slots::default(), Vec::new());
+        let slots = Slots::default();
+        let mut held = Vec::new();
         for _ in 0..MAX_TRANSFERS_PER_NAMESPACE {
             held.push(slots.acquire("shop").await.unwrap());
         }

@@ -26,15 +26,16 @@ pub struct Unavailable {
 impl ImageStore {
     pub fn summary(&self) -> Summary {
         let snapshot = self.cluster.snapshot();
-        let (nodes, mut summary) = (self.nodes(&snapshot), Summary::default());
+        let nodes = self.nodes(&snapshot);
+        let mut summary = Summary::default();
         for record in record::all(&snapshot).iter().filter(|it| it.is_wanted()) {
             let image = record.image.clone();
             summary.n_images += 1;
             if placement::connected_holders(nodes, record).is_empty() {
                 // Nobody can do anything about the loss of an unused image, and nobody needs to.
                 if record.unused_since_unix_ms.is_none() {
-                    let (holders, is_backed_up) =
-                        (record.holders.clone(), record.backup.folder.is_some());
+                    let holders = record.holders.clone();
+                    let is_backed_up = record.backup.folder.is_some();
                     summary.unavailable.push(Unavailable { image, holders, is_backed_up });
                 }
                 continue;

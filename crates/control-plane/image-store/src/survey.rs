@@ -46,7 +46,8 @@ impl Survey {
         let holders: BTreeSet<_> = records.iter().flat_map(|it| &it.holders).collect();
         let mut due = Vec::new();
         for node in nodes.iter().filter(|it| it.is_capable && it.is_connected) {
-            let (is_holder, visit) = (holders.contains(&node.name), self.0.get(&node.name));
+            let is_holder = holders.contains(&node.name);
+            let visit = self.0.get(&node.name);
             let has_images =
                 is_holder || node.lists_images || visit.is_some_and(|it| !it.unrecorded.is_empty());
             let period = if is_holder { HOLDER_PERIOD } else { OTHER_PERIOD };
@@ -61,7 +62,8 @@ impl Survey {
 
 impl ImageStore {
     pub(crate) async fn survey(&self, survey: &mut Survey, usage: &Usage) -> Result<()> {
-        let (snapshot, now) = (self.cluster.snapshot(), self.clock.monotonic());
+        let snapshot = self.cluster.snapshot();
+        let now = self.clock.monotonic();
         let records = record::all(&snapshot);
         let due = survey.due(self.nodes(&snapshot), &records, now);
         drop(snapshot);
@@ -114,7 +116,8 @@ impl ImageStore {
         visit: &mut Visit,
         usage: &Usage,
     ) -> Result<()> {
-        let (earlier, mut n_removals) = (std::mem::take(&mut visit.unrecorded), 0);
+        let earlier = std::mem::take(&mut visit.unrecorded);
+        let mut n_removals = 0;
         for HeldImage { image, description } in held {
             let is_recorded = record::exists(&self.cluster.snapshot(), image);
             if !is_recorded && usage.scope(image) == Some(Scope::Namespace) {

@@ -94,7 +94,8 @@ impl Fake {
     }
 
     fn write(&self, read_at: &Snapshot, key: Key, value: &Value) -> bool {
-        let (stored, bytes) = (read_at.get(&key), value.to_string().into());
+        let stored = read_at.get(&key);
+        let bytes = value.to_string().into();
         let new_uid = || format!("uid-{}", self.store.revision()).into();
         let uid = stored.as_ref().map_or_else(new_uid, |it| it.header.uid.clone());
         let mut header = Header { uid, ..Header::default() };

@@ -59,14 +59,16 @@ impl ImageStore {
         }
         // A new leader may not have applied the objects that name an image yet.
         self.cluster.catch_up().await?;
-        let (snapshot, mut usage) = (self.cluster.snapshot(), std::mem::take(&mut upkeep.usage));
+        let snapshot = self.cluster.snapshot();
+        let mut usage = std::mem::take(&mut upkeep.usage);
         // The first update reads every pod.
         let updating = tokio::task::spawn_blocking(move || {
             usage.update(&snapshot);
             usage
         });
         upkeep.usage = updating.await?;
-        let (usage, now_unix_ms) = (&upkeep.usage, self.clock.unix_ms());
+        let usage = &upkeep.usage;
+        let now_unix_ms = self.clock.unix_ms();
         for record in record::all(&self.cluster.snapshot()) {
             let used_in = usage.scope(&record.image);
             let refresh = |snapshot: &Snapshot, it: &mut Record| {
@@ -79,7 +81,8 @@ impl ImageStore {
     }
 
     fn is_idle(&self, upkeep: &mut Upkeep) -> bool {
-        let (snapshot, now) = (self.cluster.snapshot(), self.clock.monotonic());
+        let snapshot = self.cluster.snapshot();
+        let now = self.clock.monotonic();
         if !record::all(&snapshot).is_empty() {
             return false;
         }
@@ -119,7 +122,8 @@ impl ImageStore {
     }
 
     async fn expire(&self, now_unix_ms: u64) -> Result<()> {
-        let (snapshot, last) = (self.cluster.snapshot(), self.backups.last_snapshot());
+        let snapshot = self.cluster.snapshot();
+        let last = self.backups.last_snapshot();
         let records = record::all(&snapshot);
         let is_full = |node: &str| self.nodes(&snapshot).get(node).is_some_and(|it| !it.has_room);
         for records in record::by_namespace(&records) {
@@ -142,8 +146,10 @@ impl ImageStore {
 
     /// The wanted images that need another copy, starting with those in use.
     pub(crate) fn needing_copies(&self) -> Vec<Arc<Record>> {
-        let (snapshot, now_unix_ms) = (self.cluster.snapshot(), self.clock.unix_ms());
-        let (mut records, nodes) = (record::all(&snapshot), self.nodes(&snapshot));
+        let snapshot = self.cluster.snapshot();
+        let now_unix_ms = self.clock.unix_ms();
+        let mut records = record::all(&snapshot);
+        let nodes = self.nodes(&snapshot);
         let is_lasting = |node: Arc<NodeView>| placement::is_lasting(&node);
         records.retain(|record| {
             let is_uploading = now_unix_ms.abs_diff(record.uploaded_unix_ms) < UPLOAD_HEAD_START_MS

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn image_is_used_until_the_last_object_of_its_namespace_lets_go() {
-        let (fake, mut usage) = (Fake::with_nodes(&[]), Usage::default());
+        let fake = Fake::with_nodes(&[]);
+        let mut usage = Usage::default();
         let template = |id| json!({"data": {"spec": {"containers": [{"image": image(id)}]}}});
         let mut used = || {
             usage.update(&fake.store.snapshot());

@@ -238,7 +238,8 @@ async fn validate(placed: &mut instant_acme::Order) -> Result<OrderStatus, Error
 
 /// The error for the hosts whose validation has failed, if there are any.
 async fn failed_validation(placed: &mut instant_acme::Order) -> Option<Error> {
-    let (mut hosts, mut detail) = (Vec::new(), None);
+    let mut hosts = Vec::new();
+    let mut detail = None;
     let mut authorizations = placed.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         let Ok(state) = authorization.refresh().await else {

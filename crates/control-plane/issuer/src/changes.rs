@@ -30,7 +30,8 @@ pub struct Changes {
 
 impl Changes {
     pub fn subscribe(store: &Store) -> Self {
-        let (any, in_requests) = (Arc::new(Notify::new()), Arc::new(AtomicBool::new(true)));
+        let any = Arc::new(Notify::new());
+        let in_requests = Arc::new(AtomicBool::new(true));
         let config_map = |name: &str| Interest {
             namespace: Some(SYSTEM_NAMESPACE.into()),
             name: Some(name.into()),
@@ -55,7 +56,8 @@ impl Changes {
         ]);
         let others = [Interest::resource(SECRETS), config_map(ledger::NAME)];
         let subscribe = |(interest, is_input): (Interest, bool)| {
-            let (any, in_requests) = (Arc::clone(&any), Arc::clone(&in_requests));
+            let any = Arc::clone(&any);
+            let in_requests = Arc::clone(&in_requests);
             let wake = move || {
                 in_requests.fetch_or(is_input, Ordering::SeqCst);
                 any.notify_one();

@@ -89,7 +89,8 @@ impl Context {
         let mut n_attempts = 0;
         loop {
             let snapshot = self.cluster.snapshot();
-            let (stored, old) = (snapshot.get(&key), config_map_data(&snapshot, name));
+            let stored = snapshot.get(&key);
+            let old = config_map_data(&snapshot, name);
             let mut new = old.clone();
             edit(&mut new);
             if new == old {

@@ -194,7 +194,8 @@ impl Ledger {
 
     pub async fn update(context: &Context, change: impl Fn(&mut Self, u64)) -> Result<(), Error> {
         let edit = |data: &mut Data| {
-            let (mut ledger, now_ms) = (Self::from_data(data), context.cluster.clock.unix_ms());
+            let mut ledger = Self::from_data(data);
+            let now_ms = context.cluster.clock.unix_ms();
             change(&mut ledger, now_ms);
             data.insert("ledger".to_owned(), ledger.prune_and_encode(now_ms));
         };
@@ -378,8 +379,10 @@ mod tests {
 
     #[test]
     fn back_off_grows_and_an_unfinished_order_counts_as_failed() {
-        let (mut ledger, order) = (Ledger::default(), order(&["a.test"], false));
-        let (mut now_ms, mut pauses_min) = (0, Vec::new());
+        let mut ledger = Ledger::default();
+        let order = order(&["a.test"], false);
+        let mut now_ms = 0;
+        let mut pauses_min = Vec::new();
         for _ in 0..7 {
             ledger.begin(&order, now_ms);
             let (until_ms, _) = ledger.wait(&order, now_ms).unwrap();
@@ -407,10 +410,12 @@ mod tests {
         for (is_unreached, expected_min) in
             [(false, [1, 4, 16, 64, 256, 360, 360]), (true, [4, 16, 64, 256, 1024, 1440, 1440])]
         {
-            let (mut ledger, order) = (Ledger::default(), order(&["a.test", "bad.test"], false));
+            let mut ledger = Ledger::default();
+            let order = order(&["a.test", "bad.test"], false);
             let none = BTreeSet::new();
             let unreached = if is_unreached { &order.hosts } else { &none };
-            let (mut now_ms, mut pauses_min) = (0, Vec::new());
+            let mut now_ms = 0;
+            let mut pauses_min = Vec::new();
             for _ in 0..7 {
                 assert!(ledger.failing_hosts(&order, &none, now_ms).is_empty());
                 ledger.begin(&order, now_ms);
@@ -430,7 +435,8 @@ mod tests {
 
     #[test]
     fn failure_of_a_host_that_was_not_ordered_pauses_the_order() {
-        let (mut ledger, order) = (Ledger::default(), order(&["a.test"], false));
+        let mut ledger = Ledger::default();
+        let order = order(&["a.test"], false);
         ledger.begin(&order, 0);
         ledger.fail(&order, &invalid("other.test"), None, &BTreeSet::new(), 0);
         assert_eq!(ledger.wait(&order, 0), Some((MINUTE_MS, Limit::BackOff)));
@@ -450,7 +456,8 @@ mod tests {
     #[test]
     fn retry_after_applies_to_one_order_or_to_all() {
         for is_overload in [false, true] {
-            let (mut ledger, first) = (Ledger::default(), order(&["a.test"], false));
+            let mut ledger = Ledger::default();
+            let first = order(&["a.test"], false);
             let retry = RetryAfter { until_ms: HOUR_MS, is_overload };
             ledger.fail(&first, &Error::Refused(String::new()), Some(retry), &BTreeSet::new(), 0);
             assert_eq!(ledger.wait(&first, 0).unwrap().0, HOUR_MS);

@@ -92,8 +92,9 @@ pub fn find(snapshot: &Snapshot, settings: &ClusterSettings, mode: &Mode) -> Vec
     let route_hosts = route_hosts(&index);
     let host_owners = host_owners(snapshot, settings, &index, &route_hosts);
     let mut requests = BTreeMap::new();
-    let (mut excluded, mut delegated, mut defaults) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut excluded = BTreeSet::new();
+    let mut delegated = BTreeSet::new();
+    let mut defaults = BTreeSet::new();
     let resources = [INGRESSES, GATEWAYS, LISTENER_SETS];
     for owner in resources.into_iter().flat_map(|resource| snapshot.list(resource, None, None)) {
         for reference in certificates::references(snapshot, &owner) {

@@ -122,13 +122,16 @@ pub async fn run(context: Arc<Context>, local_by_default: bool) -> Infallible {
         progress: BTreeMap::new(),
         is_asking: false,
     };
-    let (mut requests, mut last_mode) = (Vec::new(), None);
+    let mut requests = Vec::new();
+    let mut last_mode = None;
     loop {
         let are_requests_stale = changes.in_requests.swap(false, Ordering::SeqCst);
-        let (snapshot, now_ms) = (cluster.snapshot(), cluster.clock.unix_ms());
+        let snapshot = cluster.snapshot();
+        let now_ms = cluster.clock.unix_ms();
         let settings = kontiki_queries::cluster_settings(&snapshot);
         scheduler.remove_leftover_challenges(&snapshot);
-        let (mut wake_ms, revision) = (now_ms + MAX_SLEEP_MS, snapshot.revision());
+        let mut wake_ms = now_ms + MAX_SLEEP_MS;
+        let revision = snapshot.revision();
         if let Some(mode) = Mode::new(&settings, local_by_default) {
             // A snapshot may contain a change of the settings before the subscription reports it.
             if are_requests_stale || last_mode.as_ref() != Some(&mode) {
@@ -259,7 +262,8 @@ impl Scheduler {
         stored: Option<&Object>,
         progress: &mut Progress,
     ) -> Option<u64> {
-        let (state, parsed) = (stored.map(secret::state), stored.map(certificates::parse));
+        let state = stored.map(secret::state);
+        let parsed = stored.map(certificates::parse);
         let current = parsed.as_deref().and_then(|it| it.as_ref().ok());
         let own = match state.as_deref() {
             Some(State::Own(own)) if own.issuer == directory => Some(own),
@@ -342,7 +346,8 @@ impl Scheduler {
             self.record(request, ISSUING, &message);
         }
         self.running.insert(request.secret.clone(), request.hosts.clone());
-        let (context, request) = (Arc::clone(&self.context), request.clone());
+        let context = Arc::clone(&self.context);
+        let request = request.clone();
         let settings = Arc::clone(&pass.settings);
         self.jobs.push(Box::pin(async move {
             let owners = &request.owners;
@@ -357,7 +362,8 @@ impl Scheduler {
     /// Starts a write, which fails if the Secret is no longer `stored`.
     fn store(&mut self, request: &Request, stored: Option<Arc<Object>>, issued: Arc<Issued>) {
         self.running.insert(request.secret.clone(), BTreeSet::new());
-        let (context, request) = (Arc::clone(&self.context), request.clone());
+        let context = Arc::clone(&self.context);
+        let request = request.clone();
         let replaced = match stored.as_deref().map(secret::state).as_deref() {
             Some(State::Transferable(takeover)) => Some(takeover.digest.clone()),
             _ => None,
@@ -421,7 +427,8 @@ impl Scheduler {
                 self.end_job(&request, Some(&error), now_ms);
             }
             Outcome::Stored(request, Ok(issued), replaced) => {
-                let (hosts, end) = (list(issued.hosts.iter()), rfc3339(issued.not_after_ms));
+                let hosts = list(issued.hosts.iter());
+                let end = rfc3339(issued.not_after_ms);
                 let name = &request.secret.name;
                 let mut message =
                     format!("stored a certificate for {hosts} in {name}; it is valid until {end}");

@@ -52,7 +52,8 @@ impl Issued {
         key_pem: String,
     ) -> Result<Self, Error> {
         let parsed = TlsCertificate::from_pem(chain_pem.as_bytes(), key_pem.as_bytes())?;
-        let (issuer, not_after_ms) = (issuer.to_owned(), parsed.not_after_ms);
+        let issuer = issuer.to_owned();
+        let not_after_ms = parsed.not_after_ms;
         let hosts = hosts.clone();
         Ok(Self { issuer, hosts, request_digest, chain_pem, key_pem, ca_pem: None, not_after_ms })
     }

@@ -70,7 +70,8 @@ mod tests {
             ("a b c", "c", 10, false, 20, wait(99)),
             ("a b c", "b", 10, false, 20, order("a c")),
         ] {
-            let (since_ms, until_ms) = (since_day * DAY_MS, 99 * DAY_MS);
+            let since_ms = since_day * DAY_MS;
+            let until_ms = 99 * DAY_MS;
             let back_off = HostBackOff { since_ms, until_ms, is_unreached: false };
             let failing = set(failing).into_iter().map(|host| (host, back_off)).collect();
             let selected = select(&set(hosts), &failing, Some(&current), is_due, day * DAY_MS);

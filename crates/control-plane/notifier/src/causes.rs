@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn chains_end_at_a_finding_without_a_cause_in_the_list() {
-        let (down, web) = (node("a", 0), workload("shop", "web", 0));
+        let down = node("a", 0);
+        let web = workload("shop", "web", 0);
         let findings = [
             effect_of(&web, workload("shop", "site", 0)),
             effect_of(&down, web),
@@ -81,7 +82,9 @@ mod tests {
 
     #[test]
     fn cycle_has_one_root() {
-        let (a, b, c) = (node("a", 0), node("b", 0), node("c", 0));
+        let a = node("a", 0);
+        let b = node("b", 0);
+        let c = node("c", 0);
         let findings = [
             effect_of(&a, b.clone()),
             effect_of(&b, a),
@@ -94,7 +97,8 @@ mod tests {
     #[test]
     fn effects_of_the_cluster_go_to_the_finding_of_the_related_check() {
         let of_cluster = |check| Finding { check, object: ObjectRef::cluster(), ..node("", 0) };
-        let (network, backups) = (of_cluster(Check::NODES), of_cluster(Check::BACKUPS));
+        let network = of_cluster(Check::NODES);
+        let backups = of_cluster(Check::BACKUPS);
         let claim = Finding { check: Check::VOLUME_BACKUPS, ..workload("shop", "data", 0) };
         let findings =
             [effect_of(&backups, claim), effect_of(&network, node("a", 0)), network, backups];

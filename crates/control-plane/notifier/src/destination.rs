@@ -150,7 +150,8 @@ fn split_scheme(text: &str) -> Option<(Option<Format>, &str)> {
 fn split(text: &str) -> Vec<&str> {
     let mut urls = Vec::new();
     for word in text.trim_start_matches('\u{feff}').split_whitespace() {
-        let (word, mut start) = (word.trim_matches(','), 0);
+        let word = word.trim_matches(',');
+        let mut start = 0;
         for (idx, _) in word.match_indices(',') {
             if split_scheme(&word[idx + 1..]).is_some() {
                 urls.push(&word[start..idx]);
@@ -199,7 +200,8 @@ fn decode(text: &str) -> String {
 
 /// The user and the password, if the URL has either.
 pub(crate) fn login(url: &Url) -> Option<(String, String)> {
-    let (user, password) = (url.username(), url.password().unwrap_or_default());
+    let user = url.username();
+    let password = url.password().unwrap_or_default();
     (!user.is_empty() || !password.is_empty()).then(|| (decode(user), decode(password)))
 }
 
@@ -210,7 +212,9 @@ fn mail_server(url: &Url) -> Result<MailServer, InvalidUrl> {
     if !matches!(url.path(), "" | "/") {
         return Err(InvalidUrl::Part("has a path; write a / in a password as %2F"));
     }
-    let (mut from, mut to, mut starttls) = (None, Vec::new(), None);
+    let mut from = None;
+    let mut to = Vec::new();
+    let mut starttls = None;
     // `Url::query_pairs` would turn the + of `ops+cluster@example.com` into a space.
     for pair in url.query().unwrap_or_default().split('&').filter(|it| !it.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn plain_json_has_the_finding_and_its_effects() {
-        let (cause, effect) = (workload("shop", "web", 0), workload("shop", "api", 0));
+        let cause = workload("shop", "web", 0);
+        let effect = workload("shop", "api", 0);
         let message = Message::firing(&cause, &[&effect], 0);
         let expected = json!({
             "status": "firing", "cluster": "prod", "id": "workloads:deployment/shop/web",

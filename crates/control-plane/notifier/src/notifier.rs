@@ -167,7 +167,8 @@ impl Notifier {
     ) {
         let mut versions = self.version.subscribe();
         let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
-        let (mut n_refusals, mut repeat_at) = (0, Instant::now());
+        let mut n_refusals = 0;
+        let mut repeat_at = Instant::now();
         // The logs that were sent, because a repeat replaces the text of its alert.
         let mut logs = HashMap::new();
         loop {

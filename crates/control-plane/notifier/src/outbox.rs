@@ -38,7 +38,9 @@ impl Outbox {
         to: &BTreeSet<String>,
     ) -> u64 {
         self.last_number += 1;
-        let (number, id, status) = (self.last_number, message.finding.id(), message.status);
+        let number = self.last_number;
+        let id = message.finding.id();
+        let status = message.status;
         let episode = episode.unwrap_or(number);
         self.entries.push(Entry { number, episode, id, to: to.clone(), message });
         if status == Status::Resolved {

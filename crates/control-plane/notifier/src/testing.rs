@@ -7,7 +7,8 @@ use crate::Message;
 /// An error of a Deployment, which is held for a minute.
 pub(crate) fn workload(namespace: &str, name: &str, since_ms: u64) -> Finding {
     let object = ObjectRef::new("deployments.apps", "Deployment", namespace, name);
-    let (cause, remedy) = ("It crashes.", "Read its log.");
+    let cause = "It crashes.";
+    let remedy = "Read its log.";
     Finding::new(Check::WORKLOADS, object, Severity::Error, "CrashLoop", cause, remedy)
         .with_since(since_ms)
 }

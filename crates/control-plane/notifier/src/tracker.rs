@@ -180,7 +180,8 @@ impl Tracker {
         }
         let mut excess = Vec::new();
         for idx in in_fair_order(due, findings, &counts) {
-            let (finding, namespace) = (&findings[idx], &findings[idx].object.namespace);
+            let finding = &findings[idx];
+            let namespace = &findings[idx].object.namespace;
             if !self.record.open.contains_key(&ids[idx]) {
                 let has_room = counts.has_room(namespace, finding.severity);
                 if !(has_room && self.limiter.admit(namespace, now_ms)) {
@@ -227,8 +228,10 @@ impl Tracker {
         let Record { open, summarized, .. } = &self.record;
         let known: BTreeSet<&String> =
             open.keys().chain(summarized.keys()).chain(self.explained_ms.keys()).collect();
-        let (storm, earlier) = (storm_id(), std::mem::take(&mut self.absent_ms));
-        let (mut returned, mut ended) = (Vec::new(), Vec::new());
+        let storm = storm_id();
+        let earlier = std::mem::take(&mut self.absent_ms);
+        let mut returned = Vec::new();
+        let mut ended = Vec::new();
         for id in known.into_iter().filter(|id| **id != storm) {
             if present.contains(id.as_str()) {
                 if earlier.contains_key(id) && open.contains_key(id) {
@@ -301,7 +304,8 @@ impl Tracker {
 
 fn storm(severity: Severity, cause: String) -> Finding {
     let remedy = "Run `kontiki doctor` to see them all.";
-    let (check, object) = (Check::NOTIFICATIONS, ObjectRef::cluster());
+    let check = Check::NOTIFICATIONS;
+    let object = ObjectRef::cluster();
     Finding::new(check, object, severity, "TooManyFindings", cause, remedy)
         .with_hold(Duration::ZERO)
 }

@@ -129,7 +129,8 @@ impl<'a> GatewayResolver<'a> {
 
     fn collect_ingress_hosts(&self) -> BTreeSet<String> {
         self.record_collection(INGRESS_CLASSES);
-        let (reserved, mut hosts) = (self.reserved_hosts(), BTreeSet::new());
+        let reserved = self.reserved_hosts();
+        let mut hosts = BTreeSet::new();
         for object in self.list::<Ingress>(INGRESSES) {
             if ingress::claim(&object, &SnapshotResolver(self.snapshot)).is_some() {
                 let namespace = object.metadata.namespace.as_deref().unwrap_or_default();

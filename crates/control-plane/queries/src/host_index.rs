@@ -92,7 +92,9 @@ impl HostIndex {
         if cluster_settings(snapshot).disabled.ingress {
             return Vec::new();
         }
-        let (name, hosts, reserved) = (object.name(), object.hosts(), reserved_hosts(snapshot));
+        let name = object.name();
+        let hosts = object.hosts();
+        let reserved = reserved_hosts(snapshot);
         let own_places = LazyCell::new(|| places_of(object));
         let mut examined = BTreeSet::new();
         hosts
@@ -211,7 +213,8 @@ fn places<'a>(
 }
 
 fn problem(host: &str, other: &RouteObject) -> Problem {
-    let (kind, name) = (other.kind(), other.name());
+    let kind = other.kind();
+    let name = other.name();
     let message = format!(
         "the host {host} is also used by {kind} {name}, so either can get the other's requests; an administrator can list the namespaces that may use it in the setting reserved-hosts"
     );

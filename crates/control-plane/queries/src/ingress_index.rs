@@ -17,7 +17,8 @@ pub struct IngressIndex {
 impl IngressIndex {
     /// Returns the old and the new state of each Ingress that has changed since the last call.
     pub fn update(&mut self, snapshot: &Snapshot) -> Vec<Arc<Object>> {
-        let (current, mut changed) = (snapshot.collection(INGRESSES), Vec::new());
+        let current = snapshot.collection(INGRESSES);
+        let mut changed = Vec::new();
         for Difference { old, new } in self.seen.diff(&current) {
             if let Some(old) = old {
                 for key in Self::references(old) {

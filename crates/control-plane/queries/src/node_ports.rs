@@ -94,7 +94,8 @@ fn load_balancer_ports(snapshot: &Snapshot, pool: &AddressPool) -> BTreeMap<(Str
     let mut users = BTreeMap::new();
     for object in snapshot.by_field(SERVICES, TYPE, LOAD_BALANCER) {
         let held = object.typed::<Service>().map(|service| held_ports(&service, pool));
-        let (namespace, name) = (&object.key.namespace, &object.key.name);
+        let namespace = &object.key.namespace;
+        let name = &object.key.name;
         let user = format!("the LoadBalancer Service {namespace}/{name}");
         users.extend(held.into_iter().flatten().map(|port| (port, user.clone())));
     }

@@ -56,7 +56,8 @@ fn written_problems(snapshot: &Snapshot, object: &Value) -> Vec<Problem> {
     let problems = match &decoded {
         RouteObject::Ingress(ingress) => Some(ingress_problems(snapshot, ingress)),
         RouteObject::Route(kind, route) => {
-            let (gateways, policies) = (resolver.gateways(None), Policies::default());
+            let gateways = resolver.gateways(None);
+            let policies = Policies::default();
             let context = Context { gateways: &gateways, policies: &policies, resolver: &resolver };
             Some(gateway::evaluate(*kind, route, context).problems)
         }
@@ -76,7 +77,8 @@ fn is_enabled(snapshot: &Snapshot) -> bool {
 }
 
 fn ingress_problems(snapshot: &Snapshot, object: &Ingress) -> Vec<Problem> {
-    let (resolver, reserved) = (SnapshotResolver(snapshot), reserved_hosts(snapshot));
+    let resolver = SnapshotResolver(snapshot);
+    let reserved = reserved_hosts(snapshot);
     let mut problems = ingress::problems(object, &resolver);
     if !reserved.is_empty() && ingress::claim(object, &resolver).is_some() {
         let namespace = object.metadata.namespace.as_deref().unwrap_or_default();

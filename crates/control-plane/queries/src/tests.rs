@@ -99,7 +99,8 @@ impl Cluster {
 
 #[test]
 fn addresses_follow_the_pool_the_spec_and_the_status() {
-    let (many, one) = ("198.51.100.0/30", "198.51.100.1, 2001:db8::/126");
+    let many = "198.51.100.0/30";
+    let one = "198.51.100.1, 2001:db8::/126";
     for (pool, spec, status, expected) in [
         ("", "", "", "Shared"),
         ("", "any", "", "Shared"),
@@ -306,7 +307,8 @@ fn warnings_report_reservations_unless_ingress_is_disabled() {
 
 #[test]
 fn gateway_takes_no_address_or_port_from_a_reserved_host() {
-    let (node, shared) = (&["192.0.2.1"][..], &[][..]);
+    let node = &["192.0.2.1"][..];
+    let shared = &[][..];
     for (namespace, addresses, protocol, port, is_served) in [
         ("red", node, "TCP", 80, false),
         ("red", node, "HTTP", 8080, false),
@@ -326,7 +328,8 @@ fn gateway_takes_no_address_or_port_from_a_reserved_host() {
         cluster.set("reserved-hosts", "shop.io blue");
         index.update(&cluster.snapshot());
         let gateway = index.gateways().parents().next().unwrap();
-        let (routes, problems) = (gateway.routes(), format!("{:?}", gateway.problems()));
+        let routes = gateway.routes();
+        let problems = format!("{:?}", gateway.problems());
         let takes_traffic = !routes.listeners.is_empty() || !routes.addresses.is_empty();
         assert_eq!(takes_traffic, is_served, "{namespace} {addresses:?} {protocol} {port}");
         assert!(is_served || problems.contains("traffic of shop.io"), "{problems}");

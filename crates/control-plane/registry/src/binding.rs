@@ -28,7 +28,8 @@ impl Registry {
         check_bindable(stored, Meta::new(binding))?;
         validate_annotations(stored, Meta::new(binding))?;
         let node = text(binding, "/target/name");
-        let (bytes, mut header) = (stored.bytes(), stored.header.clone());
+        let bytes = stored.bytes();
+        let mut header = stored.header.clone();
         let mut members =
             JsonMembers::parse_nested(&bytes, &["metadata", "spec"]).map_err(malformed)?;
 
@@ -103,7 +104,8 @@ fn validate_annotations(stored: &Object, binding: Meta<'_>) -> Result<(), Status
 }
 
 fn check_bindable(stored: &Object, binding: Meta<'_>) -> Result<(), Status> {
-    let (name, uid) = (&stored.key.name, &*stored.header.uid);
+    let name = &stored.key.name;
+    let uid = &*stored.header.uid;
     let node = stored.header.field("spec.nodeName").unwrap_or_default();
     let reason = if !binding.uid().is_empty() && binding.uid() != uid {
         format!(

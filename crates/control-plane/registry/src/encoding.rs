@@ -41,7 +41,8 @@ impl Validated {
             let message = format!("the object would be nested deeper than {MAX_STORED_DEPTH}");
             return Err(Status::bad_request(message));
         }
-        let (key, header) = (key_of(&self.kind, &self.object), header_of(&self.kind, &self.object));
+        let key = key_of(&self.kind, &self.object);
+        let header = header_of(&self.kind, &self.object);
         let encoded = Encoded::new(key, header, self.object.into_json())?;
         Ok(Encoded { claims: self.claims, ..encoded })
     }

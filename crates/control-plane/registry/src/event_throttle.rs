@@ -47,7 +47,8 @@ impl EventThrottle {
 
     /// Whether a `Normal` Event of a namespace is to be written.
     pub fn admits(&self, namespace: &str) -> bool {
-        let (mut state, now) = (self.state(), self.clock.monotonic());
+        let mut state = self.state();
+        let now = self.clock.monotonic();
         if now >= state.period_end {
             (state.period_end, state.n_admitted) = (now + PERIOD, HashMap::new());
         }

@@ -101,7 +101,8 @@ fn controller(pod: &Value) -> Option<String> {
 }
 
 fn digest(pod: &Value) -> Option<String> {
-    let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
+    let metadata = &pod["metadata"];
+    let spec = &pod["spec"];
     // After a resize, the requests also depend on the status, which an older replica changes
     // without dropping the digest. The start of a deletion also counts as a generation.
     let unchanged = 1 + i64::from(!metadata["deletionTimestamp"].is_null());
@@ -252,7 +253,8 @@ mod tests {
 
     #[test]
     fn status_with_other_requests_outdates_the_digest() {
-        let (header, json) = (header_of(&pod::KIND, &web()), web().to_string());
+        let header = header_of(&pod::KIND, &web());
+        let json = web().to_string();
         let members = JsonMembers::parse(json.as_bytes()).unwrap();
         let outdates = |old: Value, new: Value| outdates_digest(&header, &members, &old, &new);
         assert!(!outdates(Value::Null, status("1")));

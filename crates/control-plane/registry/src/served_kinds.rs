@@ -21,7 +21,8 @@ impl ServedKinds {
     /// Moves to another snapshot. Reads only the definitions that differ, and returns their
     /// resources.
     pub fn update(&mut self, snapshot: &Snapshot) -> Vec<ResourceId> {
-        let (definitions, mut changed) = (snapshot.collection(CRD_RESOURCE), Vec::new());
+        let definitions = snapshot.collection(CRD_RESOURCE);
+        let mut changed = Vec::new();
         for Difference { old, new } in self.definitions.diff(&definitions) {
             let Some(name) = new.or(old).map(|it| &it.key.name) else { continue };
             self.kinds = match new {

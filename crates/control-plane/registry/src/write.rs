@@ -93,7 +93,9 @@ impl<C: WriteContext> Write<'_, C> {
         new: LazyObject,
         warnings: &mut Vec<String>,
     ) -> Result<Validated, Status> {
-        let (kind, subresource, registry) = (self.kind, self.subresource, self.context.registry());
+        let kind = self.kind;
+        let subresource = self.subresource;
+        let registry = self.context.registry();
         let Some(old) = self.old else {
             return registry.validate_create(kind, new, self.client.is_some().then_some(warnings));
         };

@@ -45,7 +45,8 @@ pub async fn serve(checks: &[Check], path: &str, query: &Query) -> Response {
         };
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
-    let (mut report, mut n_failed) = (String::new(), 0);
+    let mut report = String::new();
+    let mut n_failed = 0;
     for check in checks {
         let name = check.name;
         report += &if excluded.contains(&name) {

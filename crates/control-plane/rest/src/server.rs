@@ -260,7 +260,8 @@ async fn serve_connection(
         .and_then(<[_]>::first)
         .map(|cert| PeerCert::new(Bytes::copy_from_slice(cert)));
     let uncertified = permit.connection.clone();
-    let (routers, draining) = (shared.routers.clone(), shared.draining.clone());
+    let routers = shared.routers.clone();
+    let draining = shared.draining.clone();
     if let Some(cert) = &cert {
         permit.certify();
         stream.get_mut().0.track(&routers.connections, cert.clone());
@@ -324,7 +325,8 @@ impl Shared {
 
     /// Completes when a connection that is opened now should stop accepting requests.
     async fn close_signal(&self) {
-        let (mut draining, mut stopping) = (self.draining.clone(), self.stopping.clone());
+        let mut draining = self.draining.clone();
+        let mut stopping = self.stopping.clone();
         if *draining.borrow() {
             let stop = stopping.wait_for(|stop| *stop);
             let _ = tokio::time::timeout(UNAVAILABLE_CONNECTION_TIME, stop).await;

@@ -127,7 +127,8 @@ impl ClientCerts {
     /// Logs the validity period of a rejected certificate, because the client only gets a TLS
     /// alert. Anybody can cause this, so it is rate-limited.
     fn log_if_out_of_date(&self, der: &[u8], now: UnixTime) {
-        let (PeerCert(cert), now_s) = (PeerCert::new(der.to_vec().into()), now.as_secs());
+        let PeerCert(cert) = PeerCert::new(der.to_vec().into());
+        let now_s = now.as_secs();
         let logged_s = self.0.logged_unix_s.load(Ordering::Relaxed);
         if !cert.is_current(now_s * 1000) && now_s.abs_diff(logged_s) >= LOG_INTERVAL_S {
             self.0.logged_unix_s.store(now_s, Ordering::Relaxed);
@@ -200,7 +201,8 @@ impl TrustStore {
 /// sending its request, and closing now would reset the connection: it would report a broken pipe
 /// instead of the alert that names the cause.
 pub(crate) async fn linger(stream: impl AsyncRead + Unpin) {
-    let (mut unread, mut sink) = (stream.take(LINGER_BYTES), tokio::io::sink());
+    let mut unread = stream.take(LINGER_BYTES);
+    let mut sink = tokio::io::sink();
     let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut unread, &mut sink)).await;
 }
 

@@ -110,7 +110,8 @@ impl Preemptor<'_> {
         }
         let mut rejections = Vec::new();
         let n_required = MIN_CANDIDATES.max(potential.len() / 10);
-        let (mut best, mut n_candidates) = (None, 0);
+        let mut best = None;
+        let mut n_candidates = 0;
         for slot in potential {
             match self.victims(cache, budgets, slot) {
                 Ok((n_violations, victims)) => {

@@ -168,7 +168,8 @@ impl Coordinator {
 
     async fn send_orders(&mut self, situation: &Situation, is_leaving: bool) -> Reports {
         let send = |copy, role| {
-            let (claim, max_age_s) = (situation.claim.clone(), situation.policy.max_age_s);
+            let claim = situation.claim.clone();
+            let max_age_s = situation.policy.max_age_s;
             let order = Order {
                 revision: situation.revision,
                 claim,
@@ -178,7 +179,8 @@ impl Coordinator {
             };
             in_time(self.cluster.order(copy, order))
         };
-        let (record, known) = (&situation.record, self.standby_report.as_ref());
+        let record = &situation.record;
+        let known = self.standby_report.as_ref();
         let owner = Role::Owner {
             seal: record.is_moving,
             is_leaving,
@@ -222,7 +224,8 @@ impl Coordinator {
         cause: SwitchCause,
         lost_ms: u64,
     ) -> Result<Duration> {
-        let (old, has_failed) = (&situation.record.owner, cause == SwitchCause::Failure);
+        let old = &situation.record.owner;
+        let has_failed = cause == SwitchCause::Failure;
         let next = Record {
             standby: (!has_failed).then(|| old.clone()),
             replaced: situation.record.replaced.clone(),
@@ -234,7 +237,9 @@ impl Coordinator {
             ..Record::new(situation.record.standby.clone().context("the volume has no standby")?)
         };
         self.cluster.store(situation.revision, &next).await?;
-        let (from, to, lost_s) = (&old.node, &next.owner.node, lost_ms.div_ceil(1000));
+        let from = &old.node;
+        let to = &next.owner.node;
+        let lost_s = lost_ms.div_ceil(1000);
         let (reason, message) = if has_failed {
             (
                 "StandbyPromoted",

@@ -157,8 +157,11 @@ impl<'a> VolumeView<'a> {
             return None;
         }
         let reference = volume.spec.as_ref()?.claim_ref.clone()?;
-        let (namespace, claim) = (reference.namespace?, reference.name?);
-        let (revision, pods, siblings) = (stored.revision, Vec::new(), Vec::new());
+        let namespace = reference.namespace?;
+        let claim = reference.name?;
+        let revision = stored.revision;
+        let pods = Vec::new();
+        let siblings = Vec::new();
         let mut view =
             Self { snapshot, revision, volume, record, namespace, claim, pods, siblings };
         if !is_released {
@@ -223,7 +226,8 @@ impl<'a> VolumeView<'a> {
     }
 
     pub fn situation(&self, n_voters: usize) -> Option<Situation> {
-        let (volume, record) = (&self.volume, &self.record);
+        let volume = &self.volume;
+        let record = &self.record;
         let state = |name: &str| NodeState::of(self.node(name).as_deref());
         let standby = record.standby.as_ref().and_then(|it| self.node(&it.node));
         let is_deleted = volume.status.as_ref()?.phase.as_deref() == Some("Released")

@@ -37,9 +37,11 @@ pub type FreeBytes = BTreeMap<u64, u64>;
 pub async fn channel(config: &ClientConfig) -> Result<Channel> {
     let mut tls = config.tls_config()?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
-    let (tls, target) = (Arc::new(tls), Arc::new(config.clone()));
+    let tls = Arc::new(tls);
+    let target = Arc::new(config.clone());
     let connector = tower::service_fn(move |_| {
-        let (tls, target) = (tls.clone(), target.clone());
+        let tls = tls.clone();
+        let target = target.clone();
         async move {
             let tcp = transport::connect_tcp(&target).await?;
             transport::connect_tls(&target, tls, tcp).await.map(TokioIo::new)

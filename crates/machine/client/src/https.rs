@@ -208,7 +208,8 @@ impl Http2Connection {
         path: &str,
         body: Bytes,
     ) -> Result<http::Response<Incoming>> {
-        let (endpoint, base_path) = (self.config.endpoint(), self.config.base_path());
+        let endpoint = self.config.endpoint();
+        let base_path = self.config.base_path();
         let url = format!("https://{endpoint}{base_path}{path}");
         let request = request(&self.config, method, url, Full::new(body))?;
         self.sender.ready().await?;

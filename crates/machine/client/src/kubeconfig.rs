@@ -220,7 +220,8 @@ pub fn replace_data(paths: &[PathBuf], changes: &[(&str, &str)]) -> Result<()> {
     let before: Vec<String> = paths.iter().map(|it| files::read(it)).collect::<Result<_>>()?;
     let mut after = before.clone();
     for (old, new) in changes {
-        let (old, new) = (STANDARD.encode(old), STANDARD.encode(new));
+        let old = STANDARD.encode(old);
+        let new = STANDARD.encode(new);
         if old.is_empty() || !after.iter().any(|text| text.contains(&old)) {
             let paths: Vec<String> = paths.iter().map(|it| it.display().to_string()).collect();
             bail!(
@@ -247,7 +248,8 @@ mod tests {
     use super::*;
 
     pub(super) fn pair(cert_pem: &str) -> CertKeyPair {
-        let (cert_pem, key_pem) = (cert_pem.into(), "KEY\n".into());
+        let cert_pem = cert_pem.into();
+        let key_pem = "KEY\n".into();
         CertKeyPair { cert_pem, key_pem }
     }
 

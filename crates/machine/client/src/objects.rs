@@ -109,7 +109,8 @@ impl ObjectClient {
 
     /// Finds the resource of an object by its `apiVersion` and `kind`.
     pub fn resource_of(&self, object: &Value) -> Result<Resource> {
-        let (version, kind) = (&object["apiVersion"], &object["kind"]);
+        let version = &object["apiVersion"];
+        let kind = &object["kind"];
         self.resources
             .iter()
             .find(|resource| resource.api_version == *version && resource.kind == *kind)
@@ -124,7 +125,8 @@ impl ObjectClient {
 
     /// Sends a patch of the given media type.
     pub async fn patch(&self, path: &str, type_: &'static str, patch: &Value) -> Result<Response> {
-        let (headers, body) = ([(CONTENT_TYPE, type_)], Bytes::from(patch.to_string()));
+        let headers = [(CONTENT_TYPE, type_)];
+        let body = Bytes::from(patch.to_string());
         self.api.request("PATCH", path, &headers, body).await
     }
 

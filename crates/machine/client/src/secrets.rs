@@ -107,7 +107,8 @@ fn encodings(value: &Value) -> Vec<String> {
 /// Replaces a value where it is not part of a longer word, so that a value like `a` leaves the
 /// message readable.
 fn hide(text: &str, value: &str) -> String {
-    let (mut result, mut copied) = (String::new(), 0);
+    let mut result = String::new();
+    let mut copied = 0;
     for (start, _) in text.match_indices(value) {
         let end = start + value.len();
         let is_in_word = text[..start].ends_with(char::is_alphanumeric)

@@ -284,7 +284,8 @@ impl ServerConfig {
         if self.advertise_peer.is_empty() {
             self.advertise_peer = reachable(self.peer_listen);
         }
-        let (pods, services) = (self.pod_network()?.ipv6, self.service_network()?.ipv6);
+        let pods = self.pod_network()?.ipv6;
+        let services = self.service_network()?.ipv6;
         if pods.is_some() != services.is_some() {
             bail!(
                 "either both cluster-cidr and service-cidr must include an IPv6 network, or neither"
@@ -307,7 +308,8 @@ impl ServerConfig {
                 "[join] cannot be combined with replica-id or initial-members: the cluster assigns the new replica's id"
             );
         }
-        let (id, members) = (self.replica_id, &self.initial_members);
+        let id = self.replica_id;
+        let members = &self.initial_members;
         if !members.is_empty() && members.iter().all(|member| member.id != id) {
             bail!("initial-members does not include replica-id {id}");
         }
@@ -485,7 +487,8 @@ mod tests {
     #[test]
     fn timing_is_only_relaxed_for_replicas_on_one_machine() {
         let is_relaxed = |text: &str| parse::<ServerConfig>(text).unwrap().has_relaxed_timing();
-        let (shared, loopback) = ("shared-listen = '127.0.0.1:1'", "peer-listen = '127.0.0.1:2'");
+        let shared = "shared-listen = '127.0.0.1:1'";
+        let loopback = "peer-listen = '127.0.0.1:2'";
         assert!(is_relaxed(&format!("{shared}\n{loopback}")));
         assert!(!is_relaxed(&format!("{shared}\n{loopback}\nrelaxed-timing = false")));
         assert!(!is_relaxed(&format!("{shared}\npeer-listen = '192.0.2.1:2'")));

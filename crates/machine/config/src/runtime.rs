@@ -124,7 +124,8 @@ mod tests {
     fn node_keeps_its_runtime_until_the_record_is_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let kind = |key: Option<&str>| {
-            let (runtime, data_dir) = (key.map(String::from), dir.path().to_owned());
+            let runtime = key.map(String::from);
+            let data_dir = dir.path().to_owned();
             AgentConfig { runtime, data_dir, ..AgentConfig::default() }.runtime_kind()
         };
         assert_eq!(kind(None).unwrap(), RuntimeKind::Docker);

@@ -33,7 +33,8 @@ impl ServerConfig {
 fn host_and_port(text: &str, default_port: u16) -> Option<String> {
     // An unknown scheme has no default port, which the parser would drop.
     let url = Url::parse(&format!("kontiki://{}", text.to_lowercase())).ok()?;
-    let (host, port) = (url.host_str()?, url.port().unwrap_or(default_port));
+    let host = url.host_str()?;
+    let port = url.port().unwrap_or(default_port);
     let name = host.trim_matches(['[', ']']);
     let is_name = rustls::pki_types::ServerName::try_from(name).is_ok();
     let is_plain = !text.contains(['/', '@', '?', '#']) && name != "0.0.0.0" && port != 0;

@@ -194,7 +194,8 @@ fn inherit_settings(
     cluster: &HashMap<String, String>,
     config: &ServerConfig,
 ) -> Result<InheritedSettings> {
-    let (mut inherited, mut differences) = (InheritedSettings::default(), Vec::new());
+    let mut inherited = InheritedSettings::default();
+    let mut differences = Vec::new();
     for (key, own) in config.shared() {
         let Some(required) = cluster.get(&key).filter(|value| **value != own) else {
             continue;

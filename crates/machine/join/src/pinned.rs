@@ -27,7 +27,8 @@ pub async fn channel(endpoint: &str, token: &Token) -> Result<Channel> {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(tls));
     let address = endpoint.to_owned();
     let connect = tower::service_fn(move |_| {
-        let (connector, address) = (connector.clone(), address.clone());
+        let connector = connector.clone();
+        let address = address.clone();
         async move {
             let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
             let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())

@@ -98,7 +98,8 @@ impl Rejoin {
         let credentials = cert_files.load()?.context("the certificate is missing")?;
         let is_new_token = used_token(&cert_files.dir).is_none_or(|id| id != token.id);
         let der = kontiki_pki::first_der(&credentials.pair.cert_pem)?;
-        let (current, desired) = (Subject::from_client_cert(&der)?, self.machine.subject());
+        let current = Subject::from_client_cert(&der)?;
+        let desired = self.machine.subject();
         let dates = kontiki_pki::check_dates(&credentials.pair.cert_pem);
         if dates.is_ok() && !is_new_token {
             return Ok(false);

@@ -78,7 +78,8 @@ impl Rotation {
 
     /// Creates new authorities in addition to those in `files`, and optionally a new token key.
     pub fn begin(files: &BTreeMap<String, String>, replaces_token_key: bool) -> Result<Self> {
-        let (mut files, mut next) = (files.clone(), BTreeMap::new());
+        let mut files = files.clone();
+        let mut next = BTreeMap::new();
         if replaces_token_key {
             let old = files.get(TOKEN_KEY).context("the token key is missing")?;
             files.insert(OLD_TOKEN_KEY.to_owned(), old.clone());
@@ -130,7 +131,8 @@ impl Rotation {
             "a rotation is in progress; finish it with `kontiki certificates rotate`"
         );
         for (file, _) in AUTHORITIES {
-            let (cert, key) = (format!("{file}.crt"), format!("{file}.key"));
+            let cert = format!("{file}.crt");
+            let key = format!("{file}.key");
             let read = |name| files.get(name).cloned().context("an authority is missing");
             let pair = CertKeyPair { cert_pem: read(&cert)?, key_pem: read(&key)? };
             files.insert(cert, Authority::from_pair(pair)?.redated()?.cert_pem);

@@ -120,7 +120,8 @@ fn signature_algorithm(key: &KeyPair) -> Result<&'static [u8]> {
 /// The requested validity period, capped at the authority's expiry.
 fn validity(spec: &Certificate<'_>, ca: &X509Certificate<'_>) -> Result<Vec<u8>> {
     let seconds = |ms: u64| i64::try_from(ms / 1000).unwrap_or(i64::MAX);
-    let (from_s, until_s) = (seconds(spec.not_before_ms), seconds(spec.not_after_ms));
+    let from_s = seconds(spec.not_before_ms);
+    let until_s = seconds(spec.not_after_ms);
     let end = ca.validity().not_after;
     let end_s = end.timestamp();
     ensure!(from_s < end_s, "the signer has expired: NotAfter={end}");

@@ -71,7 +71,8 @@ fn a_gateway_keeps_its_name_and_hosts_when_it_renews() {
 fn a_certificate_from_the_future_is_explained_and_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::generate("kontiki").unwrap();
-    let (subject, start) = (Subject::admin().issued_at(42), now() + Duration::days(100));
+    let subject = Subject::admin().issued_at(42);
+    let start = now() + Duration::days(100);
     let future = authority.issue_between(&subject, start, start + LEAF_LIFETIME).unwrap();
     let problem = check_dates(&future.cert_pem).unwrap_err().to_string();
     assert!(problem.contains("is not valid until"), "{problem}");
@@ -92,7 +93,8 @@ fn a_redated_authority_verifies_what_it_signed_before() {
     };
     let future = Authority::from_pair(pair).unwrap();
     assert!(check_dates(future.cert_pem()).is_err());
-    let (dir, subject) = (tempfile::tempdir().unwrap(), Subject::api_server(&[]));
+    let dir = tempfile::tempdir().unwrap();
+    let subject = Subject::api_server(&[]);
     let leaf = future.ensure(dir.path(), "gateway", &subject).unwrap();
 
     let redated = Authority::from_pair(future.redated().unwrap()).unwrap();

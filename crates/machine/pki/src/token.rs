@@ -50,7 +50,9 @@ impl Token {
 
 impl std::fmt::Display for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (digest, id, secret) = (&self.ca_digest, &self.id, &self.secret);
+        let digest = &self.ca_digest;
+        let id = &self.id;
+        let secret = &self.secret;
         write!(f, "{VERSION}.{digest}.{id}.{secret}")
     }
 }

@@ -51,7 +51,8 @@ pub(super) fn authority_period() -> (OffsetDateTime, OffsetDateTime) {
 pub fn check_dates(cert_pem: &str) -> Result<()> {
     let der = first_der(cert_pem)?;
     let (_, cert) = parse_x509_certificate(&der)?;
-    let (validity, now) = (cert.validity(), now().unix_timestamp());
+    let validity = cert.validity();
+    let now = now().unix_timestamp();
     let start = validity.not_before.timestamp();
     let end = validity.not_after.timestamp();
     let problem = if now < start {

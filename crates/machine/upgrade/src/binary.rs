@@ -128,7 +128,8 @@ impl Binary {
             183 => "aarch64".to_owned(),
             other => format!("ELF machine {other}"),
         };
-        let (mut build, mut window) = (None, Vec::new());
+        let mut build = None;
+        let mut window = Vec::new();
         let digest = read_blocks(&file, |block| {
             if build.is_none() {
                 // A marker may begin in the previous block.
@@ -148,7 +149,8 @@ impl Binary {
 
 /// Calls `visit` with each block of a file, and returns the file's hash.
 fn read_blocks(file: &File, mut visit: impl FnMut(&[u8])) -> io::Result<Digest> {
-    let (mut hash, mut block) = (Context::new(&SHA256), Vec::new());
+    let mut hash = Context::new(&SHA256);
+    let mut block = Vec::new();
     while file.take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
         hash.update(&block);
         visit(&block);

@@ -73,8 +73,8 @@ impl Folder {
     pub fn write(&self, record: &Record) -> Result<(), Error> {
         self.create()?;
         let path = self.record();
-        let (temporary, durability) =
-            (path.with_extension("new"), Durability::SyncFileAndDirectory);
+        let temporary = path.with_extension("new");
+        let durability = Durability::SyncFileAndDirectory;
         atomic_file::replace(&path, &temporary, Mode::DEFAULT, durability, |file| {
             file.write_all(&serde_json::to_vec_pretty(record)?)
         })

@@ -220,7 +220,8 @@ mod tests {
 
     /// A process that has been upgraded once, and is on trial with a second binary.
     fn upgraded(dir: &Path) -> (Folder, PathBuf, PathBuf) {
-        let (folder, path) = (Folder::of(dir), dir.join("kontiki"));
+        let folder = Folder::of(dir);
+        let path = dir.join("kontiki");
         fs::write(&path, "installed").unwrap();
         let installed = Installed { sha256: Digest::of_file(&path).unwrap(), path: path.clone() };
         let [first, second] = ["1", "2"].map(|it| Digest::try_from(it.repeat(64)).unwrap());

@@ -140,7 +140,8 @@ impl Upgrader {
 
     /// Runs [`Files::prevent_downgrade`], logs its outcome, and returns the updated `seen`.
     async fn prevent_downgrade(self: &Arc<Self>, mut seen: Option<Digest>) -> Option<Digest> {
-        let (upgrader, mut files) = (Arc::clone(self), Arc::clone(&self.files).lock_owned().await);
+        let upgrader = Arc::clone(self);
+        let mut files = Arc::clone(&self.files).lock_owned().await;
         let check = move || {
             match files.prevent_downgrade(&upgrader.build, &mut seen) {
                 Ok(None) => {}
@@ -275,7 +276,8 @@ impl Upgrader {
         let to = Digest::try_from(sha256)?;
         files.find(&to)?.ok_or(Error::Missing)?;
         files.preserve_running_binary()?;
-        let (from, installed) = (files.running()?, files.installed()?);
+        let from = files.running()?;
+        let installed = files.installed()?;
         record.failure = None;
         record.trial = Some(Trial { id, from, to: to.clone(), timeout_s, installed });
         files.folder.write(&record)?;

@@ -76,7 +76,8 @@ impl Hierarchy {
         }
         let or =
             |limit: Option<u64>, none: &str| limit.map_or(none.to_owned(), |it| it.to_string());
-        let (quota, memory) = (limits.cpu_quota_us, limits.memory_bytes);
+        let quota = limits.cpu_quota_us;
+        let memory = limits.memory_bytes;
         let values = match self.version {
             Version::V1 => [
                 ("cpu", "cpu.shares", limits.cpu_shares.to_string()),

@@ -223,7 +223,8 @@ impl Cgroups {
     }
 
     fn record_spec(&self, pod: &Arc<Pod>, may_lower: Option<bool>) -> (Group, Limits) {
-        let (group, limits) = (Group::of_pod(pod), Limits::of_pod(pod).startable());
+        let group = Group::of_pod(pod);
+        let limits = Limits::of_pod(pod).startable();
         let mut state = self.state.lock();
         let same = state.pods.get(pod.uid()).filter(|it| it.limits == limits);
         let could_lower = same.is_some_and(|it| it.may_lower);

@@ -74,7 +74,8 @@ impl Limits {
             return Self::weight(0);
         }
         let spec = pod.spec();
-        let (requests, limits) = (totals::requests(spec), totals::limits(spec));
+        let requests = totals::requests(spec);
+        let limits = totals::limits(spec);
         let limit = |name: &str| {
             let declares = |resources: &Option<ResourceRequirements>| {
                 limit_of(resources, name).is_some_and(|amount| cpu_milli(amount) > 0)
@@ -151,7 +152,8 @@ mod tests {
 
     #[test]
     fn one_container_without_a_limit_leaves_the_pod_without_one() {
-        let (limited, free) = (limited("1", "10Mi"), json!({"name": "free"}));
+        let limited = limited("1", "10Mi");
+        let free = json!({"name": "free"});
         let unlimited = (1024, None, None);
         assert_eq!(limits(json!({"containers": [limited, free]})), unlimited);
         let mut spec = json!({"containers": [limited], "initContainers": [free]});

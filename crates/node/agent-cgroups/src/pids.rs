@@ -56,7 +56,8 @@ impl Cgroups {
             return;
         };
         // The lock is held to the end, so that an older result cannot overwrite a newer one.
-        let (state, now_ms) = (self.state.lock(), self.node.monotonic_ms());
+        let state = self.state.lock();
+        let now_ms = self.node.monotonic_ms();
         let mut namespaces: BTreeMap<&str, Vec<PodUsage>> = BTreeMap::new();
         for entry in state.pods.values() {
             let group = &entry.group;

@@ -55,7 +55,8 @@ impl Machine {
         let agent = testing::agent_in(Some(self.dir.join(name)));
         let mut node = testing::node_info(Arc::clone(&agent.node.clock), Some(self.dir.join(name)));
         node.name = name.to_owned();
-        let (dir, main) = (self.dir.to_str().unwrap(), if self.is_v2 { "" } else { "/memory" });
+        let dir = self.dir.to_str().unwrap();
+        let main = if self.is_v2 { "" } else { "/memory" };
         let systemd = Systemd {
             run_dir: self.dir.join("systemd"),
             systemctl: ["sh", "-c", SYSTEMCTL, dir, main].map(str::to_owned).into(),
@@ -301,9 +302,11 @@ async fn restarted_agent_removes_only_empty_orphans() {
 async fn agents_of_one_machine_keep_their_own_cgroups() {
     for (driver, usual) in [("cgroupfs", "kubepods"), ("systemd", "kubepods.slice")] {
         let machine = Machine::v2();
-        let (first, second) = (machine.node("a", driver).await, machine.node("b", driver).await);
+        let first = machine.node("a", driver).await;
+        let second = machine.node("b", driver).await;
         let pod = burstable("b");
-        let (of_first, of_second) = (first.place(&pod).await, second.place(&pod).await);
+        let of_first = first.place(&pod).await;
+        let of_second = second.place(&pod).await;
         assert!(!of_first.contains("kubepods_") && of_second.contains("kubepods_"));
         assert_eq!(machine.node("a", driver).await.place(&pod).await, of_first);
 
@@ -427,7 +430,8 @@ impl PidMachine {
 
 #[tokio::test]
 async fn pods_of_one_namespace_leave_process_ids_to_another() {
-    let (machine, red) = (PidMachine::new(), ["r1", "r2", "r3"]);
+    let machine = PidMachine::new();
+    let red = ["r1", "r2", "r3"];
     let before = machine.0.node("a", "cgroupfs").await;
     for uid in red {
         before.place(&pod_in("red", uid)).await;

@@ -218,7 +218,8 @@ impl Objects for ApiClient {
         &self,
         selector: &str,
     ) -> Result<Vec<T>, Error> {
-        let (mut found, mut page_token) = (Vec::new(), String::new());
+        let mut found = Vec::new();
+        let mut page_token = String::new();
         loop {
             let request = ListRequest {
                 r#ref: Some(typed_reference::<T>("", "")),

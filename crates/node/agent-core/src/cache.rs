@@ -211,7 +211,8 @@ impl ObjectCache {
         let objects = self.objects.lock();
         in_resource(&objects, resources::PODS)
             .filter_map(|(_, stored)| {
-                let (pod, options) = (stored.pod.clone()?, stored.options.clone()?);
+                let pod = stored.pod.clone()?;
+                let options = stored.options.clone()?;
                 Some((pod.metadata.uid.clone()?, (pod, options)))
             })
             .collect()

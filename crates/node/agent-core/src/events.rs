@@ -121,8 +121,10 @@ impl EventRecorder {
 
     fn enqueue(&self, object: Value, kind: &str, reason: &str, message: &str) {
         let text = |field: &str| object[field].as_str().unwrap_or_default().to_owned();
-        let (uid, namespace) = (text("uid"), text("namespace"));
-        let (now_ms, message) = (self.clock.unix_ms(), shorten(message, MESSAGE_BYTES));
+        let uid = text("uid");
+        let namespace = text("namespace");
+        let now_ms = self.clock.unix_ms();
+        let message = shorten(message, MESSAGE_BYTES);
         // Each container of a pod has its own count.
         let subject = format!("{uid}/{}", text("fieldPath"));
         let Some(seen) = self.count((subject, reason.to_owned(), message.clone()), now_ms) else {

@@ -23,7 +23,9 @@ pub fn list(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
     // serde's own message is left out, because it may quote credentials.
     let corrupt = |error: serde_json::Error| {
-        let (kind, line, column) = (error.classify(), error.line(), error.column());
+        let kind = error.classify();
+        let line = error.line();
+        let column = error.column();
         io::Error::other(format!("{kind:?} error at line {line}, column {column}"))
     };
     let value = fs::read(path).and_then(|json| serde_json::from_slice(&json).map_err(corrupt));

@@ -147,7 +147,8 @@ impl Outbox {
             return None;
         }
         let mut inner = self.inner.lock();
-        let (mut pods, mut size_bytes) = (Vec::new(), 0);
+        let mut pods = Vec::new();
+        let mut size_bytes = 0;
         let now = Instant::now();
         let due = inner.pods.iter().filter(|(_, unsent)| unsent.is_due(now));
         let due: Vec<String> = due.map(|(uid, _)| uid.clone()).take(BATCH_PODS).collect();

@@ -12,7 +12,8 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
     let dir = TempDir::new();
     let agent = crate::testing::agent_in(Some(dir.clone()));
     agent.cache.apply(true, vec![claim()]);
-    let (first, second) = (pod("u1"), pod("u2"));
+    let first = pod("u1");
+    let second = pod("u2");
     let prepare = async |pod: &Pod| prepare(&agent.node, &agent.cache, &agent.devices, pod).await;
     let error = prepare(&first).await.unwrap_err().to_string();
     assert_eq!(error, "DRA driver gpu.acme.com is not registered");
@@ -40,7 +41,8 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
         ids(&agent.node, &first, &container)
     };
     assert!(device_ids(json!([])).is_empty(), "a container without claims gets no devices");
-    let (big, small) = ("acme.com/gpu=big", "acme.com/gpu=small/first");
+    let big = "acme.com/gpu=big";
+    let small = "acme.com/gpu=small/first";
     assert_eq!(device_ids(json!([{"name": "gpu"}])), [big, small]);
     assert_eq!(device_ids(json!([{"name": "gpu", "request": "small"}])), [small]);
 

@@ -185,7 +185,8 @@ mod tests {
 
     #[tokio::test]
     async fn archive_is_imported_once_and_its_images_stay_as_long_as_it_does() {
-        let (dir, manual) = (TempDir::new(), ManualClock::new(testing::EPOCH_MS));
+        let dir = TempDir::new();
+        let manual = ManualClock::new(testing::EPOCH_MS);
         let clock: SharedClock = manual.clone();
         let engine = Fake::new(Arc::clone(&clock), exit_if_once);
         let node = testing::node_info(clock, Some(dir.clone()));

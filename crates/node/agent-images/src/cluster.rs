@@ -102,7 +102,8 @@ impl ImageManager {
 
     /// Removes this node's tag. An image that the node does not have is not an error.
     pub async fn release(&self, image: &ClusterImage) -> Result<()> {
-        let (records, tag) = (&self.cluster.records, self.cluster.tags.tag(image));
+        let records = &self.cluster.records;
+        let tag = self.cluster.tags.tag(image);
         let _change = self.cluster.changes.acquire(image.clone()).await;
         if let Some(pod) = self.pods_by_image().remove(&image.to_string()) {
             return Err(Error::InUse(pod));

@@ -56,7 +56,8 @@ pub struct PullSecret {
 
 impl PullSecret {
     fn new(secret: &Secret, credentials: &Credentials) -> Self {
-        let (username, password) = (&credentials.username, &credentials.password);
+        let username = &credentials.username;
+        let password = &credentials.password;
         let text = format!("{:?}", [username, password, &credentials.identity_token]);
         let metadata = &secret.metadata;
         Self {
@@ -81,7 +82,8 @@ pub fn from_pull_secrets(
     image: &Reference<'_>,
 ) -> (Vec<RegistryAuth>, Vec<String>) {
     let repository = image.repository();
-    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut missing = Vec::new();
     let mut seen = std::collections::BTreeSet::new();
     let secrets = pod.spec().image_pull_secrets.iter().flatten();
     for named in secrets.filter(|named| seen.insert(&named.name)) {
@@ -203,8 +205,10 @@ fn covers(prefix: &str, repository: &str) -> bool {
         let (name, port) = host.split_once(':').unwrap_or((host, ""));
         (name.to_owned(), port.to_owned(), path.to_owned())
     };
-    let ((name, port, path), (its_name, its_port, its_path)) = (split(prefix), split(repository));
-    let (parts, its_parts) = (name.split('.'), its_name.split('.'));
+    let (name, port, path) = split(prefix);
+    let (its_name, its_port, its_path) = split(repository);
+    let parts = name.split('.');
+    let its_parts = its_name.split('.');
     port == its_port
         && its_path.starts_with(&path)
         && parts.clone().count() == its_parts.clone().count()

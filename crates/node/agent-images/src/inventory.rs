@@ -17,7 +17,8 @@ const CLUSTER: &str = "the cluster";
 
 impl ImageManager {
     pub async fn list(&self) -> Result<Vec<NodeImage>> {
-        let (mut users, images) = (self.users().await?, self.runtime.images().await?);
+        let mut users = self.users().await?;
+        let images = self.runtime.images().await?;
         let listed = |mut image: Image| {
             let held = cluster::is_held(&image).then(|| CLUSTER.to_owned());
             // Users know the cluster's images by the references in their pods.

@@ -68,7 +68,8 @@ impl ImageManager {
         replica: Arc<dyn cluster::Replica>,
         records_dir: Option<&Path>,
     ) -> Self {
-        let (pulls, pulled) = (PullTracker::default(), PullRecords::new(records_dir));
+        let pulls = PullTracker::default();
+        let pulled = PullRecords::new(records_dir);
         let loaded = loaded::LoadRecords::new(records_dir);
         let cluster = cluster::State::new(&node, records_dir, replica);
         Self { node, runtime, cache, events, credential_sources, pulls, pulled, loaded, cluster }
@@ -252,12 +253,14 @@ impl ImageRequest<'_> {
     }
 
     fn normal(&self, reason: &str, message: &str) {
-        let (events, container) = (&self.images.events, Some(&*self.container.name));
+        let events = &self.images.events;
+        let container = Some(&*self.container.name);
         events.normal(self.pod, container, reason, message);
     }
 
     fn warning(&self, reason: &str, message: &str) {
-        let (events, container) = (&self.images.events, Some(&*self.container.name));
+        let events = &self.images.events;
+        let container = Some(&*self.container.name);
         events.warning(self.pod, container, reason, message);
     }
 
@@ -265,7 +268,9 @@ impl ImageRequest<'_> {
     /// loaded locally may not be in any registry, and an image without a tag has the pull policy
     /// `Always` by default.
     async fn pull_or_use(&self, local: Option<Image>) -> Result<Image, ImageError> {
-        let (images, pod, reference) = (self.images, self.pod, self.reference);
+        let images = self.images;
+        let pod = self.pod;
+        let reference = self.reference;
         let is_here = local.is_some();
         let preloaded = local.filter(|it| images.pulled.is_preloaded(reference, it));
         let now_ms = images.node.monotonic_ms();
@@ -302,7 +307,8 @@ impl ImageRequest<'_> {
     }
 
     async fn pull(&self, is_here: bool) -> Result<Image, PullError> {
-        let (images, reference) = (self.images, self.reference);
+        let images = self.images;
+        let reference = self.reference;
         self.normal("Pulling", &format!("Pulling image \"{reference}\""));
         let (auths, missing) = credentials::from_pull_secrets(&images.cache, self.pod, &self.parts);
         let requested = Instant::now();
@@ -334,7 +340,8 @@ impl ImageRequest<'_> {
     /// wait uses the result of the previous pull if its own credentials allow that. Also returns
     /// the duration of the pull.
     async fn pull_in_turn(&self, auths: &[RegistryAuth]) -> Result<(Image, Duration), PullError> {
-        let (images, reference) = (self.images, self.reference);
+        let images = self.images;
+        let reference = self.reference;
         let lock = images.pulls.pull_lock(reference);
         let download_slots = images.runtime.download_slots().await?;
         // Get the slot before the lock, because pods of other namespaces may wait for the lock.
@@ -363,7 +370,8 @@ impl ImageRequest<'_> {
     }
 
     async fn pull_now(&self, auths: &[RegistryAuth]) -> Result<(Image, Duration), PullError> {
-        let (images, started) = (self.images, Instant::now());
+        let images = self.images;
+        let started = Instant::now();
         if let Some(image) = images.cluster_image(self.reference) {
             return Ok((images.pull_from_cluster(&image).await?, started.elapsed()));
         }
@@ -380,7 +388,8 @@ impl ImageRequest<'_> {
         &self,
         auths: &'s [RegistryAuth],
     ) -> Result<(Image, Option<&'s PullSecret>), PullError> {
-        let (images, reference) = (self.images, self.reference);
+        let images = self.images;
+        let reference = self.reference;
         let mut refusal = None;
         let of_pod = auths.iter().map(|auth| (auth.credentials.clone(), Some(&auth.secret)));
         let of_cluster = credentials::of_cluster(&images.cache, &self.parts.repository());
@@ -410,7 +419,8 @@ impl ImageRequest<'_> {
 
     /// The machine's credentials for the image, and `PullError::notes`.
     async fn machine_credentials(&self) -> (Vec<Credentials>, String) {
-        let (images, repository) = (self.images, self.parts.repository());
+        let images = self.images;
+        let repository = self.parts.repository();
         let machine = &images.pulls.machine_credentials;
         let sources = &images.credential_sources;
         let (found, errors) = machine.find(sources, &repository).await;
@@ -425,11 +435,13 @@ impl ImageRequest<'_> {
 
     /// Reports a failed pull, and delays the next one.
     fn failed(&self, error: &PullError, cause: String) -> ImageError {
-        let (images, reference) = (self.images, self.reference);
+        let images = self.images;
+        let reference = self.reference;
         let message = format!("{PULL_FAILED} \"{reference}\": {error}");
         self.warning("Failed", &message);
         self.warning("Failed", "Error: ErrImagePull");
-        let (uid, now_ms) = (self.pod.uid(), images.node.monotonic_ms());
+        let uid = self.pod.uid();
+        let now_ms = images.node.monotonic_ms();
         images.pulls.failed(uid, reference, now_ms, &cause);
         ImageError {
             reason: "ErrImagePull",

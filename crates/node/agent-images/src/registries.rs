@@ -60,7 +60,8 @@ pub async fn follow(images: Arc<ImageManager>) {
 
 /// Applies the settings if they have changed.
 pub(super) async fn apply(images: &ImageManager) {
-    let (cache, node) = (&images.cache, &images.node);
+    let cache = &images.cache;
+    let node = &images.node;
     let mut state = images.pulls.registries.lock().await;
     let inputs = [
         cache.json(NODE_SETTINGS, "", NAME),
@@ -145,7 +146,8 @@ mod tests {
 
     #[tokio::test]
     async fn lasting_failure_is_reported_at_intervals() {
-        let (mut state, start) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let start = Instant::now();
         let times = [0, 29, 30, 35, 330].map(|seconds| start + Duration::from_secs(seconds));
         assert_eq!(times.map(|now| state.record_failure(now)), [false, false, true, false, true]);
     }

@@ -210,7 +210,8 @@ async fn namespace_with_a_slow_registry_only_uses_up_its_own_pulls() {
     node.engine.set_pulls_hang(true);
     let names: Vec<String> = (0..30).map(|number| format!("slow:{}", number / 3)).collect();
     let pulls = names.iter().map(|name| node.ensure("p", name, "IfNotPresent"));
-    let (mut slow, limit) = (futures::future::join_all(pulls), Duration::from_secs(10));
+    let mut slow = futures::future::join_all(pulls);
+    let limit = Duration::from_secs(10);
     tokio::time::timeout(limit, &mut slow).await.unwrap_err();
     assert_eq!(node.pulls().len(), slots::PULLS_PER_NAMESPACE);
     node.engine.set_pulls_hang(false);
@@ -226,7 +227,8 @@ async fn namespace_with_a_slow_registry_leaves_a_download_slot_of_the_engine() {
         node.engine.set_pulls_hang(true);
         let names: Vec<String> = (0..10).map(|number| format!("slow:{number}")).collect();
         let pulls = names.iter().map(|name| node.ensure("p", name, "IfNotPresent"));
-        let (mut slow, limit) = (futures::future::join_all(pulls), Duration::from_secs(10));
+        let mut slow = futures::future::join_all(pulls);
+        let limit = Duration::from_secs(10);
         tokio::time::timeout(limit, &mut slow).await.unwrap_err();
         assert_eq!(node.pulls().len(), expected);
         node.engine.set_pulls_hang(false);
@@ -237,7 +239,8 @@ async fn namespace_with_a_slow_registry_leaves_a_download_slot_of_the_engine() {
 
 #[tokio::test]
 async fn replaced_images_are_collected_but_the_newest_is_only_removed_by_name() {
-    let (dir, clock): (_, SharedClock) = (TempDir::new(), ManualClock::new(testing::EPOCH_MS));
+    let dir = TempDir::new();
+    let clock: SharedClock = ManualClock::new(testing::EPOCH_MS);
     let engine = Fake::new(Arc::clone(&clock), exit_if_once);
     let node = testing::node_info(clock, Some(dir.clone()));
     let images = testing::agent(node, &engine, CredentialSources::default()).images;

@@ -263,7 +263,8 @@ mod tests {
     #[tokio::test]
     async fn only_hooks_fall_back_to_plain_text() {
         let action = json!({"path": "/good", "port": server().await, "scheme": "HTTPS"});
-        let (action, container) = (serde_json::from_value(action).unwrap(), Container::default());
+        let action = serde_json::from_value(action).unwrap();
+        let container = Container::default();
         call(&container, "127.0.0.1", &action).await.unwrap();
         assert!(probe(&container, "127.0.0.1", &action, Duration::from_secs(60)).await.is_err());
     }

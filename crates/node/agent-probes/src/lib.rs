@@ -148,7 +148,8 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, on_change: impl
     tokio::time::sleep(delay.saturating_sub(age())).await;
 
     let mut is_success = target.was_ready.then_some(true);
-    let (mut streak, mut last) = (0, None);
+    let mut streak = 0;
+    let mut last = None;
     loop {
         let began = Instant::now();
         let result = tokio::time::timeout(timeout, check::probe_once(&target, &probe)).await;

@@ -40,7 +40,8 @@ pub struct NetworkProber;
 
 impl Prober for NetworkProber {
     fn probe<'a>(&'a self, target: &'a ProbeTarget, probe: &'a Probe) -> BoxFuture<'a, Outcome> {
-        let (container, pod_ip) = (&target.container, &target.pod_ip);
+        let container = &target.container;
+        let pod_ip = &target.pod_ip;
         Box::pin(async move {
             if let Some(action) = &probe.http_get {
                 return http::probe(container, pod_ip, action, timeout(probe)).await;
@@ -78,8 +79,11 @@ impl Prober for NetworkProber {
             Err(error) if error.is_inconclusive() => "unknown",
             Err(_) => "failed",
         };
-        let (namespace, pod, uid) = (target.pod.namespace(), target.pod.name(), target.pod.uid());
-        let (container, kind) = (target.container.name.as_str(), format!("{kind:?}"));
+        let namespace = target.pod.namespace();
+        let pod = target.pod.name();
+        let uid = target.pod.uid();
+        let container = target.container.name.as_str();
+        let kind = format!("{kind:?}");
         PROBES.results.with_labels(&[namespace, pod, uid, container, kind.as_str(), result]).inc();
         if outcome.is_ok() {
             PROBES

@@ -47,7 +47,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_measurement_starts_while_too_many_hang() {
-        let (background, max_wait) = (BackgroundMeasurements::default(), Duration::from_secs(1));
+        let background = BackgroundMeasurements::default();
+        let max_wait = Duration::from_secs(1);
         for _ in 0..MAX_MEASUREMENTS {
             assert_eq!(background.unless_slow::<u8>(max_wait, pending()).await, None);
         }

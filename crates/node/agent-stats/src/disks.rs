@@ -155,7 +155,8 @@ impl Disks {
         let (usage, path) = volume_to_measure(volumes, pod, volume)?;
         let local = usage.claim.as_ref().and_then(|it| LocalVolume::of_claim(volumes, pod, it));
         let space = if let Some(local) = local {
-            let (used_bytes, disk) = (local.usage(volumes).await?.bytes, space(&path, false)?);
+            let used_bytes = local.usage(volumes).await?.bytes;
+            let disk = space(&path, false)?;
             let available_bytes =
                 local.size_bytes.saturating_sub(used_bytes).min(disk.available_bytes);
             Space { capacity_bytes: local.size_bytes, available_bytes, used_bytes, ..disk }
@@ -280,7 +281,8 @@ mod tests {
     fn directory_usage_counts_only_its_files() {
         let dir = TempDir::new();
         std::fs::write(dir.join("file"), vec![1; 100_000]).unwrap();
-        let (own, all) = (space(&dir, true).unwrap(), space(&dir, false).unwrap());
+        let own = space(&dir, true).unwrap();
+        let all = space(&dir, false).unwrap();
         assert!((100_000..200_000).contains(&own.used_bytes), "{own:?}");
         assert_eq!(own.capacity_bytes, all.capacity_bytes);
         assert!(space(&dir.join("absent"), false).is_none());

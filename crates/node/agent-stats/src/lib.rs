@@ -205,7 +205,8 @@ pub async fn measure(node: &NodeInfo, runtime: &dyn Runtime, timeout: Duration) 
         }
     }
     let samples = by_namespace::measure(samples, CONCURRENCY, timeout).await;
-    let (mut containers, mut pods) = (Vec::new(), Vec::new());
+    let mut containers = Vec::new();
+    let mut pods = Vec::new();
     for sample in samples.into_iter().flatten() {
         match sample {
             Sample::Container(container) => containers.push(container),

@@ -156,7 +156,9 @@ pub fn resource(usage: &Usage) -> String {
     add(&mut text, CONTAINER_SWAP, accounted);
     let mut pods: BTreeMap<(&str, &str), (CpuMemoryUsage, u64)> = BTreeMap::new();
     for container in &usage.containers {
-        let (namespace, pod, used) = (&container.namespace, &container.pod, container.used);
+        let namespace = &container.namespace;
+        let pod = &container.pod;
+        let used = container.used;
         let (total, swap_bytes) = pods.entry((namespace.as_str(), pod.as_str())).or_default();
         total.at_ms = total.at_ms.max(used.at_ms);
         total.cpu_ns += used.cpu_ns;

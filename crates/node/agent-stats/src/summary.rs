@@ -59,7 +59,8 @@ fn network(node: CpuMemoryUsage, links: &[Traffic]) -> Value {
 }
 
 fn disk(dir: &Path, at_ms: u64) -> Value {
-    let ((size, free), (n_files, n_free)) = (machine::disk(dir), machine::files(dir));
+    let (size, free) = machine::disk(dir);
+    let (n_files, n_free) = machine::files(dir);
     json!({
         "time": time::rfc3339(at_ms),
         "capacityBytes": size, "availableBytes": free, "usedBytes": size.saturating_sub(free),

@@ -99,7 +99,8 @@ fn replace_link(root: &Path, name: &str, target: &Path) -> io::Result<()> {
 }
 
 fn remove_unused_sets(root: &Path) -> io::Result<()> {
-    let (mut sets, mut used) = (Vec::new(), BTreeSet::new());
+    let mut sets = Vec::new();
+    let mut used = BTreeSet::new();
     for entry in fs::read_dir(root)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -149,7 +150,8 @@ pub fn link_names(root: &Path) -> io::Result<()> {
             .collect();
         for entry in fs::read_dir(root.join(&dir))? {
             let entry = entry?;
-            let (name, kind) = (entry.file_name(), entry.file_type()?);
+            let name = entry.file_name();
+            let kind = entry.file_type()?;
             let is_in_set = unlinked.remove(&name);
             if dir.as_os_str().is_empty() && name.as_encoded_bytes().starts_with(b"..") {
                 continue;

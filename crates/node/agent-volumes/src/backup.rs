@@ -67,16 +67,19 @@ pub async fn refuse(connection: impl Connection, reason: &'static str) -> Result
 
 impl BackupJobs {
     pub fn new(volumes: &VolumeManager, runtime: Arc<dyn Runtime>) -> Self {
-        let (node, cache, standby) =
-            (volumes.node.clone(), volumes.cache.clone(), volumes.standby.clone());
+        let node = volumes.node.clone();
+        let cache = volumes.cache.clone();
+        let standby = volumes.standby.clone();
         Self { node, runtime, cache, standby, busy: Default::default() }
     }
 
     /// Receives one job, runs it, and reports its outcome.
     pub async fn serve(&self, connection: impl Connection) -> Result<()> {
         let (job, files) = RemoteFiles::accept(connection).await?;
-        let (files, failure) = (Arc::new(files), Failure::default());
-        let (runtime, now_ms) = (Handle::current(), self.node.now_ms());
+        let files = Arc::new(files);
+        let failure = Failure::default();
+        let runtime = Handle::current();
+        let now_ms = self.node.now_ms();
         let repository =
             Repository::new(files.clone(), &job.password, runtime, failure.clone(), now_ms)?;
         let running = async {
@@ -87,7 +90,8 @@ impl BackupJobs {
     }
 
     async fn run(&self, job: Job, repository: Repository) -> Result<Outcome> {
-        let (node, handle) = (&self.node, &job.handle);
+        let node = &self.node;
+        let handle = &job.handle;
         let volume = self.directory(handle)?;
         self.remove_abandoned_restores().await?;
         let _reservation = self

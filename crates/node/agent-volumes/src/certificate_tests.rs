@@ -46,7 +46,8 @@ impl Objects for FakeApi {
         namespace: &str,
         object: &T,
     ) -> Result<T, Error> {
-        let (mut requests, mut request) = (self.requests.lock(), json!(object));
+        let mut requests = self.requests.lock();
+        let mut request = json!(object);
         request["metadata"]["name"] = requests.len().to_string().into();
         request["metadata"]["namespace"] = namespace.into();
         assert_eq!(pod_certificate_request::KIND.validate(&request, None), []);
@@ -85,7 +86,8 @@ async fn certificate_is_renewed_with_a_new_key_and_kept_while_that_fails() {
         let (pod, source) = pod_with(
             json!({"podCertificate": {"signerName": "example.com/mesh", "keyType": key_type, "keyPath": "k"}}),
         );
-        let (api, certificates) = (FakeApi::default(), PodCertificates::default());
+        let api = FakeApi::default();
+        let certificates = PodCertificates::default();
         let prepare = async |now_ms| {
             certificates.prepare(&api, &pod, now_ms).await.map_err(|it| it.to_string())
         };
@@ -122,7 +124,8 @@ async fn selected_bundles_are_merged_follow_changes_and_outlast_the_api() {
         json!({"clusterTrustBundle": {"signerName": "example.com/mesh", "labelSelector": selector, "path": "ca"}}),
     );
     let source = source.cluster_trust_bundle.unwrap();
-    let (api, bundles) = (FakeApi::default(), TrustBundles::default());
+    let api = FakeApi::default();
+    let bundles = TrustBundles::default();
     let content = async |now_ms| {
         bundles.prepare(&api, &pod, now_ms).await.unwrap();
         bundles.get(&source).map_err(|it| it.to_string())

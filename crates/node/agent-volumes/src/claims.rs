@@ -49,7 +49,8 @@ pub fn volume(cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<PersistentV
     let volume: Option<PersistentVolume> = cache.get(resources::PERSISTENT_VOLUMES, "", name);
     let volume = volume.ok_or_else(|| Error::NotFound("persistentvolume", name.into()))?;
     if !is_reserved_for(&volume, &found) {
-        let (volume, claim) = (name.to_owned(), claim.to_owned());
+        let volume = name.to_owned();
+        let claim = claim.to_owned();
         return Err(Error::BoundElsewhere { volume, claim });
     }
     Ok(volume)

@@ -55,7 +55,8 @@ pub(super) fn record(node: &NodeInfo, choice: Choice) -> Result<(), PathError> {
     if stored.as_ref() == Some(&merged) {
         return Ok(());
     }
-    let (folder, path) = (node.data_dir.join(CHOICES), path(node, &merged.claim));
+    let folder = node.data_dir.join(CHOICES);
+    let path = path(node, &merged.claim);
     let write = || {
         fs::create_dir_all(&folder)?;
         let temporary = path.with_extension("new");

@@ -257,8 +257,10 @@ fn read_record(dir: &Path) -> Option<VolumeRecord> {
 
 fn write_record(dir: &Path, record: &VolumeRecord) -> std::io::Result<()> {
     fs::create_dir_all(dir)?;
-    let (path, json) = (dir.join(RECORD_FILE), serde_json::to_vec(record)?);
-    let (mode, durability) = (Mode::Masked(0o644), Durability::Unsynced);
+    let path = dir.join(RECORD_FILE);
+    let json = serde_json::to_vec(record)?;
+    let mode = Mode::Masked(0o644);
+    let durability = Durability::Unsynced;
     atomic_file::replace(&path, &dir.join(NEW_RECORD_FILE), mode, durability, |file| {
         file.write_all(&json)
     })
@@ -336,7 +338,8 @@ pub async fn unpublish(drivers: &CsiDrivers, pod_uid: &str) -> Result<(), Error>
     }
     // The parent directory of all pods is kept: drivers have mounted it, and would not see a new
     // one.
-    let (pods, mut dir) = (drivers.root.join("pods"), drivers.dir(pod_uid));
+    let pods = drivers.root.join("pods");
+    let mut dir = drivers.dir(pod_uid);
     while dir != pods && fs::remove_dir(&dir).is_ok() {
         dir.pop();
     }

@@ -65,7 +65,8 @@ fn size_bytes(node: &NodeInfo, pod: &Pod, size_limit: Option<i128>) -> i128 {
 
 fn mount_memory(root: &Path, size_bytes: i128) -> io::Result<()> {
     let options = format!("size={size_bytes},mode=1777");
-    let (kind, flags) = (Some("tmpfs"), MsFlags::empty());
+    let kind = Some("tmpfs");
+    let flags = MsFlags::empty();
     mount(kind, root, kind, flags, Some(options.as_str())).map_err(io::Error::from)
 }
 

@@ -55,14 +55,16 @@ pub async fn run(runtime: &dyn Runtime, stages: &Path, mut fill: Fill) -> io::Re
     let name = name_of(&fill);
     let stage = stages.join(&name);
     let _guard = lock_of(&stage).lock_owned().await;
-    let (directory, id) = (PathBuf::from(&fill.directory), name.clone());
+    let directory = PathBuf::from(&fill.directory);
+    let id = name.clone();
     let Some(volume) = blocking(move || EmptyVolume::open(&directory, &id)).await? else {
         return Ok(());
     };
     sweep(runtime, stages).await;
     fill.container = name;
     fill.directory = stage.display().to_string();
-    let (parent, path) = (stages.to_owned(), stage.clone());
+    let parent = stages.to_owned();
+    let path = stage.clone();
     let filled = async move {
         let volume = blocking(move || {
             dirs::make_dir(&parent, 0o700)?;

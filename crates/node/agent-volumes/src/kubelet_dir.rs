@@ -114,7 +114,8 @@ pub fn leave(root: &Path, node: &NodeInfo) -> io::Result<()> {
 /// Returns a lock that keeps other agents from removing the mount.
 pub(crate) fn share(root: &Path) -> io::Result<fs::File> {
     let locked = lock(root)?;
-    let (dir, table) = (root.canonicalize()?, MountTable::read()?);
+    let dir = root.canonicalize()?;
+    let table = MountTable::read()?;
     let none = None::<&str>;
     match table.containing(&dir) {
         Some(entry) if entry.is_shared => return Ok(locked),
@@ -143,7 +144,8 @@ mod tests {
     fn last_agent_removes_the_directories_that_agents_created() {
         let dir = TempDir::new();
         let root = dir.join("kubelet");
-        let (first, mut second) = (default_node_info(), default_node_info());
+        let first = default_node_info();
+        let mut second = default_node_info();
         second.name = "n2".into();
         enter(&root, &first).unwrap();
         enter(&root, &second).unwrap();

@@ -107,7 +107,8 @@ impl VolumeManager {
     /// Fetches the trust bundles and certificates of a pod's volumes. Returns whether the pod has
     /// any, in which case the call has to be repeated periodically.
     pub async fn prepare_certificates(&self, pod: &Pod) -> Result<bool, VolumeError> {
-        let (api, node) = (&*self.api_client, &self.node);
+        let api = &*self.api_client;
+        let node = &self.node;
         let bundles = self.trust_bundles.prepare(api, pod, node.monotonic_ms()).await;
         bundles.and(self.certificates.prepare(api, pod, node.now_ms()).await)?;
         let mut sources = projected::sources(pod, |source| Some(source));

@@ -105,7 +105,8 @@ pub(super) async fn ensure(
     volume: &PersistentVolume,
     handle: &str,
 ) -> Result<(), Error> {
-    let (node, path) = (&volumes.node, path(&volumes.node, handle));
+    let node = &volumes.node;
+    let path = path(&volumes.node, handle);
     let name = volume.metadata.name.clone().unwrap_or_default();
     let standby = Some(&volumes.standby).filter(|_| is_btrfs_handle(handle));
     let exists = match standby {
@@ -280,7 +281,8 @@ impl LocalPathDriver {
         method: &str,
         handle: String,
     ) -> Result<Value, Status> {
-        let (node, path) = (Arc::clone(node), path(node, &handle));
+        let path = path(node, &handle);
+        let node = Arc::clone(node);
         let result = match method {
             "CreateVolume" => tokio::task::spawn_blocking(move || create(&node, &handle))
                 .await
@@ -357,7 +359,8 @@ mod tests {
     async fn lost_directory_is_not_replaced_by_an_empty_one() {
         let dir = TempDir::new();
         let agent = agent_in(Some(dir.clone()));
-        let (volumes, path) = (&agent.volumes, path(&agent.node, "data"));
+        let volumes = &agent.volumes;
+        let path = path(&agent.node, "data");
         let error = mount(volumes, json!({DIRECTORY_STATE: "Created"})).await.unwrap_err();
         assert!(matches!(error, Error::LostDirectory { .. }), "{error}");
         assert!(!path.exists());
@@ -373,7 +376,8 @@ mod tests {
     async fn directory_is_listed_until_its_deletion_is_requested() {
         let dir = TempDir::new();
         let agent = agent_in(Some(dir.clone()));
-        let (node, volumes) = (&agent.node, &agent.volumes);
+        let node = &agent.node;
+        let volumes = &agent.volumes;
         let call = async |method: &str, handle: &str| {
             let request = json!({"volume_id": handle});
             let response = volumes.call_local_path(method, &request).await;

@@ -56,7 +56,8 @@ async fn oversized_claim_is_not_mounted_for_writing_on_a_low_disk() {
     let dir = TempDir::new();
     fs::create_dir_all(dir.join("local-volumes/red-db")).unwrap();
     fs::write(dir.join("local-volumes/red-db/file"), vec![1; 200_000]).unwrap();
-    let (roomy, low) = (agent(&dir, false), agent(&dir, true));
+    let roomy = agent(&dir, false);
+    let low = agent(&dir, true);
     assign(&roomy, "red", "db", "100Ki", json!({}));
     assert_eq!(mount(&roomy, "red", db()).await, "");
 
@@ -78,7 +79,8 @@ async fn oversized_claim_is_not_mounted_for_writing_on_a_low_disk() {
 #[tokio::test]
 async fn superseded_directory_is_neither_mounted_nor_backed_up_until_it_is_chosen_again() {
     let dir = TempDir::new();
-    let (old, new) = (Location::new("n1", "red-db"), Location::new("n2", "new"));
+    let old = Location::new("n1", "red-db");
+    let new = Location::new("n2", "new");
     let choice = |generation, current: &Location, other: &Location| Choice {
         claim: "red/db".into(),
         generation,

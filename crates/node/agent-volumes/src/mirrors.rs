@@ -236,7 +236,8 @@ impl VolumeManager {
             return Some((kind, path(VOLUMES, plugin, &volume.name)));
         };
         let found = claims::volume(&self.cache, pod, &claim).ok()?;
-        let (name, spec) = (found.metadata.name.as_deref()?, found.spec.as_ref()?);
+        let name = found.metadata.name.as_deref()?;
+        let spec = found.spec.as_ref()?;
         if local_path::handle(&self.node, &found).is_some()
             || local_path::path_on_sibling(&self.node, &found).is_some()
         {

@@ -59,7 +59,8 @@ pub fn is_nfs(cache: &ObjectCache, pod: &Pod, volume: &Volume) -> bool {
 
 fn nfs_mount(cache: &ObjectCache, pod: &Pod, volume: &Volume) -> Option<NfsMount> {
     if let Some(source) = &volume.nfs {
-        let (source, options) = (source.clone(), Vec::new());
+        let source = source.clone();
+        let options = Vec::new();
         return Some(NfsMount { source, options });
     }
     let found = claims::volume(cache, pod, &claims::name(pod, volume)?).ok()?;

@@ -89,7 +89,8 @@ impl OwnershipChange {
             self.apply_to(&dir, true)?;
             for entry in fs::read_dir(fd_path(&dir))? {
                 let entry = entry?;
-                let (kind, within) = (entry.file_type()?, within.join(entry.file_name()));
+                let kind = entry.file_type()?;
+                let within = within.join(entry.file_name());
                 if kind.is_dir() {
                     pending.push(within);
                 } else if kind.is_symlink() {

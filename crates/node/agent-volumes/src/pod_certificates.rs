@@ -190,8 +190,8 @@ async fn ask(
     pod: &Pod,
     source: &PodCertificateProjection,
 ) -> Result<(String, String), Error> {
-    let (node_name, account_name) =
-        (pod.spec().node_name.or_empty(), pod.spec().service_account_name.or_empty());
+    let node_name = pod.spec().node_name.or_empty();
+    let account_name = pod.spec().service_account_name.or_empty();
     let node = api
         .find::<Node>("", node_name)
         .await?

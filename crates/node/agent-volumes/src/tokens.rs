@@ -205,7 +205,8 @@ impl TokenManager {
 
     /// Whether a pod that has not finished holds a token from before the last step of a rotation.
     fn has_outdated(&self, cache: &ObjectCache) -> bool {
-        let (pods, ca_digest) = (cache.desired_pods(), self.ca_digest.lock().clone());
+        let pods = cache.desired_pods();
+        let ca_digest = self.ca_digest.lock().clone();
         let is_running = |uid: &String| pods.get(uid).is_some_and(|pod| !pod.phase().is_terminal());
         let cached = self.cached.lock();
         cached.iter().any(|(key, cached)| cached.ca_digest != ca_digest && is_running(&key.pod_uid))
@@ -225,7 +226,8 @@ impl TokenManager {
     ) -> Result<CachedToken, api_client::Error> {
         let issuer = self.issuer.lock().clone();
         let issuer = issuer.ok_or(api_client::Error::Disconnected)?;
-        let (requested_ms, ca_digest) = (node.now_ms(), self.ca_digest.lock().clone());
+        let requested_ms = node.now_ms();
+        let ca_digest = self.ca_digest.lock().clone();
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, issuer.issue(key.request(pod))).await;
         let issued = answer.map_err(|_| api_client::Error::Timeout)??;
         let expires_ms = u64::try_from(issued.expires_unix_ms).unwrap_or_default();
@@ -255,7 +257,9 @@ impl TokenManager {
         if std::mem::replace(&mut *self.ca_digest.lock(), digest.clone()) == digest {
             return false;
         }
-        let (tokens, cache, tls) = (Arc::clone(self), Arc::clone(cache), tls.clone());
+        let tokens = Arc::clone(self);
+        let cache = Arc::clone(cache);
+        let tls = tls.clone();
         spawn(TaskKind::Agent, async move {
             let replaced = async {
                 while tokens.has_outdated(&cache) {

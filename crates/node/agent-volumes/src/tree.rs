@@ -56,7 +56,8 @@ pub fn usage(dir: &Path, max_files: u64) -> TreeUsage {
     };
     let with_entries = |dir: File| entries(&dir).map(|entries| (entries, dir));
     let mut open = Vec::from_iter(with_entries(top));
-    let (mut linked, mut n_entries) = (BTreeSet::new(), 0);
+    let mut linked = BTreeSet::new();
+    let mut n_entries = 0;
     loop {
         let depth = open.len();
         let Some((entries, dir)) = open.last_mut() else {

@@ -64,7 +64,8 @@ impl UsageMeter {
             is_due
         });
         if is_due {
-            let (dir, started) = (dir.to_owned(), Instant::now());
+            let dir = dir.to_owned();
+            let started = Instant::now();
             let measuring = self.threads.run(namespace, move || tree::usage(&dir, MAX_FILES));
             spawn(TaskKind::Agent, async move {
                 let last = (measuring.await)
@@ -96,7 +97,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn result_that_the_health_checks_reuse_becomes_outdated() {
-        let (meter, dir) = (UsageMeter::default(), Path::new("volume"));
+        let meter = UsageMeter::default();
+        let dir = Path::new("volume");
         let finished = Some((Instant::now(), Duration::from_secs(30)));
         let measurement = watch::Sender::new(Measurement { finished, ..Default::default() });
         meter.directories.lock().insert(dir.into(), measurement);

@@ -345,7 +345,8 @@ impl Components {
             Arc::clone(pods),
             config.static_pods.clone(),
         );
-        let (warnings, images) = (config.runtime_warnings.clone(), Arc::clone(&self.images));
+        let warnings = config.runtime_warnings.clone();
+        let images = Arc::clone(&self.images);
         let archives = runtime_warnings::restart_on_warning(warnings, move || {
             archives::watch(Arc::clone(&images))
         });
@@ -509,8 +510,10 @@ pub async fn node_info(
 /// system, minus what must stay free.
 fn allocatable(capacity: Capacity, config: &AgentConfig, hollow: bool) -> Capacity {
     let least = |part: Threshold, size: u64| if hollow { 0 } else { part.resolve(size) };
-    let (reserved, thresholds) = (config.reserved, config.thresholds);
-    let (memory, disk) = (capacity.memory_bytes, capacity.ephemeral_storage_bytes);
+    let reserved = config.reserved;
+    let thresholds = config.thresholds;
+    let memory = capacity.memory_bytes;
+    let disk = capacity.ephemeral_storage_bytes;
     Capacity {
         cpu_milli: capacity.cpu_milli.saturating_sub(reserved.cpu_milli),
         memory_bytes: memory

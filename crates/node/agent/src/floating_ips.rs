@@ -82,11 +82,14 @@ enum Progress {
 
 /// Starts the task, if the node has a hook.
 pub fn start(config: &AgentConfig, agent: &Components) -> Option<AbortOnDropHandle<()>> {
-    let (program, node) = (config.floating_ip_hook.clone()?, config.node_name.clone());
+    let program = config.floating_ip_hook.clone()?;
+    let node = config.node_name.clone();
     let run: RunHook =
         Arc::new(move |address| Box::pin(hook::run(program.clone(), address, node.clone())));
-    let (cache, traffic) = (Arc::clone(&agent.cache), Arc::clone(&agent.traffic));
-    let (node, mut known) = (config.node_name.clone(), (None, BTreeSet::new()));
+    let cache = Arc::clone(&agent.cache);
+    let traffic = Arc::clone(&agent.traffic);
+    let node = config.node_name.clone();
+    let mut known = (None, BTreeSet::new());
     let given = move || {
         // Without a session, the node would not learn that another one has been chosen.
         let settings =
@@ -161,8 +164,10 @@ async fn follow(
 /// Runs the hook for an address until the task is aborted.
 async fn claim(address: IpAddr, run: RunHook, progress: watch::Sender<Progress>) {
     tracing::info!(%address, "this node has been chosen for a floating IP; running its hook");
-    let (mut backoff, mut repeats) = (RETRY, FIRST_REPEATS.into_iter());
-    let (mut n_failures, mut max_failures) = (0_u32, MAX_FAILED_CLAIMS);
+    let mut backoff = RETRY;
+    let mut repeats = FIRST_REPEATS.into_iter();
+    let mut n_failures = 0_u32;
+    let mut max_failures = MAX_FAILED_CLAIMS;
     loop {
         let pause = match run(address).await {
             Ok(()) => {

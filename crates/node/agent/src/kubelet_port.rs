@@ -83,7 +83,8 @@ pub async fn start(config: &AgentConfig, agent: &Components) -> Option<AbortOnDr
         connections: Arc::default(),
     });
     let mut sockets = Sockets::new(config.kubelet_port, &config.data_dir);
-    let (status, events) = (Arc::clone(&agent.status), Arc::clone(&agent.events));
+    let status = Arc::clone(&agent.status);
+    let events = Arc::clone(&agent.events);
     let external = config.external_addresses.clone();
     // The first status of the node already names the port.
     let _ = sockets.follow(status.node.ip().into(), &external).await;
@@ -167,7 +168,8 @@ impl<R: Reviewer> Server<R> {
         request: Request<Incoming>,
         chain: &[CertificateDer<'static>],
     ) -> HttpResponse {
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         let credential = self.credential(request.headers(), chain);
         let decision = match &credential {
             Some(credential) => self.access.decide(credential, &method, &path).await,

@@ -428,7 +428,8 @@ impl NetworkSyncer {
     async fn apply_services(&mut self, mut delta: NetworkDelta) -> Result<()> {
         let node = &self.network.node;
         self.translated.follow(node, &self.network.cache, &mut delta);
-        let (cache, name) = (&self.network.cache, &self.network.node.name);
+        let cache = &self.network.cache;
+        let name = &self.network.node.name;
         let complete = delta.complete;
         let mut ipv6 = if self.network.is_dual_stack() {
             self.ipv6_slices.follow(delta.clone(), cache, name)

@@ -112,7 +112,8 @@ impl PodManager {
         let mut workers = self.workers.lock();
         if changed.pods && !self.is_halting.load(Ordering::Acquire) {
             for warning in self.deps.cache.take_pod_warnings() {
-                let (pod, reason) = (&warning.pod, warning.reason);
+                let pod = &warning.pod;
+                let reason = warning.reason;
                 tracing::warn!(pod = log_name(pod), reason, "a pod or a part of it is set aside");
                 self.deps.events.warning(pod, None, reason, &warning.message);
             }
@@ -180,7 +181,8 @@ impl PodManager {
         }
         // Only one pod per manifest runs at a time. The next scan of the directory tries again.
         let is_predecessor = |entry: &WorkerHandle| {
-            let (old, new) = (&entry.pod, &pod);
+            let old = &entry.pod;
+            let new = &pod;
             !entry.task.is_finished()
                 && (old.namespace(), old.name()) == (new.namespace(), new.name())
         };
@@ -258,7 +260,8 @@ impl PodManager {
         if let Admission::Checked(Err(rejection)) = admission {
             worker.reject(rejection);
         }
-        let (worker_mailbox, assigned) = (Arc::clone(&mailbox), Arc::clone(&pod));
+        let worker_mailbox = Arc::clone(&mailbox);
+        let assigned = Arc::clone(&pod);
         let task = spawn(TaskKind::PodWorker, async move {
             if must_wait {
                 tokio::select! {

@@ -71,7 +71,8 @@ struct Sample {
 impl NetworkProbe {
     /// Runs until the agent stops.
     pub async fn run(self) {
-        let (mut prober, mut history) = (None::<Prober>, History::default());
+        let mut prober = None::<Prober>;
+        let mut history = History::default();
         let mut rounds = tokio::time::interval(PERIOD);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -206,7 +207,8 @@ fn sample(cache: &ObjectCache, own: &str, path_to: impl Fn(Cidr) -> Option<Path>
 
 /// `None` for a node without an IPv4 pod CIDR.
 fn member(node: Node) -> Option<Member> {
-    let (spec, status) = (node.spec?, node.status.unwrap_or_default());
+    let spec = node.spec?;
+    let status = node.status.unwrap_or_default();
     let mut cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
     let mut internal = status.addresses.iter().flatten().filter(|it| it.type_ == "InternalIP");
     let mut conditions = status.conditions.iter().flatten();
@@ -252,7 +254,8 @@ mod tests {
 
     #[test]
     fn sample_is_bounded_stable_and_differs_between_nodes() {
-        let (before, after) = (cluster(200, |_| true), cluster(201, |_| true));
+        let before = cluster(200, |_| true);
+        let after = cluster(201, |_| true);
         let own = names(&before, "n0");
         assert_eq!(own.len(), SAMPLE_NODES);
         assert!(own.difference(&names(&after, "n0")).count() <= 1);

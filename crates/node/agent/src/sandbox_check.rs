@@ -95,7 +95,8 @@ pub fn start(deps: SandboxCheckDeps) -> AbortOnDropHandle<()> {
 }
 
 async fn check_until_passed(deps: &SandboxCheckDeps, grace: Duration) {
-    let (mut backoff, mut since) = (RETRY, Instant::now());
+    let mut backoff = RETRY;
+    let mut since = Instant::now();
     while let Err(error) = check(deps).await {
         if deps.runtime.info().await.is_err() {
             // The node's status reports a runtime that is down.

@@ -73,7 +73,8 @@ pub async fn fetch_cluster_id(
             // ready must find it reachable.
             health.not_ready.get_or_insert_with(|| "the agent is starting".to_owned());
             let server = Server::connect(config).await?;
-            let (channel, activity) = (server.channel.clone(), server.activity.clone());
+            let channel = server.channel.clone();
+            let activity = server.activity.clone();
             let welcome = async {
                 let feed = FeedCache::default().request();
                 let mut link =
@@ -124,7 +125,8 @@ pub async fn run(
     loop {
         let end = match Server::connect(config).await {
             Ok(server) => {
-                let (endpoint, channel) = (server.endpoint.clone(), server.channel.clone());
+                let endpoint = server.endpoint.clone();
+                let channel = server.channel.clone();
                 // Pinned here, because `while_serving` would otherwise hold two copies of the
                 // future.
                 let session =
@@ -199,7 +201,8 @@ impl SessionRunner<'_> {
     ) -> Result<Infallible, SessionEnd> {
         let health = self.deps.status.initial_health().await;
         let running = self.pods.running_uids();
-        let (status, feed) = (&self.deps.status, self.feed.request());
+        let status = &self.deps.status;
+        let feed = self.feed.request();
         let mut link =
             Link::open(self.config, channel, activity, status, &health, running, feed).await?;
         let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome())

@@ -56,7 +56,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn container_starts_with_its_client_or_late_but_not_after_its_deletion() {
-        let (gates, is_wanted) = (StartGates::default(), Cell::new(true));
+        let gates = StartGates::default();
+        let is_wanted = Cell::new(true);
         let mut attached = pin!(gates.wait("a", || true));
         assert_eq!(attached.as_mut().now_or_never(), None);
         assert!(gates.is_closed("a"));

@@ -50,7 +50,8 @@ pub struct StreamServer {
 impl StreamServer {
     /// Serves one tunnel to its end, over the connection that `connect` opens.
     pub async fn serve(self: Arc<Self>, connect: impl Future<Output = Channel>, open: OpenTunnel) {
-        let (context, node_name) = (open.traceparent.clone(), self.node.name.clone());
+        let context = open.traceparent.clone();
+        let node_name = self.node.name.clone();
         let serving = self.serve_one(connect, open);
         trace::remote_child_span(Some(&context), "tunnel", || node_name, serving).await;
     }

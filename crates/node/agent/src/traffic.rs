@@ -96,12 +96,14 @@ impl Traffic {
         };
         self.state.node.lock().has_hook = config.floating_ip_hook.is_some();
         // The previous agent's rules are still in force, so its addresses need not move.
-        let (cluster, node) = (options.cluster_id.clone(), options.node_name.clone());
+        let cluster = options.cluster_id.clone();
+        let node = options.node_name.clone();
         if tokio::task::spawn_blocking(move || has_table(&cluster, &node)).await.unwrap_or(false) {
             self.set_has_rules();
         }
         self.started.get_or_init(|| (options.clone(), launcher.clone()));
-        let (state, changed) = (Arc::clone(&self.state), Arc::clone(&self.changed));
+        let state = Arc::clone(&self.state);
+        let changed = Arc::clone(&self.changed);
         let supervisor = Supervisor::new(options, launcher, state, changed, self.report.clone())
             .map_err(Error::Traffic)?;
         let task = AbortOnDropHandle::new(spawn(TaskKind::Network, supervisor.run()));
@@ -332,9 +334,11 @@ fn describe_open(numbers: &BTreeSet<u16>) -> String {
 
 fn port_failures(ports: &[PortStatus]) -> Vec<String> {
     let describe = |status: &PortStatus| {
-        let (SocketKey { protocol, address }, error) = (status.socket, status.error.as_ref()?);
+        let SocketKey { protocol, address } = status.socket;
+        let error = status.error.as_ref()?;
         let protocol = if protocol == Protocol::Tcp { "TCP" } else { "UDP" };
-        let (ip, port) = (address.ip(), address.port());
+        let ip = address.ip();
+        let port = address.port();
         let place = if ip.is_unspecified() { "all addresses".to_owned() } else { ip.to_string() };
         Some(format!("cannot listen on {protocol} port {port} at {place}: {error}"))
     };
@@ -397,7 +401,8 @@ mod tests {
             (idle, "NothingToServe", "there are no Ingresses or routes"),
             (failing, "ProxyNotRunning", "it exits"),
         ] {
-            let (is_true, message) = (reason == "Listening", message.to_owned());
+            let is_true = reason == "Listening";
+            let message = message.to_owned();
             let found = ingress_condition(&report, IngressPorts { http: 80, https: 443 });
             assert_eq!(found, IngressCondition { is_true, reason, message });
         }

@@ -81,7 +81,8 @@ struct Node {
 
 impl Participant {
     fn open(link: &Link, config: &Config, now: Instant) -> Result<Self> {
-        let (cluster, node) = (id(&config.cluster_id), id(&config.node_name));
+        let cluster = id(&config.cluster_id);
+        let node = id(&config.node_name);
         let hardware_address = link.hardware_address;
         Ok(Self {
             hardware_address,

@@ -59,7 +59,8 @@ impl Machine {
         let switch = Self::new(name);
         switch.ip("link add br0 up type bridge mcast_snooping 0");
         let machines = std::array::from_fn(|index| {
-            let (machine, n) = (Self::new(&format!("{name}{index}")), index + 1);
+            let machine = Self::new(&format!("{name}{index}"));
+            let n = index + 1;
             let far = &switch.name;
             machine.ip(&format!("link add eth0 up type veth peer name port{index} netns {far}"));
             switch.ip(&format!("link set port{index} master br0 up"));

@@ -160,7 +160,8 @@ impl Archive {
 
 /// The SHA-256 hash in lower-case hexadecimal.
 pub(crate) fn sha256(mut content: impl Read) -> io::Result<String> {
-    let (mut hash, mut block) = (Context::new(&SHA256), vec![0; BLOCK_BYTES]);
+    let mut hash = Context::new(&SHA256);
+    let mut block = vec![0; BLOCK_BYTES];
     loop {
         match content.read(&mut block)? {
             0 => return Ok(hex::encode(hash.finish())),

@@ -54,7 +54,8 @@ pub(crate) fn build(paths: &Paths, host: &Host, settings: &Settings, drop_ins: &
 
 /// The user's drop-in files, merged into one table.
 pub(crate) fn drop_ins(paths: &Paths, host: &Host, settings: &Settings) -> Result<Table, Error> {
-    let (config, mut merged) = (defaults(paths, host, settings), Table::new());
+    let config = defaults(paths, host, settings);
+    let mut merged = Table::new();
     let mut files = paths::list(&settings.drop_in_dir);
     files.retain(|path| path.extension().is_some_and(|it| it == "toml"));
     files.sort();

@@ -185,13 +185,15 @@ impl Daemon {
 
     /// Saves accepted drop-ins for later agents, and reports those that have no effect.
     fn record_drop_ins(&self) -> Result<(), Error> {
-        let (paths, dir) = (&self.containerd.paths, self.settings.drop_in_dir.display());
+        let paths = &self.containerd.paths;
+        let dir = self.settings.drop_in_dir.display();
         if let DropInState::Rejected(error) = &self.drop_in_state {
             return self.report_config(format!(
                 "containerd keeps its previous config, because the files in {dir} do not work: {error}"
             ));
         }
-        let (path, text) = (paths.accepted_drop_ins(), self.drop_ins.to_string());
+        let path = paths.accepted_drop_ins();
+        let text = self.drop_ins.to_string();
         if !fs::read_to_string(&path).is_ok_and(|saved| saved == text) {
             paths::write(&path, &text)?;
         }
@@ -233,8 +235,8 @@ impl Daemon {
                         () = process.exited() => Ok(()),
                         result = self.maintain(&process, client) => result,
                     };
-                    let (log, error) =
-                        (self.containerd.log(), result.err().map(tracing::field::display));
+                    let log = self.containerd.log();
+                    let error = result.err().map(tracing::field::display);
                     tracing::warn!(error, log = %log.display(), "containerd has exited; starting it again");
                     if started.elapsed() >= STABLE_PERIOD {
                         backoff.reset();
@@ -334,7 +336,8 @@ impl Daemon {
     }
 
     async fn rebuild_damaged_store(&mut self) -> Result<(), Error> {
-        let (paths, output) = (&self.containerd.paths, self.log.latest());
+        let paths = &self.containerd.paths;
+        let output = self.log.latest();
         self.n_store_crashes =
             if output.shows_damaged_store() { self.n_store_crashes + 1 } else { 0 };
         let crash =

@@ -55,7 +55,8 @@ pub(crate) async fn remove_containers(containerd: &Containerd) {
 }
 
 async fn find(paths: &Paths) -> BTreeSet<Leak> {
-    let (shims, mut leaks) = (shims::list(paths), BTreeSet::from_iter(containers(paths)));
+    let shims = shims::list(paths);
+    let mut leaks = BTreeSet::from_iter(containers(paths));
     for bundle in paths::list(&paths.cri_bundles()) {
         if has_dead_shim(&bundle, &shims).await {
             leaks.insert(Leak::Bundle(bundle));

@@ -47,7 +47,8 @@ impl Log {
     /// What the latest process has logged; empty if there is no log.
     pub fn latest(&self) -> Output {
         let read = || -> io::Result<Vec<u8>> {
-            let (mut file, mut tail) = (File::open(&self.path)?, Vec::new());
+            let mut file = File::open(&self.path)?;
+            let mut tail = Vec::new();
             let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
             file.seek(SeekFrom::Start(start.max(self.offset.load(Ordering::Relaxed))))?;
             file.take(TAIL_BYTES).read_to_end(&mut tail)?;
@@ -107,8 +108,8 @@ mod tests {
 
     #[test]
     fn only_a_crash_in_the_database_library_counts_as_damage() {
-        let (library, own) =
-            ("go.etcd.io/bbolt.(*Tx).page(0x1)\n\ttx.go:1", "main.run()\n\ta.go:1");
+        let library = "go.etcd.io/bbolt.(*Tx).page(0x1)\n\ttx.go:1";
+        let own = "main.run()\n\ta.go:1";
         let crash = |cause: &str, first: &str, second: &str| {
             format!(
                 "{cause}\n\ngoroutine 7 [running]:\nruntime.throw()\n\tb.go:1\n{first}\n{second}\n"

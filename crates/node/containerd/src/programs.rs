@@ -69,7 +69,9 @@ fn set_library_path(folder: &Path, placeholder: &str, archive: &Archive) -> Resu
     if placeholder.is_empty() {
         return Ok(());
     }
-    let (runc, path, max_bytes) = (folder.join(RUNC), folder.join("lib"), placeholder.len());
+    let runc = folder.join(RUNC);
+    let path = folder.join("lib");
+    let max_bytes = placeholder.len();
     let is_usable = |text: &&str| text.len() <= max_bytes && !text.contains([':', ';', '$']);
     let Some(text) = path.to_str().filter(is_usable) else {
         return Err(Error::LibraryPath { path, max_bytes });

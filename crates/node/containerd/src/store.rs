@@ -101,7 +101,8 @@ pub(crate) fn own_network_namespaces(paths: &Paths, mut namespaces: Vec<PathBuf>
 /// deleted, so that the disk has room for the same images again.
 pub(crate) fn set_aside(paths: &Paths) -> Result<PathBuf, Error> {
     let root = paths.root();
-    let (incomplete, damaged) = (root.join(INCOMPLETE), root.join(DAMAGED));
+    let incomplete = root.join(INCOMPLETE);
+    let damaged = root.join(DAMAGED);
     paths::remove(&damaged)?;
     fs::create_dir_all(&incomplete).map_err(cannot("create", &incomplete))?;
     paths::remove(&root.join(SNAPSHOTS))?;

@@ -172,7 +172,8 @@ fn appended_archive_is_found_and_unpacked_once() {
 #[test]
 fn damaged_archives_are_refused_and_leave_nothing() {
     let machine = Machine::new();
-    let (node, good) = (machine.node("node"), archive("1", IDLE));
+    let node = machine.node("node");
+    let good = archive("1", IDLE);
     let mut flipped = binary_with(&good);
     flipped[20] ^= 1;
     let too_long = format!("{}{}{MAGIC}", "0".repeat(64), "f".repeat(16)).into_bytes();
@@ -204,7 +205,8 @@ fn moved_data_directory_gets_a_runc_with_its_new_path() {
 fn nodes_have_their_own_short_sockets() {
     let machine = Machine::new();
     let long = "d".repeat(200);
-    let (a, b) = (machine.node("a"), machine.node(&long));
+    let a = machine.node("a");
+    let b = machine.node(&long);
     assert_ne!(a.socket(), b.socket());
     assert_eq!(machine.node(&long).socket(), b.socket());
     drop(listen(&b));
@@ -304,7 +306,8 @@ async fn command_beside_the_agent_does_not_replace_its_containerd() {
 async fn containerd_that_dies_is_started_again() {
     let machine = Machine::new();
     let node = machine.node("node");
-    let (_listener, mut daemon) = (listen(&node), machine.daemon(&node, "1"));
+    let _listener = listen(&node);
+    let mut daemon = machine.daemon(&node, "1");
     let first = start(&node, &mut daemon).await;
     let client = Probe(&node);
     let kill_and_wait = async {
@@ -334,7 +337,8 @@ async fn failed_start_names_its_cause() {
 #[tokio::test]
 async fn first_node_gets_the_standard_socket_and_a_purge_leaves_nothing() {
     let machine = Machine::new();
-    let (a, b) = (machine.node("a"), machine.node("b"));
+    let a = machine.node("a");
+    let b = machine.node("b");
     let listeners = (listen(&a), listen(&b));
     let first = start(&a, &mut machine.daemon(&a, "1")).await;
     let second = start(&b, &mut machine.daemon(&b, "1")).await;

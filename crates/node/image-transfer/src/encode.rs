@@ -28,7 +28,8 @@ pub fn encode_blob(digest: &str, size: u64, content: ByteStream) -> ByteStream {
 }
 
 pub(crate) fn encode_bytes(content: Bytes) -> ByteStream {
-    let (digest, size) = (digest(&content), content.len() as u64);
+    let digest = digest(&content);
+    let size = content.len() as u64;
     encode_blob(&digest, size, stream::iter([Ok(content)]).boxed())
 }
 

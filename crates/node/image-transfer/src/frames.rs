@@ -28,7 +28,8 @@ impl Frames {
 
     /// The next `size` bytes; `None` if the transfer ends before the first of them.
     pub async fn read(&mut self, size: usize) -> Result<Option<Bytes>> {
-        let (mut output, mut n_filled) = (vec![0; size], 0);
+        let mut output = vec![0; size];
+        let mut n_filled = 0;
         while n_filled < size {
             // Inside a frame, the decoder may have output left that needs no more input.
             if self.is_in_frame || !self.pending.is_empty() {

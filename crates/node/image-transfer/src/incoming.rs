@@ -81,7 +81,8 @@ impl Incoming {
         mut layers: BTreeMap<String, Descriptor>,
         room_bytes: u64,
     ) -> Result<Vec<Descriptor>> {
-        let (mut n_bytes, mut n_entries) = (0u64, 0);
+        let mut n_bytes = 0u64;
+        let mut n_entries = 0;
         while let Some((diff_id, size)) = read_header(&mut self.frames).await? {
             if !self.description.layers.contains(&diff_id) {
                 return Err(Error::UnknownLayer(diff_id));
@@ -112,7 +113,8 @@ impl Incoming {
             return Err(Error::Invalid(format!("its layer {diff_id} is not a tar archive")));
         }
         send(archive, oci::header(&oci::blob_path(diff_id), size)).await?;
-        let (mut hash, mut n_left) = (Context::new(&SHA256), size);
+        let mut hash = Context::new(&SHA256);
+        let mut n_left = size;
         while n_left > 0 {
             let chunk = self.frames.read_exact(n_left.min(CHUNK_BYTES as u64) as usize).await?;
             n_left -= chunk.len() as u64;

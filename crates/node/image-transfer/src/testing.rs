@@ -49,7 +49,8 @@ impl TestImage {
 
     /// A complete archive, which each runtime can load.
     pub fn archive(&self, tag: &str) -> ByteStream {
-        let (mut chunks, mut layers) = (Vec::new(), Vec::new());
+        let mut chunks = Vec::new();
+        let mut layers = Vec::new();
         for layer in &self.layers {
             chunks.push(oci::file(&oci::blob_path(&digest(layer)), layer).into());
             layers.push(Descriptor::layer(&digest(layer), layer.len() as u64));

@@ -101,7 +101,8 @@ async fn legacy_archive_with_a_repeated_layer_is_read() {
 
 #[tokio::test]
 async fn variant_with_compressed_layers_is_chosen_from_an_index() {
-    let (amd64, arm64) = (image(), TestImage::new("arm64", &["arm"]));
+    let amd64 = image();
+    let arm64 = TestImage::new("arm64", &["arm"]);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&amd64.layers[0]).unwrap();
     let compressed = [gzip.finish().unwrap(), zstd::encode_all(&amd64.layers[1][..], 1).unwrap()];
@@ -127,8 +128,8 @@ async fn variant_with_compressed_layers_is_chosen_from_an_index() {
 
 #[tokio::test]
 async fn one_of_two_images_is_only_chosen_by_its_id() {
-    let (images, mut archive) =
-        (["web", "db"].map(|it| TestImage::new("amd64", &[it])), Vec::new());
+    let images = ["web", "db"].map(|it| TestImage::new("amd64", &[it]));
+    let mut archive = Vec::new();
     let manifests = images
         .each_ref()
         .map(|it| add_manifest(&mut archive, &it.config, &[it.layers[0].to_vec()]));
@@ -153,7 +154,8 @@ async fn archive_is_the_same_however_the_transfer_is_split() {
 
 #[tokio::test]
 async fn only_present_layers_may_be_left_out() {
-    let (image, base) = (image(), image().description().layers.remove(0));
+    let base = image().description().layers.remove(0);
+    let image = image();
     assert!(refusal(&image.id(), image.transfer(&[1])).await.contains("lacks the layer"));
     let gzipped = Descriptor { media_type: "gzip".into(), digest: digest(b"gzip"), size: 9 };
     let present = [(base, gzipped.clone())].into();
@@ -163,8 +165,10 @@ async fn only_present_layers_may_be_left_out() {
 
 #[tokio::test]
 async fn bad_transfer_is_refused_with_its_cause() {
-    let (image, other) = (image(), TestImage::new("amd64", &["other"]));
-    let (config, base) = (blob_path(&digest(&image.config)), blob_path(&digest(&image.layers[0])));
+    let image = image();
+    let other = TestImage::new("amd64", &["other"]);
+    let config = blob_path(&digest(&image.config));
+    let base = blob_path(&digest(&image.layers[0]));
     let after_config = |rest: &[u8]| image.transfer(&[]).chain(frame(rest)).boxed();
     let whole = collect(image.transfer(&[0, 1])).await;
     for (transfer, cause) in [

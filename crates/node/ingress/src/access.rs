@@ -93,7 +93,8 @@ async fn enforce(
     needs_credentials: bool,
     admission: &mut Admission,
 ) -> Result<(), Response<Body>> {
-    let (client, namespace) = (head.origin.address, policy.namespace());
+    let client = head.origin.address;
+    let namespace = policy.namespace();
     if let Some(limits) = policy.limits.as_ref().filter(|it| !contains(&it.exempt, client)) {
         let permit = proxy.0.limiter.acquire(&policy.name, client, limits);
         admission.permits.push(permit.ok_or_else(|| fail(Cause::RateLimit))?);

@@ -137,7 +137,8 @@ async fn forward(
     body: &mut RequestBody,
     outcome: &mut Outcome,
 ) -> Result<Response<Body>, Response<Body>> {
-    let (policy, is_nginx) = (matched.policy.as_deref(), nginx::applies_to(matched));
+    let policy = matched.policy.as_deref();
+    let is_nginx = nginx::applies_to(matched);
     if is_nginx {
         nginx::validate(&head.parts)?;
     }
@@ -197,7 +198,8 @@ async fn send(
     if !upstream.transport.is_http2 && body.length().is_none() && needs_length(matched, head) {
         let max_bytes = matched.policy.as_ref().and_then(|policy| policy.max_body_bytes);
         body.limit(max_bytes.unwrap_or(spool::MAX_BODY_BYTES))?;
-        let (client, timeout) = (head.origin.address, upstream.silence.client);
+        let client = head.origin.address;
+        let timeout = upstream.silence.client;
         let namespace = &matched.source.namespace;
         let buffered = Box::pin(proxy.0.spool.buffer(body, client, namespace, timeout)).await?;
         head.parts.headers.insert(header::CONTENT_LENGTH, buffered.length().unwrap_or(0).into());
@@ -286,7 +288,8 @@ fn rewrite(head: &mut Head, matched: &MatchedRule, policy: &Policy) -> Result<()
     let invalid = |text: &str| respond(StatusCode::BAD_REQUEST, text);
     let variables = Variables { head, matched };
     let expand = |template: &Option<String>| Some(variables.expand(template.as_deref()?));
-    let (host, prefix) = (expand(&policy.upstream_host), expand(&policy.forwarded_prefix));
+    let host = expand(&policy.upstream_host);
+    let prefix = expand(&policy.forwarded_prefix);
     if let Some(target) = variables.rewritten_url() {
         let slash = if target.starts_with('/') { "" } else { "/" };
         let uri = format!("{slash}{target}").parse::<PathAndQuery>().ok();

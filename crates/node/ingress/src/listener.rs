@@ -183,7 +183,9 @@ impl Port {
             local.routes(&self.proxy.0.table.load(), Transport::Tcp).map(PortRoutes::protocol);
         let is_tcp = protocol == Some(PortProtocol::Tcp);
         let max_silence = if is_tcp { SERVER_FIRST_DELAY } else { HANDSHAKE_TIMEOUT };
-        let (key, port, tracked) = (ticket.key.clone(), Arc::clone(self), self.tasks.token());
+        let key = ticket.key.clone();
+        let port = Arc::clone(self);
+        let tracked = self.tasks.token();
         let task = spawn(TaskKind::Connection, async move {
             let header = proxy_protocol::read_header(&mut stream, max_silence).await;
             drop(ticket);
@@ -214,7 +216,8 @@ impl Port {
         // A child token has its own lock, which each poll of the connection takes.
         let slot = Arc::new(Slot::new(ticket, self.draining.child_token()));
         client.slot = Some(Arc::clone(&slot));
-        let (port, tracked) = (Arc::clone(self), self.tasks.token());
+        let port = Arc::clone(self);
+        let tracked = self.tasks.token();
         let connection = Box::pin(async move {
             port.serve_connection(stream, client, &slot).await;
             drop((slot, tracked));
@@ -261,7 +264,8 @@ impl Port {
     async fn serve_http(&self, io: Box<dyn Io>, client: Client, slot: &Slot, is_http2: bool) {
         let n_open = if client.tls.is_some() { &self.n_https } else { &self.n_http };
         let _counted = OpenConnection::count(n_open);
-        let (proxy, draining) = (self.proxy.clone(), slot.draining.clone());
+        let proxy = self.proxy.clone();
+        let draining = slot.draining.clone();
         if is_http2 {
             let streams = StreamQuota::new(self.streams.share(client.limited_address()));
             http2::serve(proxy, client, GuardedIo::new(io), streams, draining).await;

@@ -78,7 +78,8 @@ pub fn start(
     if upstream.apply_tls_policy(proxy, &mirror.backend).is_err() {
         return;
     }
-    let (parts, authority) = (head.parts.clone(), head.authority.clone());
+    let parts = head.parts.clone();
+    let authority = head.authority.clone();
     let mut body = body.tee(proxy.0.mirrors.bytes.share(None).of(namespace));
     spawn(TaskKind::Request, async move {
         let request = Outgoing { parts: &parts, authority: &authority, raw_head: None };

@@ -31,7 +31,8 @@ pub fn resolve(uri: &Uri) -> Result<Option<Resolved>, Error> {
         return Ok(None);
     }
     let mut segments: Vec<&str> = Vec::new();
-    let (mut has_ascended, mut ends_with_dots) = (false, false);
+    let mut has_ascended = false;
+    let mut ends_with_dots = false;
     for segment in path.split('/') {
         let decoded = segment.replace("%2e", ".").replace("%2E", ".");
         ends_with_dots = matches!(decoded.as_str(), "." | "..");

@@ -219,7 +219,9 @@ impl Endpoint {
     /// requests that wait for a removed endpoint share one probe, which tells the two apart.
     pub fn gone(&self) -> Gone {
         let create = || {
-            let (address, identity, removed) = (self.address, self.identity, self.removed.clone());
+            let address = self.address;
+            let identity = self.identity;
+            let removed = self.removed.clone();
             let gone = async move {
                 removed.cancelled().await;
                 if !is_unresponsive(address, identity).await {

@@ -67,7 +67,8 @@ async fn has_signature(stream: &TcpStream) -> io::Result<bool> {
 
 async fn consume_header(stream: &mut TcpStream) -> Result<Option<IpAddr>, Error> {
     let config = ParseConfig { include_tlvs: false, ..ParseConfig::default() };
-    let (mut buffer, mut n_consumed) = (vec![0; MAX_HEADER_BYTES], 0);
+    let mut buffer = vec![0; MAX_HEADER_BYTES];
+    let mut n_consumed = 0;
     while n_consumed < MAX_HEADER_BYTES {
         let end = match stream.peek(&mut buffer[n_consumed..]).await? {
             0 => return Err(Error::Incomplete),

@@ -79,7 +79,8 @@ impl Spool {
         let created = tokio::task::spawn_blocking(move || tempfile::tempfile_in(directory)).await;
         let created = created.unwrap_or_else(|error| Err(io::Error::other(error)));
         let mut file = File::from_std(created.map_err(file_error)?);
-        let (mut next, mut length) = (Some(start), 0);
+        let mut next = Some(start);
+        let mut length = 0;
         while let Some(chunk) = next {
             length += chunk.len() as u64;
             Self::reserve(&mut share, length, &file)?;

@@ -81,7 +81,9 @@ async fn describe_request(
         Some(authority) => authority.to_string(),
         None => header_value("host"),
     };
-    let (version, method, path) = (request.version(), request.method(), request.uri().path());
+    let version = request.version();
+    let method = request.method();
+    let path = request.uri().path();
     let mut text = format!("{version:?} {method} {host}{path}");
     for name in ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "cookie", "x-hop"] {
         text.push_str(&format!(" {}", header_value(name)));

@@ -30,7 +30,8 @@ pub(crate) fn nft() -> Command {
     let Some(dir) = root().map(|root| root.join(NFT_DIR)) else {
         return Command::new("nft");
     };
-    let (program, loader) = (dir.join("nft"), dir.join(LOADER));
+    let program = dir.join("nft");
+    let loader = dir.join(LOADER);
     if !loader.exists() {
         return Command::new(program);
     }

@@ -77,7 +77,8 @@ impl Ipam {
         let cidr = self.cidr.ok_or(Error::NotConfigured)?;
         // The last address is the broadcast address, and the one before it answers probes
         // (`linux::probe`).
-        let (first, last) = (GATEWAY_OFFSET + 1, cidr.size().saturating_sub(2));
+        let first = GATEWAY_OFFSET + 1;
+        let last = cidr.size().saturating_sub(2);
         let n_offsets = last.saturating_sub(first);
         for step in 0..n_offsets {
             let offset = first + (self.next_offset - first + step) % n_offsets;

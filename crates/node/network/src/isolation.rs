@@ -305,7 +305,8 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
             }
             values.push(format!("@{set}"));
         }
-        let (ip, field) = (A::NFT_FAMILY, direction.peer());
+        let ip = A::NFT_FAMILY;
+        let field = direction.peer();
         let condition = |value| format!("{ip} {field} != {value}");
         Ok(values.into_iter().map(condition).collect())
     }
@@ -316,7 +317,9 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
         let mut lines = Vec::new();
         for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
             let keyword = protocol.as_str();
-            let (mut is_any, mut numbers, mut endpoints) = (false, Vec::new(), BTreeSet::new());
+            let mut is_any = false;
+            let mut numbers = Vec::new();
+            let mut endpoints = BTreeSet::new();
             for port in ports {
                 match &port.to {
                     _ if !port.protocol.eq_ignore_ascii_case(keyword) => {}

@@ -161,7 +161,8 @@ mod tests {
             (vec![("kubelet", "")], true),
         ] {
             let root = tempfile::tempdir().unwrap();
-            let (shared, data) = (root.path(), root.path().join("data"));
+            let shared = root.path();
+            let data = root.path().join("data");
             for (name, text) in &files {
                 fs::write(shared.join(name), text).unwrap();
             }
@@ -190,7 +191,8 @@ mod tests {
     fn choice_keeps_its_format() {
         const GOLDEN: &str = r#"{"privateConfigDir":"a reason","privateBinDir":null}"#;
         let data = tempfile::tempdir().unwrap();
-        let (private, shared) = (data.path().join("network"), data.path().join("shared"));
+        let private = data.path().join("network");
+        let shared = data.path().join("shared");
         let choice = Choice { private_config_dir: Some("a reason".into()), private_bin_dir: None };
         write_choice(&private, &choice).unwrap();
         assert_eq!(fs::read_to_string(private.join("directories.json")).unwrap(), GOLDEN);

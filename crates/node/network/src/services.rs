@@ -158,7 +158,8 @@ impl<A> Service<A> {
         port: u16,
         endpoints: Vec<Endpoint<A>>,
     ) -> Self {
-        let (namespace, name) = (namespace.into(), name.into());
+        let namespace = namespace.into();
+        let name = name.into();
         Self {
             name: ServiceName { namespace, name },
             target,

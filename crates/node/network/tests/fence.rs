@@ -28,7 +28,8 @@ async fn pod_is_cut_off_when_either_clock_passes_the_deadline() {
             .status
             .success()
     };
-    let (hour, now_s) = (Duration::from_secs(3600), SystemClock::shared().unix_ms() / 1000);
+    let hour = Duration::from_secs(3600);
+    let now_s = SystemClock::shared().unix_ms() / 1000;
     for (remaining, unix_s) in [(Duration::ZERO, now_s + 3600), (hour, now_s + 1)] {
         fence::set(&namespace, "pvc-1.btrfs", hour, now_s + 3600).await.unwrap();
         assert!(is_open().await);

@@ -29,7 +29,8 @@ unsafe extern "C" {
 }
 
 fn main() {
-    let (mut all, mut original) = ([0; 16], [0; 16]);
+    let mut all = [0; 16];
+    let mut original = [0; 16];
     // SAFETY: both sets are as large as the C library expects.
     unsafe {
         sigfillset(&mut all);
@@ -37,7 +38,8 @@ fn main() {
     }
     let child = start(original);
     loop {
-        let (mut signal, mut status) = (SIGCHLD, 0);
+        let mut signal = SIGCHLD;
+        let mut status = 0;
         // SAFETY: the pointers are those of live variables.
         unsafe { sigwait(&all, &mut signal) };
         if signal != SIGCHLD {

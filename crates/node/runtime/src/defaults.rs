@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn root_of_a_container_cannot_raise_limits() {
-        let (all, whole) = ("CapEff:\t000001ffffffffff\n", "   0   0 4294967295\n");
+        let all = "CapEff:\t000001ffffffffff\n";
+        let whole = "   0   0 4294967295\n";
         assert!(may_raise_limits(all, whole));
         assert!(!may_raise_limits(all, "0 100000 65536\n"));
         assert!(!may_raise_limits("CapEff:\t000001fffeffffff\n", whole));

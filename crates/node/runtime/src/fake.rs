@@ -232,7 +232,8 @@ impl Fake {
         &self,
         act: impl FnOnce(&mut State) -> Result<T>,
     ) -> BoxFuture<'a, Result<T>> {
-        let (fake, result) = (self.clone(), self.with(act));
+        let fake = self.clone();
+        let result = self.with(act);
         let is_stalled = move || fake.0.state.lock().is_stalled;
         async move {
             while is_stalled() {
@@ -282,8 +283,11 @@ impl Fake {
             let is_missing = spec.is_some_and(|it| it.cmd.iter().flatten().any(|it| it == MISSING));
             let container = state.container(id)?;
             if is_missing {
-                let (code, error) = (127, "executable file not found".to_owned());
-                let (oom, finished_ms, started_ms) = (false, started_ms, 0);
+                let code = 127;
+                let error = "executable file not found".to_owned();
+                let oom = false;
+                let finished_ms = started_ms;
+                let started_ms = 0;
                 let refused = Error::Refused(error.clone());
                 container.state =
                     ContainerState::Exited { code, oom, started_ms, finished_ms, error };
@@ -297,7 +301,8 @@ impl Fake {
             Ok(state.specs.get(id).and_then(self.0.script))
         })?;
         if let Some((after, code)) = ends {
-            let (fake, id) = (self.clone(), id.to_owned());
+            let fake = self.clone();
+            let id = id.to_owned();
             spawn(TaskKind::Command, async move {
                 tokio::time::sleep(after).await;
                 fake.end(&id, code, false);
@@ -427,7 +432,8 @@ impl Runtime for Fake {
 
     fn exec<'a>(&'a self, _id: &'a str, _argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
         self.ready(|state| {
-            let (code, output) = (state.exec_code, String::new());
+            let code = state.exec_code;
+            let output = String::new();
             Ok(ExecResult { code, output })
         })
     }

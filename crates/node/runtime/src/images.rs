@@ -103,7 +103,9 @@ mod tests {
             let number = |at: usize, n_bytes: usize| {
                 binary[at..at + n_bytes].iter().rev().fold(0, |sum, byte| sum << 8 | *byte as usize)
             };
-            let (table, entry_size, n_entries) = (number(32, 8), number(54, 2), number(56, 2));
+            let table = number(32, 8);
+            let entry_size = number(54, 2);
+            let n_entries = number(56, 2);
             let kinds = (0..n_entries).map(|idx| number(table + idx * entry_size, 4));
             // Type 3 is `PT_INTERP`, which names a dynamic loader.
             assert!(kinds.clone().count() > 0 && kinds.clone().all(|kind| kind != 3));

@@ -96,7 +96,8 @@ fn serve() {
             std::thread::sleep(Duration::from_millis(1));
         }
         n_connections.fetch_add(1, Ordering::SeqCst);
-        let (page, n_connections) = (Arc::clone(&page), Arc::clone(&n_connections));
+        let page = Arc::clone(&page);
+        let n_connections = Arc::clone(&n_connections);
         std::thread::spawn(move || {
             // An error only means that the client has disconnected.
             let _ = serve_connection(&stream, &page);

@@ -166,10 +166,11 @@ impl Btrfs {
 #[async_trait]
 impl FileSystem for Btrfs {
     async fn save(&self, state: &State) -> Result<()> {
-        let (path, json) = (self.folder.join("state.json"), serde_json::to_vec(state)?);
+        let path = self.folder.join("state.json");
+        let json = serde_json::to_vec(state)?;
         spawn_blocking(move || {
-            let (temporary, durability) =
-                (path.with_extension("new"), Durability::SyncFileAndDirectory);
+            let temporary = path.with_extension("new");
+            let durability = Durability::SyncFileAndDirectory;
             let write = |file: &mut fs::File| -> io::Result<()> { file.write_all(&json) };
             atomic_file::replace(&path, &temporary, Mode::PRIVATE, durability, write)
                 .with_context(|| format!("cannot write {}", path.display()))

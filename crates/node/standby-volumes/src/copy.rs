@@ -143,7 +143,9 @@ impl<F: FileSystem> VolumeCopy<F> {
         let _fencing = locked.context("an earlier order has not finished")?;
         let before = self.state();
         ensure!(order.revision >= before.revision, "the order is outdated");
-        let (mut lease, mut is_fenced, mut granted) = (None, false, None);
+        let mut lease = None;
+        let mut is_fenced = false;
+        let mut granted = None;
         match &order.role {
             Role::Owner { lease: ordered, fence, .. } => {
                 lease = ordered.clone().or_else(|| before.lease.clone().filter(|_| *fence));

@@ -34,7 +34,8 @@ fn key(lease: &Lease) -> hmac::Key {
 pub async fn request(lease: &Lease) -> Result<()> {
     let nonce = generate(&SystemRandom::new()).map_err(|_| anyhow!("there is no randomness"))?;
     let nonce: [u8; NONCE_BYTES] = nonce.expose();
-    let (key, body) = (key(lease), [&nonce, lease.handle.as_bytes()].concat());
+    let key = key(lease);
+    let body = [&nonce, lease.handle.as_bytes()].concat();
     let exchange = async {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
         socket.connect(lease.address).await?;

@@ -143,7 +143,8 @@ fn config(
         };
         let is_degraded = address.needs_proxy && !has_proxy();
         let is_eligible = address.is_eligible && (address.has_services || !is_degraded);
-        let (is_cut_off, is_draining) = (address.is_cut_off, wanted.is_draining);
+        let is_cut_off = address.is_cut_off;
+        let is_draining = wanted.is_draining;
         (*ip, Wanted { is_eligible, is_stale, is_degraded, is_cut_off, is_draining })
     });
     let known = Some(&wanted.cluster_id).filter(|id| !id.is_empty());
@@ -238,7 +239,8 @@ mod tests {
     #[test]
     fn state_is_stale_without_updates_from_an_agent_that_has_a_session() {
         let later = || Instant::now() + STALE_AFTER;
-        let (start, mut holder) = (Instant::now(), AddressHolder::default());
+        let start = Instant::now();
+        let mut holder = AddressHolder::default();
         assert!(holder.is_stale(start));
         holder.note_update();
         assert!(!holder.is_stale(later()));

@@ -204,7 +204,8 @@ mod tests {
     #[tokio::test]
     async fn sockets_and_large_bodies_arrive_with_their_messages() {
         let (near, far) = UnixStream::pair().unwrap();
-        let (near, mut far) = (Connection::new(near).unwrap(), Connection::new(far).unwrap());
+        let near = Connection::new(near).unwrap();
+        let mut far = Connection::new(far).unwrap();
         let address = ([127, 0, 0, 1], 0).into();
         let sockets = [Protocol::Tcp, Protocol::Udp, Protocol::Tcp]
             .map(|protocol| Socket::bind(SocketKey { protocol, address }).unwrap());

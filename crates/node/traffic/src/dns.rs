@@ -76,7 +76,8 @@ impl Server {
         tasks: &TaskTracker,
     ) -> io::Result<Self> {
         let [udp, tcp] = listen(ip, last_port, spare)?;
-        let (responder, stop) = (Arc::new(responder), CancellationToken::new());
+        let responder = Arc::new(responder);
+        let stop = CancellationToken::new();
         let datagrams = datagrams::Server::new(&udp, Arc::clone(&responder), tasks.clone())?;
         let streams = streams::serve(tcp.to_listener()?, responder, tasks.clone(), stop.clone());
         drop(spawn(TaskKind::Listener, streams));

@@ -120,7 +120,8 @@ impl Process {
             return Err(io::Error::other("the agent is of another version"));
         }
         let options: Options = serde_json::from_slice(&options)?;
-        let (tasks, snapshots) = (TaskTracker::new(), watch::Sender::new(Snapshot::default()));
+        let tasks = TaskTracker::new();
+        let snapshots = watch::Sender::new(Snapshot::default());
         let state_file = StateFile::new(&options, hello.generation);
         let saving = spawn(TaskKind::Storage, state_file.clone().follow(snapshots.subscribe()));
         let access_log = AccessLog::new(&options.data_dir);

@@ -130,7 +130,8 @@ pub(crate) fn decode(buffer: &mut BytesMut) -> io::Result<Option<(Message, Bytes
     let Some(mut lengths) = buffer.get(..LENGTHS_BYTES) else {
         return Ok(None);
     };
-    let (json_bytes, body_bytes) = (lengths.get_u32() as usize, lengths.get_u32() as usize);
+    let json_bytes = lengths.get_u32() as usize;
+    let body_bytes = lengths.get_u32() as usize;
     check_size(json_bytes, body_bytes)?;
     let end = LENGTHS_BYTES + json_bytes + body_bytes;
     let Some(frame) = buffer.get(LENGTHS_BYTES..end) else {
@@ -206,7 +207,8 @@ mod tests {
     fn mutated_frames_are_read_alike_however_they_arrive() {
         /// The frames, and whether an invalid one follows them.
         fn read_all(reads: Vec<&[u8]>) -> (Vec<(Message, Bytes)>, bool) {
-            let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
+            let mut buffer = BytesMut::new();
+            let mut frames = Vec::new();
             for read in reads {
                 buffer.extend_from_slice(read);
                 while let Some(frame) = decode(&mut buffer).transpose() {

@@ -200,7 +200,8 @@ impl Service {
         target_port: u16,
     ) -> Self {
         let ports = |port: u16| -> Box<[ServicePort]> {
-            let (name, protocol) = ("http".into(), "tcp".into());
+            let name = "http".into();
+            let protocol = "tcp".into();
             Box::from([ServicePort { name, protocol, port, app_protocol: None }])
         };
         let ready = endpoints.iter().map(|ip| Host { ip: ip.parse().unwrap(), name: None });

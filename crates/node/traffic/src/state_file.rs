@@ -80,7 +80,8 @@ impl StateFile {
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let frames = key.open_in_place(nonce, Aad::from(HEADER), sealed).map_err(|_| damaged())?;
         let mut frames = BytesMut::from(&*frames);
-        let (mut changes, mut dns) = (Vec::new(), None);
+        let mut changes = Vec::new();
+        let mut dns = None;
         while let Some((message, json)) = protocol::decode(&mut frames)? {
             match message {
                 Message::Status(status) => dns = status.dns,
@@ -128,7 +129,8 @@ impl StateFile {
         let mut has_failed = false;
         while has_failed || snapshots.changed().await.is_ok() {
             sleep(DEBOUNCE).await;
-            let (file, snapshot) = (self.clone(), snapshots.borrow_and_update().clone());
+            let file = self.clone();
+            let snapshot = snapshots.borrow_and_update().clone();
             let written = tokio::task::spawn_blocking(move || file.write(&snapshot)).await;
             let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
             if !has_failed && let Err(error) = &written {

@@ -141,7 +141,8 @@ impl Supervisor {
     /// Never ends. When the future is dropped, the process keeps running.
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (mut backoff, mut n_failures) = (RESTART, 0);
+            let mut backoff = RESTART;
+            let mut n_failures = 0;
             loop {
                 let started = Instant::now();
                 let Err(error) = self.supervise().await;
@@ -388,7 +389,8 @@ mod tests {
         for (is_new, seconds, gives_up) in [(false, 60, true), (true, 60, false), (true, 180, true)]
         {
             let node = TestNode::new("a");
-            let (options, source) = (node.options.clone(), Arc::new(NoState));
+            let options = node.options.clone();
+            let source = Arc::new(NoState);
             let report = watch::Sender::default();
             let mut supervisor =
                 Supervisor::new(options, Launcher::Thread, source, Arc::default(), report).unwrap();

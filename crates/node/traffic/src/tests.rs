@@ -61,9 +61,11 @@ struct TestAgent {
 impl TestAgent {
     /// Starts an agent without an assignment, and waits until its process has answered.
     async fn start(node: &TestNode, inherited: Vec<Socket>) -> Self {
-        let (assignment, changed) = (Arc::new(Assignment::default()), Arc::new(Notify::new()));
+        let assignment = Arc::new(Assignment::default());
+        let changed = Arc::new(Notify::new());
         let (sender, report) = watch::channel(Report::default());
-        let (options, source) = (node.options.clone(), Arc::clone(&assignment));
+        let options = node.options.clone();
+        let source = Arc::clone(&assignment);
         let mut supervisor =
             Supervisor::new(options, Launcher::Thread, source, Arc::clone(&changed), sender)
                 .unwrap();
@@ -281,7 +283,8 @@ async fn clients_wait_at_inherited_sockets_until_the_process_has_its_state() {
 #[tokio::test]
 async fn node_that_stands_by_takes_the_ports_of_a_process_without_an_agent() {
     set_up().await;
-    let (first, mut second) = (TestNode::new("first"), TestNode::new("second"));
+    let first = TestNode::new("first");
+    let mut second = TestNode::new("second");
     second.options.cluster_id.clone_from(&first.options.cluster_id);
     let mut serving = TestAgent::start(&first, Vec::new()).await;
     let first_dns = serving.serve_web().await;
@@ -299,7 +302,8 @@ async fn node_that_stands_by_takes_the_ports_of_a_process_without_an_agent() {
 #[tokio::test]
 async fn node_with_the_http_port_gets_the_other_ports_of_its_machine() {
     set_up().await;
-    let (first, mut second) = (TestNode::new("first"), TestNode::new("second"));
+    let first = TestNode::new("first");
+    let mut second = TestNode::new("second");
     second.options.cluster_id.clone_from(&first.options.cluster_id);
     let http = Socket::bind(SocketKey::wildcard(Protocol::Tcp, 80)).unwrap();
     let mut loser = TestAgent::start(&first, Vec::new()).await;

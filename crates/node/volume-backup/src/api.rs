@@ -157,7 +157,8 @@ pub struct Excerpt {
 
 impl Excerpt {
     pub fn new(items: impl IntoIterator<Item = String>) -> Self {
-        let (mut excerpt, mut n_bytes) = (Self::default(), 0);
+        let mut excerpt = Self::default();
+        let mut n_bytes = 0;
         for item in items {
             excerpt.total += 1;
             n_bytes += item.len();

@@ -114,7 +114,8 @@ impl ReadBackend for Backend {
         length: u32,
     ) -> RusticResult<Bytes> {
         let whole = self.read_full(kind, id)?;
-        let (start, end) = (offset as usize, offset as usize + length as usize);
+        let start = offset as usize;
+        let end = offset as usize + length as usize;
         let part = (end <= whole.len()).then(|| whole.slice(start..end));
         part.ok_or_else(|| damaged(File { kind, id: *id }))
     }

@@ -20,7 +20,8 @@ pub struct File {
 impl File {
     /// The path in restic's layout.
     pub(crate) fn path(self) -> String {
-        let (dir, id) = (self.kind.dirname(), self.id.to_hex());
+        let dir = self.kind.dirname();
+        let id = self.id.to_hex();
         let id = id.as_str();
         match self.kind {
             FileType::Config => dir.to_owned(),

@@ -148,9 +148,11 @@ impl Cipher {
         let (rest, length) = pack.split_last_chunk().context(truncated)?;
         let start = rest.len().checked_sub(u32::from_le_bytes(*length) as usize);
         let mut header = Bytes::from(self.decrypt(&rest[start.context(truncated)?..])?);
-        let (mut blobs, mut offset) = (Vec::new(), 0_u32);
+        let mut blobs = Vec::new();
+        let mut offset = 0_u32;
         while header.has_remaining() {
-            let (bits, length) = (header.try_get_u8()?, header.try_get_u32_le()?);
+            let bits = header.try_get_u8()?;
+            let length = header.try_get_u32_le()?;
             let kind = if bits & TREE_BIT == 0 { BlobType::Data } else { BlobType::Tree };
             let uncompressed_length =
                 (bits & COMPRESSED_BIT != 0).then(|| header.try_get_u32_le()).transpose()?;

@@ -56,7 +56,8 @@ impl<'a> Index<'a> {
         // Packs are written before their index file, so they have to be listed after it.
         let mut sizes = storage.list(FileType::Pack)?;
         for pack in &mut index.packs {
-            let (size, is_live) = (sizes.remove(&pack.id), pack.state == State::Live);
+            let size = sizes.remove(&pack.id);
+            let is_live = pack.state == State::Live;
             let file = File { kind: FileType::Pack, id: pack.id };
             match size {
                 None if is_live => {
@@ -76,7 +77,8 @@ impl<'a> Index<'a> {
     }
 
     fn read_files(&mut self) -> Result<()> {
-        let (mut positions, now) = (BTreeMap::new(), self.now);
+        let mut positions = BTreeMap::new();
+        let now = self.now;
         for id in self.storage.list(FileType::Index)?.into_keys() {
             let content = self.storage.read(FileType::Index, id)?;
             let decoded = self.storage.cipher.decode_file::<IndexFile>(content.bytes());
@@ -122,7 +124,8 @@ impl<'a> Index<'a> {
 
     /// Adds a pack, and returns its position.
     pub(crate) fn add(&mut self, mut pack: Pack) -> usize {
-        let (position, blobs) = (self.packs.len(), std::mem::take(&mut pack.blobs));
+        let position = self.packs.len();
+        let blobs = std::mem::take(&mut pack.blobs);
         self.packs.push(pack);
         self.set_blobs(position, blobs);
         position
@@ -204,7 +207,8 @@ impl<'a> Index<'a> {
         });
         self.obsolete.extend(outdated.map(|(id, _)| id));
         let recorded: BTreeSet<usize> = self.files.values().flatten().map(|it| it.0).collect();
-        let (mut batch, mut n_blobs) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut n_blobs = 0;
         for position in (0..self.packs.len()).filter(|it| !recorded.contains(it)) {
             let pack = &self.packs[position];
             if pack.state != State::Missing {

@@ -16,7 +16,8 @@ pub(crate) type BlobSet = HashSet<(BlobType, Id)>;
 
 /// Reads the selected live packs, and retires those that are damaged. Returns the bytes read.
 pub(crate) fn read_back(index: &mut Index, is_selected: impl Fn(Id) -> bool) -> Result<u64> {
-    let (storage, mut n_bytes) = (index.storage, 0);
+    let storage = index.storage;
+    let mut n_bytes = 0;
     for pack in 0..index.packs.len() {
         let id = index.packs[pack].id;
         if !index.is_live(pack) || !is_selected(id) {
@@ -35,7 +36,8 @@ pub(crate) fn read_back(index: &mut Index, is_selected: impl Fn(Id) -> bool) -> 
 
 /// The blobs that these trees refer to, including the trees themselves.
 pub(crate) fn needed_blobs(index: &mut Index, roots: &[Id]) -> Result<BlobSet> {
-    let (mut needed, mut pending) = (BlobSet::new(), roots.to_vec());
+    let mut needed = BlobSet::new();
+    let mut pending = roots.to_vec();
     while let Some(id) = pending.pop() {
         if needed.insert((BlobType::Tree, id))
             && let Some(tree) = index.read_tree(id)?
@@ -53,7 +55,8 @@ pub(crate) fn incomplete_trees(
     roots: &[Id],
     lost: &BlobSet,
 ) -> Result<HashSet<Id>> {
-    let (mut parents, mut damaged) = (HashMap::<Id, Vec<Id>>::new(), Vec::new());
+    let mut parents = HashMap::<Id, Vec<Id>>::new();
+    let mut damaged = Vec::new();
     let mut pending = if lost.is_empty() { Vec::new() } else { roots.to_vec() };
     let mut visited = HashSet::new();
     while let Some(id) = pending.pop() {

@@ -198,7 +198,8 @@ impl Repository {
             return Ok(Verification { damaged, ..Verification::default() });
         }
         settings::create_or_repair(&self.storage, &self.password)?;
-        let (mut index, roots) = (self.index()?, snapshots.trees());
+        let mut index = self.index()?;
+        let roots = snapshots.trees();
         let read_bytes = read_back(&mut index, reads_pack)?;
         let needed = needed_blobs(&mut index, &roots)?;
         let lost = salvage(&mut index, &needed)?;

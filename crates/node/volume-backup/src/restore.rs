@@ -150,7 +150,8 @@ impl Restorer<'_> {
 
     /// Creates a sparse file of the final size, and records the chunks to write into it.
     fn create_file(&mut self, path: &Path, node: &Node) -> Result<()> {
-        let (file, mut file_offset) = (self.created.len(), 0_u64);
+        let file = self.created.len();
+        let mut file_offset = 0_u64;
         let ids = node.content.iter().flatten();
         let copies: Vec<_> = ids.map(|id| self.index.copies(**id).first().copied()).collect();
         // The index has no length for a lost chunk, but all chunks before the last have the same
@@ -162,7 +163,9 @@ impl Restorer<'_> {
                 file_offset = (file_offset + average.next_power_of_two()).min(node.meta.size);
                 continue;
             };
-            let (id, pack_offset, length) = (blob.id, blob.offset, blob.plain_length());
+            let id = blob.id;
+            let pack_offset = blob.offset;
+            let length = blob.plain_length();
             self.chunks.push(Chunk { pack, pack_offset, id, length, file, file_offset });
             file_offset += u64::from(length);
         }
@@ -243,7 +246,8 @@ fn add_suffix(path: &Path) -> Result<PathBuf> {
 
 impl Created {
     fn set_metadata(&self) -> Result<()> {
-        let (path, metadata) = (&self.path, &self.metadata);
+        let path = &self.path;
+        let metadata = &self.metadata;
         // The owner goes first, because a change of it clears the setuid bit and file capabilities.
         lchown(path, metadata.uid, metadata.gid)?;
         if !self.is_symlink {

@@ -95,7 +95,8 @@ impl Source {
     }
 
     pub(crate) fn survey(&self) -> Result<Survey> {
-        let (mut walk, mut hasher) = (self.walk(), DefaultHasher::new());
+        let mut walk = self.walk();
+        let mut hasher = DefaultHasher::new();
         while let Some(Found { path, metadata, .. }) = walk.advance()? {
             let changed = (metadata.ctime(), metadata.ctime_nsec());
             (path, metadata.ino(), metadata.len(), changed).hash(&mut hasher);
@@ -229,7 +230,8 @@ impl Iterator for Walk {
 impl Found {
     /// `None` for devices and sockets, which are left out.
     fn node(&self, now: Timestamp) -> Result<Option<Node>> {
-        let (found, kind) = (&self.metadata, self.metadata.file_type());
+        let found = &self.metadata;
+        let kind = self.metadata.file_type();
         let (node_type, mut mode) = if kind.is_file() {
             (NodeType::File, 0)
         } else if kind.is_dir() {
@@ -339,11 +341,13 @@ fn sorted_names(dir: &File) -> io::Result<Vec<OsString>> {
 }
 
 fn attributes(handle: &File) -> io::Result<Vec<serde_json::Value>> {
-    let (path, mut attributes) = (path_of(handle), Vec::new());
+    let path = path_of(handle);
+    let mut attributes = Vec::new();
     if let Ok(0) | Err(Errno::NOTSUP) = rustix::fs::listxattr_query(&path) {
         return Ok(attributes);
     }
-    let (mut names, mut value) = (vec![0; MAX_ATTRIBUTE_BYTES], vec![0; MAX_ATTRIBUTE_BYTES]);
+    let mut names = vec![0; MAX_ATTRIBUTE_BYTES];
+    let mut value = vec![0; MAX_ATTRIBUTE_BYTES];
     let length = rustix::fs::listxattr(&path, &mut names[..])?;
     let kept = names[..length]
         .split(|byte| *byte == 0)

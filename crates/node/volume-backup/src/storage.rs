@@ -87,7 +87,8 @@ impl Storage {
     }
 
     pub(crate) fn read(&self, kind: FileType, id: Id) -> Result<Content> {
-        let (file, mut cache) = (File { kind, id }, self.cache.lock());
+        let file = File { kind, id };
+        let mut cache = self.cache.lock();
         let position = cache.iter().rposition(|(cached, _)| *cached == file);
         let content = match position.and_then(|position| cache.remove(position)) {
             Some((_, content)) => content,
@@ -107,7 +108,8 @@ impl Storage {
     }
 
     fn read_uncached(&self, file: File) -> Result<Content> {
-        let (mut previous, mut cause) = (None, "each read returns other bytes".to_owned());
+        let mut previous = None;
+        let mut cause = "each read returns other bytes".to_owned();
         for _ in 0..MAX_ATTEMPTS {
             match self.download(file) {
                 Ok(bytes) if self.is_intact(file, &bytes) => return Ok(Content::Intact(bytes)),

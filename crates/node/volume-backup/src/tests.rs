@@ -132,7 +132,8 @@ impl Fixture {
 
     /// The repository's files whose names start with `prefix`, from the smallest to the largest.
     fn stored(&self, prefix: &str) -> Vec<PathBuf> {
-        let (files, prefix) = (self.files(), format!("repository/{prefix}"));
+        let files = self.files();
+        let prefix = format!("repository/{prefix}");
         let mut listing = self.runtime.block_on(files.store.list(&prefix)).unwrap();
         listing.sort_by_key(|file| file.size_bytes);
         listing.iter().map(|file| self.path(&file.name)).collect()
@@ -149,7 +150,8 @@ impl Fixture {
 type Contents = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 fn contents(root: &Path) -> Contents {
-    let (mut found, mut pending) = (Contents::new(), vec![root.to_owned()]);
+    let mut found = Contents::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
             let bytes = path.is_file().then(|| fs::read(&path).unwrap());

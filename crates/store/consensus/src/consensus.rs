@@ -181,7 +181,8 @@ impl Consensus {
         proposal: Proposal,
         lane: Lane,
     ) -> Result<Vec<OpResult>, ProposeError> {
-        let (n_ops, start) = (proposal.ops.len(), Instant::now());
+        let n_ops = proposal.ops.len();
+        let start = Instant::now();
         // Boxed, so that the futures of callers stay small.
         let proposing = Box::pin(async move {
             let result = self.replica.propose(proposal, lane).await;

@@ -74,7 +74,8 @@ pub(crate) async fn run(replica: Arc<Replica>, files: Files) {
 async fn migrate(replica: &Replica, files: &Files) -> Result<(), Error> {
     let encryptor = files.dir.encryptor();
     let epoch = encryptor.epoch();
-    let (state, log) = (files.state.clone(), files.log.clone());
+    let state = files.state.clone();
+    let log = files.log.clone();
     let mut from = None;
     loop {
         let state = state.clone();
@@ -144,7 +145,8 @@ pub(crate) async fn rotate(replica: &Replica) -> Result<u64, ProposeError> {
     for _ in 0..limits::UPDATE_RETRIES {
         let snapshot = replica.machine.store.snapshot();
         let rotation = requested_rotation(&snapshot) + 1;
-        let (key, header) = (rotation_key(), Header::default());
+        let key = rotation_key();
+        let header = Header::default();
         let bytes = Bytes::from(rotation.to_string());
         let op = match snapshot.get(&key) {
             None => Op::Create { key, header, bytes },

@@ -127,7 +127,8 @@ async fn ask_all(replica: &Replica, to: Format) -> Result<Vec<(ReplicaId, Format
 }
 
 async fn ask(replica: &Replica, member: &Member, to: Format) -> Result<Formats, FormatError> {
-    let (id, endpoint) = (member.id, member.peer_endpoint.clone());
+    let id = member.id;
+    let endpoint = member.peer_endpoint.clone();
     let response = if id == replica.config.replica_id {
         Some(respond(replica, to))
     } else {

@@ -106,8 +106,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let (committed, previous) =
-            (committed.as_ref().map(types::stored_id), self.log.committed());
+        let committed = committed.as_ref().map(types::stored_id);
+        let previous = self.log.committed();
         assert!(
             committed >= previous,
             "committed entry went back from {previous:?} to {committed:?}"
@@ -142,7 +142,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let (after, committed) = (last.as_ref().map(types::stored_id), self.log.committed());
+        let after = last.as_ref().map(types::stored_id);
+        let committed = self.log.committed();
         assert!(
             after >= committed,
             "truncating after {after:?} would remove the committed entry {committed:?}"

@@ -129,8 +129,8 @@ impl Machine {
             current: Arc::new(Mutex::new(disk.snapshot.take())),
             building: Arc::default(),
         };
-        let (applied, membership) =
-            (meta.applied.map(types::log_id), types::stored_membership(&meta.membership)?);
+        let applied = meta.applied.map(types::log_id);
+        let membership = types::stored_membership(&meta.membership)?;
         Ok((
             Self {
                 shared: shared.clone(),
@@ -199,7 +199,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut changes, mut ids, mut responders) = (Vec::new(), Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut ids = Vec::new();
+        let mut responders = Vec::new();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             if self.bytes_since_yield >= YIELD_BYTES {

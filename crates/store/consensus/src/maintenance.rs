@@ -86,7 +86,8 @@ pub(crate) async fn publish_leadership(replica: Arc<Replica>) {
 pub(crate) async fn housekeeping(replica: Arc<Replica>) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut flushed_bytes, mut snapshot_bytes) = (0, 0);
+    let mut flushed_bytes = 0;
+    let mut snapshot_bytes = 0;
     let mut snapshots = VecDeque::new();
     loop {
         ticks.tick().await;

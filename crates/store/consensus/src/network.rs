@@ -92,7 +92,8 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<A, RpcError> {
         let request = Request { kind, payload };
-        let (network, sent_at) = (&self.network, Instant::now());
+        let network = &self.network;
+        let sent_at = Instant::now();
         let response = network.transport.request(&self.peer, request, timeout).await;
         if response.is_ok() {
             network.round_trips.record(self.peer.id, sent_at.elapsed());
@@ -112,7 +113,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
         // `Heartbeats` may report a success without the follower's log having been checked.
         assert!(!self.streams, "replication must use `stream_append`");
-        let (network, interval) = (self.network.clone(), option.hard_ttl());
+        let network = self.network.clone();
+        let interval = option.hard_ttl();
         let response = self.heartbeats.send(network, self.peer.clone(), &rpc, interval).await?;
         response.into_result(&rpc).map_err(|error| invalid_response(&error))
     }
@@ -174,7 +176,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let (pre_votes, sent_at) = (&self.network.pre_votes, Instant::now());
+        let pre_votes = &self.network.pre_votes;
+        let sent_at = Instant::now();
         if pre_votes.awaits_election() {
             return Ok(pre_vote::refusal());
         }

@@ -159,7 +159,8 @@ fn replay(
     // Open the state first: its lock detects a running replica, which must not be mistaken for a
     // damaged log.
     let stored = StateStore::open(&dir)?;
-    let (meta, objects) = (stored.meta(), stored.objects()?);
+    let meta = stored.meta();
+    let objects = stored.objects()?;
     stored.close();
     let (log, salvaged) = match LogStore::open(&dir) {
         Ok(log) => (log, None),

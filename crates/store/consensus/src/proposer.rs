@@ -170,7 +170,8 @@ impl Lanes {
     /// priority.
     fn take(&self) -> Vec<Item> {
         let mut lanes = self.lanes.lock();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for (queue, share) in lanes.iter_mut().zip(SHARES) {
             let limit = bytes + limits::ENTRY_SOFT_BYTES * share / 8;
             queue.take(&mut batch, &mut bytes, limit);
@@ -262,7 +263,9 @@ async fn submit(
     batch: Vec<Item>,
 ) -> impl Future<Output = ()> + Send + use<> {
     let term = batch.iter().map(|item| item.term).max().unwrap_or_default();
-    let (mut proposals, mut resources, mut waiting) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut proposals = Vec::new();
+    let mut resources = BTreeSet::new();
+    let mut waiting = Vec::new();
     for item in batch {
         if item.term == term {
             proposals.push(item.proposal.bytes);
@@ -349,7 +352,9 @@ mod tests {
 
     #[test]
     fn events_leave_with_the_next_write() {
-        let (lanes, mut pacer, now) = (Lanes::default(), Pacer::default(), Instant::now());
+        let lanes = Lanes::default();
+        let mut pacer = Pacer::default();
+        let now = Instant::now();
         let _event = lanes.push(Lane::Events, 1, proposal("e", 1)).unwrap();
         assert!(lanes.filled.notified().now_or_never().is_some());
         let pace = pacer.pace(lanes.backlog(), now);

@@ -28,7 +28,9 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_mi
 /// Serves readers, round by round. After a failed round, the next one also serves readers that have
 /// arrived meanwhile.
 pub(crate) async fn run(replica: Arc<Replica>, mut queue: queue::Receiver) {
-    let (mut readers, mut backoff, mut poller) = (Vec::new(), RETRY, Poller::default());
+    let mut readers = Vec::new();
+    let mut backoff = RETRY;
+    let mut poller = Poller::default();
     while queue.fill(&mut readers).await.is_some() {
         let next = round(&replica, &mut poller).await;
         queue.finish(&readers);
@@ -41,7 +43,8 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: queue::Receiver) {
         if replica.machine.progress.borrow().next_index >= next {
             complete(&mut readers, &Ok(()));
         } else {
-            let (replica, readers) = (Arc::clone(&replica), std::mem::take(&mut readers));
+            let replica = Arc::clone(&replica);
+            let readers = std::mem::take(&mut readers);
             spawn(TaskKind::Request, serve(replica, next, readers));
         }
     }

@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn differences_turn_the_old_objects_into_the_new_ones() {
         let random = SeededRandom::new(1);
-        let (mut snapshot, mut seen) = (Snapshot::default(), Collection::default());
+        let mut snapshot = Snapshot::default();
+        let mut seen = Collection::default();
         let mut copy = BTreeMap::new();
         for revision in 1..=5000 {
             let key = Key::new(PODS, "default", random.below(1000).to_string());

@@ -175,7 +175,8 @@ impl Proposal {
                 limits::PROPOSAL_OPS
             ));
         }
-        let (size_bytes, limit_bytes) = (self.size_bytes(), limits::PROPOSAL_BYTES);
+        let size_bytes = self.size_bytes();
+        let limit_bytes = limits::PROPOSAL_BYTES;
         if size_bytes > limit_bytes {
             return Err(DecodeError::TooLarge { size_bytes, limit_bytes });
         }
@@ -187,7 +188,8 @@ impl Proposal {
             if let Op::Create { bytes, .. } | Op::Update { bytes, .. } = op
                 && bytes.len() > limits::OBJECT_BYTES
             {
-                let (size_bytes, limit_bytes) = (bytes.len(), limits::OBJECT_BYTES);
+                let size_bytes = bytes.len();
+                let limit_bytes = limits::OBJECT_BYTES;
                 return Err(DecodeError::TooLarge { size_bytes, limit_bytes });
             }
         }

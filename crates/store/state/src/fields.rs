@@ -119,7 +119,8 @@ fn digits(length: usize) -> impl Iterator<Item = char> {
 
 /// Splits packed values into the first value and the rest.
 fn split_first(packed: &str) -> Option<(&str, &str)> {
-    let (mut length, mut weight) = (0, 1);
+    let mut length = 0;
+    let mut weight = 1;
     for (idx, digit) in packed.bytes().enumerate() {
         length += usize::from(digit % BASE) * weight;
         if digit < BASE {
@@ -171,7 +172,8 @@ mod tests {
             let encoded = wire::encode(&pairs, 0);
             assert_eq!(wire::encode(&fields, 0), encoded);
             assert_eq!(wire::decode::<Fields>(&encoded).unwrap(), fields);
-            let (name, value) = (length.to_string(), "@".repeat(length));
+            let name = length.to_string();
+            let value = "@".repeat(length);
             assert_eq!(fields.get(&name), None);
             fields.set(&name, &value);
             pairs.push((name, value));

@@ -47,7 +47,8 @@ pub fn of<'a>(objects: impl IntoIterator<Item = &'a Arc<Object>>) -> Format {
 /// The proposal that records an agreement on `format`, which is newer than that of `snapshot`.
 pub fn agreement(snapshot: &Snapshot, format: Format) -> Proposal {
     let key = Key::new(CONFIGURATION, "", SETTING);
-    let (header, bytes) = (Header::default(), format.to_string().into());
+    let header = Header::default();
+    let bytes = format.to_string().into();
     Proposal::transaction(match snapshot.get(&key) {
         Some(setting) => {
             vec![Op::Update { key, pre: Precondition::revision(setting.revision), header, bytes }]

@@ -172,7 +172,8 @@ impl Change {
             return Err(DecodeError::Invalid(reason));
         };
         let key = Key::new(record.key.resource.clone(), namespace, name);
-        let (user, body) = (Arc::clone(user), wire::decode(&record.bytes())?);
+        let user = Arc::clone(user);
+        let body = wire::decode(&record.bytes())?;
         Ok(Self::from_parts(key, user, body, record))
     }
 
@@ -193,7 +194,8 @@ impl Change {
     pub fn objects(&self) -> (Object, Option<Object>) {
         let body: Body = wire::decode(&self.record.bytes()).expect("the record was decoded before");
         let object = |revision, bytes| {
-            let (key, header) = (self.key.clone(), Header::default());
+            let key = self.key.clone();
+            let header = Header::default();
             Object::new(key, revision, self.created, header, bytes)
         };
         (

@@ -279,10 +279,13 @@ impl Interests {
             }
         };
         add_slot(&Slot::All);
-        let (mut last, mut seen) = (None, HashSet::new());
+        let mut last = None;
+        let mut seen = HashSet::new();
         for event in events {
-            let (key, object) = (&event.object.key, &*event.object);
-            let (resource, namespace) = (&key.resource, &key.namespace);
+            let key = &event.object.key;
+            let object = &*event.object;
+            let resource = &key.resource;
+            let namespace = &key.namespace;
             // Once for all events, because thousands of clients may watch a namespace in which
             // thousands of objects change.
             if last.replace((resource, namespace)) != Some((resource, namespace)) {

@@ -286,7 +286,8 @@ impl State {
 
 /// The net effect of events: only the last event of each key counts.
 fn changes(events: &[Event]) -> (Vec<Arc<Object>>, Vec<Key>) {
-    let (mut puts, mut deletes) = (Vec::new(), Vec::new());
+    let mut puts = Vec::new();
+    let mut deletes = Vec::new();
     let mut seen = BTreeSet::new();
     for event in events.iter().rev() {
         if seen.insert(&event.object.key) {

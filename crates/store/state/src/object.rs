@@ -135,7 +135,8 @@ impl Object {
     /// The same content under a later revision, such as that of its deletion.
     pub fn with_revision(&self, revision: Revision) -> Self {
         debug_assert!(revision >= self.revision);
-        let (key, header) = (self.key.clone(), self.header.clone());
+        let key = self.key.clone();
+        let header = self.header.clone();
         let content = self.content.clone();
         Self::from_content(key, revision, self.created, header, content, self.checksum)
             .with_creator(self.creator.clone())
@@ -239,7 +240,8 @@ impl Object {
     /// Decoded, the managed fields would take more memory than everything else; upstream's
     /// informers drop them too.
     pub fn json_without_managed_fields(&self) -> Bytes {
-        let (bytes, mut out) = (self.bytes(), Vec::new());
+        let bytes = self.bytes();
+        let mut out = Vec::new();
         self.write_with_revision(&bytes, &mut out);
         let members = self.splice_offset(&bytes);
         if let Some(range) = members.and_then(|from| splice::managed_fields(&out, from)) {

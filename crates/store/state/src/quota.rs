@@ -217,7 +217,8 @@ impl Snapshot {
     /// How much a transaction grows the store. Marking an object as deleted does not count as
     /// growth.
     fn growth(&self, ops: &[Op]) -> Usage {
-        let (mut added, mut removed) = (Usage::default(), Usage::default());
+        let mut added = Usage::default();
+        let mut removed = Usage::default();
         for op in ops {
             let previous = match op {
                 Op::Update { key, .. } | Op::Delete { key, .. } => self.get(key),

@@ -305,7 +305,8 @@ mod tests {
     /// previous state.
     fn publish_large(relay: &RemoteHistory, revisions: std::ops::RangeInclusive<Revision>) {
         let object = |revision| {
-            let (key, bytes) = (Key::new(PODS, "default", "web"), vec![b' '; MIB]);
+            let key = Key::new(PODS, "default", "web");
+            let bytes = vec![b' '; MIB];
             Arc::new(Object::new(key, revision, 1, Header::default(), bytes.into()))
         };
         for revision in revisions {
@@ -334,7 +335,8 @@ mod tests {
     #[test]
     fn largest_ring_of_a_gateway_pays_for_the_budget() {
         let all = RemoteHistories::new(8 * MIB);
-        let (quiet, busy) = (all.open(1), all.open(1));
+        let quiet = all.open(1);
+        let busy = all.open(1);
         publish_large(&quiet, 2..=2);
         publish_large(&busy, 2..=20);
         assert!(all.size_bytes() <= 8 * MIB);

@@ -133,7 +133,8 @@ impl Ring {
 
     /// Appends an event that keeps `size_bytes` of memory in use.
     pub(crate) fn push(&mut self, event: Event, size_bytes: usize) {
-        let (revision, newest) = (event.revision, self.newest());
+        let revision = event.revision;
+        let newest = self.newest();
         assert!(revision > newest, "event at revision {revision} is not after {newest}");
         if self.entries.len() >= MAX_EVENTS {
             self.pop();

@@ -163,7 +163,8 @@ impl Snapshot {
         if before != object.header.owners {
             self.unindex_owners(before, &object.key);
             for uid in &object.header.owners {
-                let (value, target) = (Arc::clone(uid), object.key.clone());
+                let value = Arc::clone(uid);
+                let target = object.key.clone();
                 self.owners.insert(Indexed { value, target });
             }
         }

@@ -144,7 +144,8 @@ impl Store {
     /// Removes the events that have expired. Call it every `TRIM_INTERVAL`, with the time of a
     /// monotonic clock.
     pub fn trim_events(&self, now: Duration) {
-        let (held, objects) = (self.0.holds.lowest(now), self.snapshot());
+        let held = self.0.holds.lowest(now);
+        let objects = self.snapshot();
         let mut state = self.0.state.write();
         let removed = state.rings.trim(now, &objects, &held);
         let read = state.rings.collect_read(now);
@@ -240,8 +241,10 @@ mod tests {
         assert_eq!(calls(), [1, 1, 1, 0, 0, 0]);
         apply(&store, vec![create("a", "y", "")]);
         assert_eq!(calls(), [2, 2, 1, 0, 1, 0]);
-        let (key, pre) = (Key::new(PODS, "a", "x"), Precondition::NONE);
-        let (header, bytes) = (on_node("n2"), Bytes::from_static(b"{}"));
+        let key = Key::new(PODS, "a", "x");
+        let pre = Precondition::NONE;
+        let header = on_node("n2");
+        let bytes = Bytes::from_static(b"{}");
         apply(&store, vec![Op::Update { key, pre, header, bytes }]);
         assert_eq!(
             calls(),
@@ -271,7 +274,8 @@ mod tests {
 
     #[test]
     fn fan_out_notifies_in_batches_and_coalesces_applies() {
-        let (store, pods) = (Store::default(), Interest::resource(PODS));
+        let store = Store::default();
+        let pods = Interest::resource(PODS);
         let watches: Vec<_> = (0..100).map(|_| Arc::new(Watch::default())).collect();
         let listen = |watch: &Arc<Watch>| store.listen(&pods, watch.clone());
         let mut subscriptions: Vec<_> = watches.iter().map(listen).collect();

@@ -185,7 +185,8 @@ fn unpack(reader: &mut Reader, dir: &DataDir, manifest: Manifest) -> Result<Snap
     let files = manifest.files.clone();
     let mut receiver = IncomingSnapshot::begin(dir, manifest, 0)?;
     let mut files = files.iter().filter(|file| file.size_bytes > 0);
-    let (mut current, mut offset) = (files.next(), 0);
+    let mut current = files.next();
+    let mut offset = 0;
     while let Some(chunk) = reader.chunk()? {
         let Some(file) = current else {
             return Err(reader.damaged("more data than the manifest lists"));
@@ -252,7 +253,8 @@ impl Reader {
 
     /// The next chunk; `None` at a valid end of the archive.
     fn chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
-        let (length, sum) = (self.number()? as usize, self.number()?);
+        let length = self.number()? as usize;
+        let sum = self.number()?;
         if length == 0 {
             if sum != self.checksum_of_checksums.clone().finalize() || !self.at_end()? {
                 return Err(self.damaged("final checksum mismatch, or trailing data"));

@@ -276,7 +276,8 @@ impl Encryptor {
         if !self.0.is_persistent {
             return Ok(());
         }
-        let (path, content) = (&self.0.file, keys.encode());
+        let path = &self.0.file;
+        let content = keys.encode();
         assert!(content.len() <= KEYRING_BYTES, "the keyring exceeds its size limit");
         if let Some(folder) = path.parent() {
             files::make_dir(folder)?;

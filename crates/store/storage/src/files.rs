@@ -76,7 +76,8 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
 /// Size and CRC-32 of a file.
 pub(crate) fn checksum(path: &Path) -> Result<(u64, u32), Error> {
     let mut file = File::open(path).map_err(Error::io(path))?;
-    let (mut crc, mut size) = (crc32fast::Hasher::new(), 0);
+    let mut crc = crc32fast::Hasher::new();
+    let mut size = 0;
     let mut buffer = vec![0; 256 * 1024];
     loop {
         match file.read(&mut buffer).map_err(Error::io(path))? {

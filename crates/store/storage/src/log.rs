@@ -71,7 +71,8 @@ impl LogStore {
     /// Opens or creates the log. Verifies every entry, and that no acknowledged entry is missing.
     pub fn open(dir: &DataDir) -> Result<Self, Error> {
         let path = dir.log();
-        let (fresh, watermark_path) = (!path.exists(), dir.watermark());
+        let fresh = !path.exists();
+        let watermark_path = dir.watermark();
         if !fresh && !watermark::exists(&watermark_path) {
             return Err(Error::damaged(&watermark_path, "missing beside a log"));
         }
@@ -184,7 +185,8 @@ impl LogStore {
     /// starts over, because the old end of a log followed by its new end would be a log that never
     /// existed.
     pub fn entries(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
-        let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
+        let mut entries = Vec::<Entry>::new();
+        let mut bytes = 0;
         let mut was_missing = false;
         let mut n_truncations = None;
         loop {
@@ -255,7 +257,8 @@ impl Shared {
         read.set_iterate_upper_bound(record::key(range.end).to_vec());
         let key = record::key(range.start);
         let mode = IteratorMode::From(&key, Direction::Forward);
-        let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
+        let mut entries = Vec::<Entry>::new();
+        let mut bytes = 0;
         let db = self.db.read();
         let db = db.as_ref().ok_or_else(|| Error::Closed(self.path.clone()))?;
         for (item, index) in db.iterator_opt(mode, read).zip(range) {

@@ -222,8 +222,10 @@ impl SnapshotDir {
     fn checksum_if_linked(&self, name: &str, path: &Path) -> Option<FileChecksum> {
         let mut tables = self.manifest().files.iter();
         let table = tables.find(|file| file.name == name && name.ends_with(".sst"))?;
-        let (one, other) = (fs::metadata(path), fs::metadata(self.path().join(name)));
-        let (one, other) = (one.ok()?, other.ok()?);
+        let one = fs::metadata(path);
+        let other = fs::metadata(self.path().join(name));
+        let one = one.ok()?;
+        let other = other.ok()?;
         ((one.dev(), one.ino()) == (other.dev(), other.ino())).then(|| table.clone())
     }
 
@@ -232,7 +234,8 @@ impl SnapshotDir {
     pub(crate) fn copy_to(&self, to: &Path) -> Result<(), Error> {
         files::make_dir(to)?;
         for file in &self.manifest().files {
-            let (source, target) = (self.path().join(&file.name), to.join(&file.name));
+            let source = self.path().join(&file.name);
+            let target = to.join(&file.name);
             if files::checksum(&source)? != (file.size_bytes, file.sum) {
                 return Err(Error::damaged(&source, "differs from the manifest"));
             }

@@ -109,7 +109,8 @@ impl Explanation {
         now_ms: u64,
     ) -> Result<Self> {
         let (found, notes) = locate::locate(objects, url, namespace).await?;
-        let (resource, request) = (&found.resource, Some(&found.request));
+        let resource = &found.resource;
+        let request = Some(&found.request);
         let mut explanation =
             Self::of_object(objects, resource, &found.object, request, from, now_ms).await?;
         explanation.notes.extend(notes);
@@ -272,8 +273,10 @@ async fn client_pod(objects: &ObjectClient, from: &ObjectRef, to: &Resource) -> 
 }
 
 fn not_found(object_ref: &ObjectRef) -> anyhow::Error {
-    let (resource, name) = (&object_ref.resource, &object_ref.name);
-    let (kind, plural) = (resource.kind.to_lowercase(), &resource.plural);
+    let resource = &object_ref.resource;
+    let name = &object_ref.name;
+    let kind = resource.kind.to_lowercase();
+    let plural = &resource.plural;
     let message = match object_ref.namespace.as_str() {
         "" => format!("there is no {kind} {name}; see `kubectl get {plural}`"),
         namespace => format!(

@@ -37,7 +37,8 @@ pub struct Plan {
 impl Plan {
     /// `namespace` is for objects that do not specify one.
     pub async fn new(objects: &ObjectClient, manifests: &[Value], namespace: &str) -> Result<Self> {
-        let (mut index, mut changes) = (Index::default(), Vec::new());
+        let mut index = Index::default();
+        let mut changes = Vec::new();
         for target in target::resolve(objects, manifests, namespace) {
             let mut change = Change::plan(objects, &target, PrecedingChanges(&changes)).await?;
             for _ in 1..MAX_ATTEMPTS {

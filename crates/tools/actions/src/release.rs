@@ -85,7 +85,8 @@ impl Release {
         apply: impl Future<Output = Result<()>>,
         report: Report<'_>,
     ) -> Result<()> {
-        let (first, interrupted) = (shutdown_signal()?, Notify::new());
+        let first = shutdown_signal()?;
+        let interrupted = Notify::new();
         let signals = async {
             first.await;
             let second = shutdown_signal()?;
@@ -160,7 +161,8 @@ impl Release {
             }
         }
         let settled = self.journal.settle().await;
-        let (changes, id) = (self.journal.changes(), self.journal.id());
+        let changes = self.journal.changes();
+        let id = self.journal.id();
         settled.with_context(|| format!("{reason}; failed to roll back{}", self.hint(&id)))?;
         if changes.is_empty() {
             bail!("{reason}; nothing was changed");
@@ -280,7 +282,8 @@ impl Release {
         let objects = ObjectClient::discover(Box::new(self.api.clone()), namespace)
             .await
             .with_context(|| format!("failed to roll back{}", self.hint(id)))?;
-        let (mut left, mut may_continue) = (Vec::new(), false);
+        let mut left = Vec::new();
+        let mut may_continue = false;
         let mut on_step = |change: &Changed, step: RollbackStep| {
             may_continue |= matches!(step.outcome, RollbackOutcome::Failed(_));
             let (line, is_left) = describe(change, &step.outcome);

@@ -66,7 +66,8 @@ pub async fn undo(
         let message = "the object is still being deleted; try again when it is gone, or look at its finalizers if it stays";
         return Err(with_reason(Reason::Conflict, message));
     }
-    let (path, from) = (object_ref.path(), restored.revision);
+    let path = object_ref.path();
+    let from = restored.revision;
     let mut notes = Vec::new();
     let (outcome, written, deletion) = match (current.change, restored.change) {
         (ChangeType::Deleted, _) => {
@@ -215,7 +216,8 @@ fn changes_of_releases(versions: &[Version]) -> BTreeSet<u64> {
     let target =
         |it: &Version| Meta::new(&it.object).annotation(marks::ROLLED_BACK_TO)?.parse::<u64>().ok();
     // The annotation stays on later versions, and an undo may bring an older value back.
-    let (mut revisions, mut newest_target) = (BTreeSet::new(), versions.first().and_then(target));
+    let mut revisions = BTreeSet::new();
+    let mut newest_target = versions.first().and_then(target);
     for (before, after) in versions.iter().zip(versions.iter().skip(1)) {
         if let Some(target) = target(after).filter(|it| Some(*it) > newest_target) {
             newest_target = Some(target);

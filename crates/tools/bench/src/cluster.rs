@@ -77,7 +77,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let cluster = Cluster::new(load).await?;
     let progress = Progress::new(|| cluster.figures());
     let results = cluster.run(&progress).await;
-    let (fleet, namespaces) = (&cluster.fleet, cluster.workloads.namespaces());
+    let fleet = &cluster.fleet;
+    let namespaces = cluster.workloads.namespaces();
     fleet.finish(load, &progress, &namespaces, results).await
 }
 
@@ -86,7 +87,8 @@ impl<'a> Cluster<'a> {
         let layout = load.local_cluster("cluster")?;
         let replicas = Replicas::discover(&load.client).await?;
         ensure!(replicas.all().len() >= 3, "the cluster benchmark needs at least 3 replicas");
-        let (scale, n_pods) = (load.scale, load.count);
+        let scale = load.scale;
+        let n_pods = load.count;
         let n_nodes = scale.nodes.unwrap_or(NODES);
         simulated::raise_file_limit(n_nodes)?;
         let n_apps = scale.deployments.unwrap_or(n_pods / PODS_PER_DEPLOYMENT);
@@ -218,7 +220,8 @@ impl<'a> Cluster<'a> {
 
     /// Returns the replicas' memory before the first pod.
     async fn start_pods(&self, progress: &Progress<'_>) -> Result<memory::Sample> {
-        let (load, workloads) = (self.load, &self.workloads);
+        let load = self.load;
+        let workloads = &self.workloads;
         self.fleet.set_behaviour(Behaviour::WithoutEvents);
         let attaching = self.fleet.attach(0..self.n_nodes, Link::Shared);
         progress.phase("registering nodes", attaching).await?;
@@ -241,7 +244,8 @@ impl<'a> Cluster<'a> {
         progress: &Progress<'_>,
         before: &memory::Sample,
     ) -> Result<Row> {
-        let (load, workloads) = (self.load, &self.workloads);
+        let load = self.load;
+        let workloads = &self.workloads;
         // If Events and the watch history expired later, the freed memory would hide the sessions'
         // memory.
         let expiring = async {
@@ -261,7 +265,8 @@ impl<'a> Cluster<'a> {
     }
 
     async fn create_network(&self) -> Result<()> {
-        let (load, workloads) = (self.load, &self.workloads);
+        let load = self.load;
+        let workloads = &self.workloads;
         workloads.create_services(load, 0..workloads.n_services).await?;
         workloads.create_policies(load, 0..workloads.n_policies).await?;
         load.processes.wait_until_quiet().await;
@@ -319,7 +324,8 @@ impl<'a> Cluster<'a> {
     async fn roll_out(&self, rollouts: &Rollouts<'_>) -> Result<Results> {
         let _counting = events::count_new(&self.load.client, &self.n_stored_events).await?;
         let nodes = self.fleet.counters();
-        let (n_started, n_lost) = (read(&nodes.n_started), read(&nodes.n_lost_sessions));
+        let n_started = read(&nodes.n_started);
+        let n_lost = read(&nodes.n_lost_sessions);
         let n_starts = || read(&nodes.n_started) - n_started;
         let (term, n_shed) = self.term_and_shed_events().await?;
         let checks = health_checks::Reading::take(&self.replicas).await;
@@ -342,7 +348,8 @@ impl<'a> Cluster<'a> {
         let n_stored = || read(&self.n_stored_events);
         let n_dropped = drain(PATIENCE, || n_reported().saturating_sub(n_stored())).await;
         let seconds = self.duration.as_secs_f64();
-        let (asked, reached) = (f64::from(rollouts.starts_per_second), n_in_time as f64 / seconds);
+        let asked = f64::from(rollouts.starts_per_second);
+        let reached = n_in_time as f64 / seconds;
         if reached < MIN_REACHED_FRACTION * asked {
             results = results.with_note(format!(
                 "The cluster did not reach the requested rate: it started {reached:.0} pods per second, not {asked}."
@@ -387,7 +394,8 @@ impl<'a> Cluster<'a> {
 
     /// Samples the replicas until the duration is over.
     async fn sample(&self, first_term: u64) -> Trend {
-        let (started, mut trend) = (Instant::now(), Trend::default());
+        let started = Instant::now();
+        let mut trend = Trend::default();
         let n_samples = SAMPLES.min(self.duration.as_secs() as u32);
         trend.record(Duration::ZERO, self.memory());
         for idx in 1..=n_samples {

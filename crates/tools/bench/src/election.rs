@@ -78,7 +78,8 @@ async fn create_pods(
     for namespace in namespaces {
         load::create_namespace(load, namespace).await?;
     }
-    let (owner, namespaces) = (load.namespace.clone(), namespaces.to_vec());
+    let owner = load.namespace.clone();
+    let namespaces = namespaces.to_vec();
     let request = move |idx: usize| {
         n_sent.fetch_add(1, Ordering::Relaxed);
         let namespace = idx / PODS_PER_NAMESPACE;
@@ -134,7 +135,8 @@ async fn change_leader(
     replicas: &Replicas,
     namespace: &str,
 ) -> Result<Duration> {
-    let (all, leader) = (replicas.all(), replicas.leader().await?);
+    let all = replicas.all();
+    let leader = replicas.leader().await?;
     let position = all.iter().position(|it| it.id == leader.id).unwrap_or(0);
     let next = &all[(position + 1) % all.len()];
     let mut cluster = grpc::cluster(leader.client.config()).await?;

@@ -26,8 +26,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The Events in the benchmark's namespace, compared with those of `n_pods` starts of one
 /// container.
 pub async fn of_starts(load: &BenchParams, n_pods: usize) -> Result<Row> {
-    let (api, path) = (ApiClient::new(load.client.config())?, load.path("events"));
-    let (n_expected, mut n_before) = (n_pods * START_REASONS.len(), None);
+    let api = ApiClient::new(load.client.config())?;
+    let path = load.path("events");
+    let n_expected = n_pods * START_REASONS.len();
+    let mut n_before = None;
     loop {
         let mut n_stored = 0;
         api.list(&path, |event| {
@@ -49,7 +51,8 @@ pub async fn of_starts(load: &BenchParams, n_pods: usize) -> Result<Row> {
 pub async fn count_new(client: &Client, n_stored: &Arc<AtomicU64>) -> Result<Task> {
     let list = client.get("/api/v1/events?limit=1").await?.json()?;
     let mut revision = text(&list["metadata"]["resourceVersion"]).to_owned();
-    let (client, n_stored) = (client.clone(), Arc::clone(n_stored));
+    let client = client.clone();
+    let n_stored = Arc::clone(n_stored);
     Ok(Task::spawn(async move {
         loop {
             if let Err(error) = watch(&client, &mut revision, &n_stored).await {

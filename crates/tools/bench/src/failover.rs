@@ -159,7 +159,8 @@ async fn probe(namespace: &str, free: &mpsc::Sender<Prober>, probers: &mut mpsc:
         let Ok(mut prober) = probers.try_recv() else {
             continue;
         };
-        let (free, acknowledge) = (free.clone(), acknowledge.clone());
+        let free = free.clone();
+        let acknowledge = acknowledge.clone();
         let namespace = namespace.to_owned();
         spawn(TaskKind::Command, async move {
             if prober.write(&namespace).await.is_ok() {
@@ -175,7 +176,8 @@ impl Prober {
     async fn open(client: Client, namespace: &str, replica: u64, idx: usize) -> Result<Self> {
         let name = format!("probe-{replica}-{idx}");
         let mut worker = Worker::open(client).await?;
-        let (path, body) = (config_maps(namespace), config_map(&name, ""));
+        let path = config_maps(namespace);
+        let body = config_map(&name, "");
         worker.send("POST", &path, body).await?.check_created()?;
         Ok(Self { name, worker })
     }

@@ -97,7 +97,8 @@ struct Growth<'a> {
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     load.processes.check()?;
-    let (scale, n_pods) = (load.scale, load.count);
+    let scale = load.scale;
+    let n_pods = load.count;
     let n_apps = scale.deployments.unwrap_or(n_pods / PODS_PER_DEPLOYMENT).clamp(1, n_pods);
     let n_nodes = scale.nodes.unwrap_or(n_pods.div_ceil(PODS_PER_NODE));
     let replicas = Replicas::discover(&load.client).await?;
@@ -126,7 +127,8 @@ impl Growth<'_> {
     async fn run(&self, progress: &Progress<'_>) -> Result<Results> {
         self.fleet.set_behaviour(Behaviour::Complete);
         self.workloads.create_namespaces(self.load).await?;
-        let (small, large) = (self.size(FACTOR), self.size(1));
+        let small = self.size(FACTOR);
+        let large = self.size(1);
         let meter = self.load.processes.meter();
         progress.phase("building the small cluster", self.grow(Size::default(), small)).await?;
         let small_costs = self.measure_all(progress, 0).await?;
@@ -174,7 +176,8 @@ impl Growth<'_> {
     }
 
     async fn grow(&self, from: Size, to: Size) -> Result<()> {
-        let (load, workloads) = (self.load, &self.workloads);
+        let load = self.load;
+        let workloads = &self.workloads;
         self.fleet.attach(from.n_nodes..to.n_nodes, Link::Shared).await?;
         let probe = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": { "name": PROBE }, "spec": pod_spec(),
@@ -199,7 +202,8 @@ impl Growth<'_> {
         if self.load.keeps_objects {
             return Ok(());
         }
-        let (all, owner) = (objects::DEFINITIONS, &self.workloads.prefix);
+        let all = objects::DEFINITIONS;
+        let owner = &self.workloads.prefix;
         let path = format!("{all}?labelSelector={OWNER_LABEL}%3D{owner}");
         let mut worker = Worker::open(self.load.client.clone()).await?;
         send_with_retries(&mut worker, "DELETE", &path, json_bytes(&json!({}))).await?.check()
@@ -224,7 +228,8 @@ impl Growth<'_> {
     /// The share of a core that the servers use while nothing happens.
     async fn idle_share(&self) -> f64 {
         let processes = &self.load.processes;
-        let (started, before) = (Instant::now(), processes.server_cpu());
+        let started = Instant::now();
+        let before = processes.server_cpu();
         sleep(PAUSE * self.n_samples as u32 / 2).await;
         processes.server_cpu().saturating_sub(before).div_duration_f64(started.elapsed())
     }
@@ -239,7 +244,8 @@ impl Growth<'_> {
     ) -> Result<Cost> {
         let processes = &self.load.processes;
         let mut worker = Worker::open(self.load.client.clone()).await?;
-        let (started, before) = (Instant::now(), processes.server_cpu());
+        let started = Instant::now();
+        let before = processes.server_cpu();
         let mut latencies = Vec::new();
         for idx in first..first + self.n_samples {
             let sent = Instant::now();

@@ -29,7 +29,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         .map(|(api, _)| Client::new(client_config.at(&loopback(*api).to_string())))
         .collect::<Result<_>>()?;
     let nodes = nodes::sample(&load.client).await?;
-    let (meter, (_, n_before)) = (load.processes.meter(), counters(&replicas).await?);
+    let meter = load.processes.meter();
+    let (_, n_before) = counters(&replicas).await?;
     sleep(Duration::from_secs(load.count as u64)).await;
     let (n_sessions, n_after) = counters(&replicas).await?;
     ensure!(n_after > n_before, "no node sends heartbeats; run `kontiki agent --hollow N`");

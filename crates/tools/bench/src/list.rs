@@ -29,7 +29,9 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
 }
 
 async fn lists(load: &BenchParams, media_type: &'static str) -> Result<Results> {
-    let (mut first_bytes, mut totals, mut n_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut first_bytes = Vec::new();
+    let mut totals = Vec::new();
+    let mut n_bytes = 0;
     let meter = load.processes.meter();
     for _ in 0..LISTS {
         let (first_byte, total, size) = list(load, media_type).await?;
@@ -65,7 +67,8 @@ async fn list(load: &BenchParams, media_type: &'static str) -> Result<(Duration,
     let response = connection.request("GET", &path, &[(ACCEPT, media_type)], Bytes::new()).await?;
     ensure!(response.status().is_success(), "GET {path} failed with status {}", response.status());
     let mut body = response.into_body();
-    let (mut first_byte, mut n_bytes) = (None, 0);
+    let mut first_byte = None;
+    let mut n_bytes = 0;
     while let Some(frame) = body.frame().await {
         n_bytes += frame?.data_ref().map_or(0, Bytes::len);
         first_byte.get_or_insert_with(|| started.elapsed());

@@ -77,7 +77,8 @@ pub async fn send_with_retries(
     path: &str,
     body: Bytes,
 ) -> Result<Response> {
-    let (mut backoff, mut n_attempts) = (RETRY, 0);
+    let mut backoff = RETRY;
+    let mut n_attempts = 0;
     loop {
         let response = timeout(ATTEMPT_TIMEOUT, worker.send(method, path, body.clone())).await;
         let response = response.context("timed out").flatten();

@@ -34,7 +34,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let path = load.path("pods");
     let padding = padding(load, &path).await?;
     let creating = path.clone();
-    let (owner, n_nodes) = (load.namespace.clone(), load.scale.nodes);
+    let owner = load.namespace.clone();
+    let n_nodes = load.scale.nodes;
     let request = move |idx: usize| {
         let mut pod = pod(idx, padding);
         if let Some(n_nodes) = n_nodes {

@@ -154,7 +154,8 @@ pub async fn run_open_loop(
         let permit = Arc::clone(&permits).acquire_owned().await?;
         let due = due.unwrap_or_else(Instant::now);
         let (method, path, body) = request(idx);
-        let (mut connection, sender) = (connection.clone(), sender.clone());
+        let mut connection = connection.clone();
+        let sender = sender.clone();
         spawn(TaskKind::Command, async move {
             let response = timeout(STALL_TIMEOUT, connection.send(method, &path, body)).await;
             let response =
@@ -269,7 +270,8 @@ mod tests {
             let body = Bytes::from_static(br#"{"message":"no"}"#);
             Ok(Response { code, body, warnings: Vec::new() })
         };
-        let (mut outcome, now) = (Outcome::default(), Instant::now());
+        let mut outcome = Outcome::default();
+        let now = Instant::now();
         let responses = [response(201), response(429), response(403), Err(anyhow!("cut"))];
         for (idx, response) in responses.into_iter().enumerate() {
             outcome.record(idx, now, response.and_then(|it| is_accepted(&it)));

@@ -48,13 +48,15 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         connections.push(account.connect_http2().await?);
     }
     let pods = 0..load.count * CAPACITY_WRITES;
-    let (next, in_flight) = (pods.end, CAPACITY_IN_FLIGHT);
+    let next = pods.end;
+    let in_flight = CAPACITY_IN_FLIGHT;
     let (capacity, at_capacity) = phase(load, &connections, pods, in_flight, None).await?;
     capacity.check()?;
     let rate = (load.rate).unwrap_or((capacity.rate() * OVERLOAD_FACTOR).ceil() as u32);
     let before = nodes::sample(&load.client).await?;
     let pods = next..next + load.count * rate as usize;
-    let (n_offered, in_flight) = (pods.len(), load.connections * STREAMS);
+    let n_offered = pods.len();
+    let in_flight = load.connections * STREAMS;
     let (overload, under_overload) = phase(load, &connections, pods, in_flight, Some(rate)).await?;
     let nodes = nodes::sample(&load.client).await?.since(&before);
     let offered = n_offered as f64 / overload.elapsed.as_secs_f64() / capacity.rate();

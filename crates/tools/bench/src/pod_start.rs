@@ -72,7 +72,8 @@ async fn pods(load: &BenchParams) -> Result<StartTimes> {
             (0..load.connections).map(|idx| format!("start-{round}-{idx}")).collect();
         let started = Instant::now();
         let creates = zip(&mut connections, &names).map(|(connection, name)| {
-            let (path, sent_at) = (&path, Instant::now());
+            let path = &path;
+            let sent_at = Instant::now();
             async move {
                 connection.send("POST", path, json_bytes(&pod(name))).await?.check()?;
                 anyhow::Ok((name.clone(), sent_at))

@@ -53,7 +53,9 @@ pub async fn wait_for<F: Future<Output = Result<u64>>>(
     target: u64,
     count: impl Fn() -> F,
 ) -> Result<()> {
-    let (mut last, mut changed_at, mut problem) = (0, Instant::now(), String::new());
+    let mut last = 0;
+    let mut changed_at = Instant::now();
+    let mut problem = String::new();
     loop {
         match count().await {
             Ok(now) if now >= target => return Ok(()),
@@ -70,7 +72,8 @@ pub async fn wait_for<F: Future<Output = Result<u64>>>(
 
 /// Waits until `remaining` is zero, or has not changed for `patience`. Returns its last value.
 pub async fn drain(patience: Duration, remaining: impl Fn() -> u64) -> u64 {
-    let (mut last, mut changed_at) = (remaining(), Instant::now());
+    let mut last = remaining();
+    let mut changed_at = Instant::now();
     while last > 0 && changed_at.elapsed() < patience {
         sleep(POLL_INTERVAL).await;
         let now = remaining();

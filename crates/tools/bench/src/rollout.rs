@@ -38,7 +38,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     wait_until_available(&mut connection, &path, load.count).await?;
     let update = started.elapsed();
     let row = |elapsed: Duration| {
-        let (elapsed, n_pods) = (elapsed.as_secs_f64(), load.count as f64);
+        let elapsed = elapsed.as_secs_f64();
+        let n_pods = load.count as f64;
         vec![("seconds", elapsed), ("podsPerSecond", n_pods / elapsed)]
     };
     Ok(meter

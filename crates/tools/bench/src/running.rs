@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn first_event_marks_binding_and_first_running_event_marks_start() {
-        let (mut seen, started) = (PodTimes::none(2), Instant::now());
+        let mut seen = PodTimes::none(2);
+        let started = Instant::now();
         let after_ms = |ms| started + Duration::from_millis(ms);
         for (ms, name, phase) in [
             (1, "bench-1", "Pending"),

@@ -31,7 +31,8 @@ pub fn runtime(name: &str) -> io::Result<Runtime> {
 /// that much of a measured latency is not the cluster's.
 pub(crate) async fn scheduling_delays(duration: Duration) -> Result<Vec<Duration>, JoinError> {
     let sampling = spawn(TaskKind::Command, async move {
-        let (started, mut delays) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut delays = Vec::new();
         while started.elapsed() < duration {
             let due = Instant::now() + DELAY_SAMPLE_PERIOD;
             sleep_until(due).await;

@@ -18,7 +18,8 @@ fn measure(processes: &Processes, count: usize) -> Result<Results> {
     let mut results = Results::default();
     for case in CASES {
         let mut run = case.prepare(NODES, EXISTING_PODS, count)?;
-        let (meter, started) = (processes.meter(), Instant::now());
+        let meter = processes.meter();
+        let started = Instant::now();
         let n_bound = run.schedule_all();
         let per_second = n_bound as f64 / started.elapsed().as_secs_f64();
         let decisions = vec![("nodes", NODES as f64), ("perSecond", per_second)];

@@ -139,7 +139,8 @@ pub async fn wait_until_running(load: &BenchParams, fleet: &Fleet, n_pods: usize
     // Reading the nodes' counter is cheap, whereas a replica has to scan all pods. So a replica is
     // only asked at the end, or if the counter stalls because the nodes have missed
     // acknowledgements.
-    let (n_pods, last_started) = (n_pods as u64, AtomicU64::new(u64::MAX));
+    let n_pods = n_pods as u64;
+    let last_started = AtomicU64::new(u64::MAX);
     let n_running = || async {
         let n_started = fleet.counters().n_started.load(Ordering::Relaxed);
         if n_started < n_pods && last_started.swap(n_started, Ordering::Relaxed) != n_started {
@@ -309,7 +310,8 @@ impl Fleet {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        let (nodes, owner) = (self.detach().await, self.shared.owner.clone());
+        let nodes = self.detach().await;
+        let owner = self.shared.owner.clone();
         let n_nodes = nodes.len();
         let request = move |idx: usize| {
             let path = format!("/api/v1/nodes/{}", node_name(&owner, nodes[idx]));

@@ -167,9 +167,11 @@ impl Meter<'_> {
     /// The usage of each process per operation. A process that started during the run is counted
     /// from its start.
     pub fn finish(self, n_operations: usize) -> Results {
-        let (elapsed, traffic) = (self.started.elapsed(), traffic_processes());
+        let elapsed = self.started.elapsed();
+        let traffic = traffic_processes();
         let row = |(name, id): (String, i32)| {
-            let (none, now) = (Usage::default(), Usage::read_with(id, &traffic)?);
+            let none = Usage::default();
+            let now = Usage::read_with(id, &traffic)?;
             let earlier = self.before.get(&id).unwrap_or(&none);
             Some((name, now.since(earlier, elapsed, n_operations)))
         };
@@ -266,7 +268,8 @@ mod tests {
             resident_bytes,
             peak_bytes,
         };
-        let (earlier, now) = (usage(100, 5000, 5000), usage(150, 4000, 9000));
+        let earlier = usage(100, 5000, 5000);
+        let now = usage(150, 4000, 9000);
         let row = now.since(&earlier, Duration::from_secs(1), 10);
         let values: Vec<f64> = row.into_iter().map(|(_, value)| value).collect();
         assert_eq!(values, [50.0, 50.0, 4000.0, 4000.0, -100.0]);
@@ -274,7 +277,8 @@ mod tests {
 
     #[test]
     fn traffic_process_belongs_to_its_parent() {
-        let (own, parent) = (nix::unistd::getpid().as_raw(), nix::unistd::getppid().as_raw());
+        let own = nix::unistd::getpid().as_raw();
+        let parent = nix::unistd::getppid().as_raw();
         assert_eq!(Vec::from_iter(traffic_of(parent, &[own])), [own]);
         assert_eq!(traffic_of(i32::MAX, &[own]).count(), 0);
     }

@@ -88,7 +88,8 @@ async fn run_bench(
         WatchScope::Own => n_events,
         WatchScope::All => n_events * n_watchers,
     };
-    let (meter, started) = (load.processes.meter(), Instant::now());
+    let meter = load.processes.meter();
+    let started = Instant::now();
     write_all(load, rate, scope, &latencies).await?;
     let mut last = (0, Instant::now());
     while latencies.count() < n_expected && last.1.elapsed() < STALL_TIMEOUT {
@@ -97,7 +98,8 @@ async fn run_bench(
         }
         sleep(POLL_INTERVAL).await;
     }
-    let (n_seen, elapsed) = (latencies.count(), started.elapsed());
+    let n_seen = latencies.count();
+    let elapsed = started.elapsed();
     let events = vec![
         ("watchers", n_watchers as f64),
         ("writtenPerSecond", f64::from(rate)),
@@ -117,8 +119,10 @@ async fn write_all(
     scope: WatchScope,
     latencies: &Arc<Latencies>,
 ) -> Result<()> {
-    let (path, n_objects) = (load.path("configmaps"), load.connections);
-    let (n_events, sending) = (latencies.n_events(), Arc::clone(latencies));
+    let path = load.path("configmaps");
+    let n_objects = load.connections;
+    let n_events = latencies.n_events();
+    let sending = Arc::clone(latencies);
     let request = move |idx: usize| {
         // Sequence numbers restart in each phase, so the phase is included to make every patch a
         // change.

@@ -47,7 +47,8 @@ impl Workloads {
     /// The number of pods of all applications before this one.
     pub fn pods_before(&self, app: usize) -> usize {
         let weight_before = |app: usize| {
-            let (n_rounds, n_more) = (app / WEIGHTS.len(), app % WEIGHTS.len());
+            let n_rounds = app / WEIGHTS.len();
+            let n_more = app % WEIGHTS.len();
             n_rounds * WEIGHTS.iter().sum::<usize>() + WEIGHTS[..n_more].iter().sum::<usize>()
         };
         app + (self.n_pods - self.n_apps) * weight_before(app) / weight_before(self.n_apps)

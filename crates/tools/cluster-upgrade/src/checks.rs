@@ -53,7 +53,8 @@ pub fn judge(
         if status.free_bytes >= *needed {
             return verdict;
         }
-        let (needed, free) = (size(*needed), size(status.free_bytes));
+        let needed = size(*needed);
+        let free = size(status.free_bytes);
         Verdict::Blocked(format!("{} needs {needed} of free space, but has {free}", status.folder))
     });
     Ok(verdicts.collect())
@@ -197,7 +198,8 @@ mod tests {
             verdict(&both, &Permissions::default())
                 .contains("needs 456 MiB of free space, but has 400 MiB")
         );
-        let (known, unknown) = (["node/a".to_owned()], ["node/b".to_owned()]);
+        let known = ["node/a".to_owned()];
+        let unknown = ["node/b".to_owned()];
         assert_eq!(
             verdict(&both, &Permissions { only: &known, ..Permissions::default() }),
             "Upgrade(0)"

@@ -119,7 +119,8 @@ async fn upgrade(
 ) -> Result<()> {
     let mut progress = Progress::default();
     for Source { name, binary, .. } in sources {
-        let (version, architecture) = (&binary.build.version, &binary.architecture);
+        let version = &binary.build.version;
+        let architecture = &binary.architecture;
         println!(
             "{}: Kontiki {version} for {architecture}, SHA-256 {}",
             name.display(),

@@ -82,7 +82,8 @@ pub async fn print(cluster: &Cluster, steps: &[Step<'_>]) -> usize {
     if due.is_empty() {
         return 0;
     }
-    let (mut found, mut n_unread) = (BTreeMap::<&str, Affected>::new(), 0);
+    let mut found = BTreeMap::<&str, Affected>::new();
+    let mut n_unread = 0;
     for path in BTreeSet::from_iter(due.iter().flat_map(|it| it.detectors).map(|it| it.0)) {
         let visit = |object: &Value| {
             for preparation in due.iter().filter(|it| it.affects(path, object)) {

@@ -182,7 +182,8 @@ impl Rollout<'_> {
         let timeout_s = start_s + settle_s;
         let time_limit = Duration::from_secs((timeout_s + start_s).into()) + STOP_TIMEOUT;
         let mut deadline = Instant::now() + time_limit;
-        let (trial_id, mut has_begun) = (SystemRandom.uuid(), false);
+        let trial_id = SystemRandom.uuid();
+        let mut has_begun = false;
         let mut ready_since = None;
         let mut last_problem = "it is not ready".to_owned();
         let unhealthy = |error| Failure::Unhealthy(target.to_string(), error);

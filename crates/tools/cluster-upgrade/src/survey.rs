@@ -73,7 +73,8 @@ async fn look(cluster: &Cluster) -> Result<Vec<Found>, Error> {
     }));
     let ask = async |process: Process| {
         let is_down = process.role() == ProcessRole::Node && !is_ready[&process.name];
-        let (reach, target) = (process.reach(), Target::new(process));
+        let reach = process.reach();
+        let target = Target::new(process);
         let status = match reach {
             _ if is_down => Err(Absence::NotReady),
             ProcessReach::Outdated => Err(Absence::Outdated),

@@ -88,7 +88,9 @@ pub async fn copy_to_all(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
 async fn copy(cluster: &Cluster, step: &Step<'_>, link_from: &str) -> Result<()> {
     let Source { name, binary, content } = step.source;
     // The first request has no data, and finds out how much the process has.
-    let (mut offset, mut data, mut n_setbacks) = (0, Vec::new(), 0);
+    let mut offset = 0;
+    let mut data = Vec::new();
+    let mut n_setbacks = 0;
     loop {
         let end = offset + data.len() as u64;
         let part = ReceiveBinary {

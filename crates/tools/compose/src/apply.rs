@@ -65,7 +65,8 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
     }
     let mut progress = Progress::default();
     // The pods of each service before it was applied, and the services that get new ones.
-    let (mut earlier_pods, mut replaced) = (Vec::new(), BTreeSet::new());
+    let mut earlier_pods = Vec::new();
+    let mut replaced = BTreeSet::new();
     for service in &project.services {
         progress.begin(&service.name);
         for dependency in &service.after {
@@ -238,7 +239,8 @@ async fn write_workload(
     recreate: bool,
     options: &UpOptions,
 ) -> Result<Value> {
-    let (objects, object) = (&cluster.objects, workload.to_json());
+    let objects = &cluster.objects;
+    let object = workload.to_json();
     let Some(stored) = get_own(cluster, &object).await? else {
         return objects.apply(&object, &cluster.namespace).await;
     };

@@ -126,7 +126,8 @@ pub(crate) fn take(
         let id = grant["target"].as_str().unwrap_or(key);
         flags.push(("secret", format!("id={id},{source}")));
     }
-    let (platform, platforms) = (service.text("platform")?, build.strings("platforms")?);
+    let platform = service.text("platform")?;
+    let platforms = build.strings("platforms")?;
     let path_in_file = build.path_in_file.clone();
     build.finish();
     Ok(Some(Build {

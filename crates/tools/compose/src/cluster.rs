@@ -64,7 +64,8 @@ impl Existing {
             .map(|it| (label_of(it, PART_OF), Meta::new(it).annotation(PROJECT).unwrap_or("")))
             .collect();
         let is_claimed = |label: &str| owners.iter().any(|it| it.0 == label && !it.1.is_empty());
-        let (plain, former) = (name(project), name(former_name));
+        let plain = name(project);
+        let former = name(former_name);
         let label = match owners.iter().find(|(_, owner)| *owner == project) {
             Some((label, _)) => (*label).to_owned(),
             None if owners.contains(&(former.as_str(), "")) && !is_claimed(&former) => former,
@@ -73,7 +74,8 @@ impl Existing {
         };
         let mut existing = Self { label, ..Self::default() };
         for object in objects {
-            let (kind, name) = (kind_of(&object).to_owned(), name_of(&object).to_owned());
+            let kind = kind_of(&object).to_owned();
+            let name = name_of(&object).to_owned();
             if is_managed(&object) && label_of(&object, PART_OF) == existing.label {
                 if is_workload(&object) {
                     existing.workloads.push(Workload::decode(&object)?);
@@ -151,7 +153,8 @@ impl Replica {
 
     /// The path of a subresource of the pod, with the query that selects the container.
     pub fn path(&self, subresource: &str) -> String {
-        let (namespace, pod) = (typed::namespace_of(&self.pod), typed::name_of(&self.pod));
+        let namespace = typed::namespace_of(&self.pod);
+        let pod = typed::name_of(&self.pod);
         format!(
             "/api/v1/namespaces/{namespace}/pods/{pod}/{subresource}?container={}",
             self.container

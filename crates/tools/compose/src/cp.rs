@@ -203,7 +203,8 @@ async fn extract(
     keeps_owners: bool,
     produce: impl FnOnce(&mut Fanout) -> Result<()> + Send + 'static,
 ) -> Result<()> {
-    let (mut fanout, mut commands) = (Fanout(Vec::new()), Vec::new());
+    let mut fanout = Fanout(Vec::new());
+    let mut commands = Vec::new();
     for &(remote, directory) in targets {
         let mut arguments = vec!["-x", "-p", "-f", "-", "-C", utf8(directory)?];
         arguments.extend((!keeps_owners).then_some("-o"));

@@ -81,7 +81,8 @@ pub async fn run(
 
 /// Like [`run`], in a given container.
 pub(crate) async fn run_in(api: &ApiClient, replica: &Replica, options: &Options) -> Result<i32> {
-    let (path, Options { stdin, tty, .. }) = (replica.path("exec"), options);
+    let path = replica.path("exec");
+    let Options { stdin, tty, .. } = options;
     let connection = Connection::open(api, &path, &options.words(), *stdin, *tty).await?;
     connection.interact(*stdin, *tty).await
 }

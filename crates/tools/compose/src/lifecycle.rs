@@ -124,7 +124,8 @@ pub async fn start(cluster: &Cluster, file: Option<&Loaded>, args: &StartArgs) -
             services.extend(record.after.into_iter().map(|it| it.service));
         }
     }
-    let (targets, timeout) = (targets(cluster, &services), wait_timeout(args.wait_timeout));
+    let targets = targets(cluster, &services);
+    let timeout = wait_timeout(args.wait_timeout);
     let workloads: Vec<&Workload> = targets.iter().map(|it| it.workload).collect();
     crate::published::check_stored(cluster, &workloads).await?;
     start_in_order(cluster, &targets, Request::Start, timeout).await?;
@@ -345,7 +346,8 @@ impl<'a> Target<'a> {
     async fn send(&self, cluster: &Cluster, request: Request) -> Result<Vec<Pending>> {
         let mut pending = Vec::new();
         for pod in self.active_pods(cluster).await? {
-            let (mut lifecycles, n_before) = (lifecycles(&pod)?, pending.len());
+            let mut lifecycles = lifecycles(&pod)?;
+            let n_before = pending.len();
             for container in self.services.keys() {
                 let status = container_statuses(&pod).iter().find(|it| it.name == *container);
                 let lifecycle =
@@ -363,7 +365,8 @@ impl<'a> Target<'a> {
             }
             let text = json!(lifecycles).to_string();
             let patch = json!({"metadata": {"annotations": {LIFECYCLE_ANNOTATION: text}}});
-            let (namespace, name) = (&cluster.namespace, typed::name_of(&pod));
+            let namespace = &cluster.namespace;
+            let name = typed::name_of(&pod);
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
             let response = cluster.objects.send("PATCH", &path, Some(&patch)).await?;
             if response.code != 404 {

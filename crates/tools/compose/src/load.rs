@@ -184,7 +184,8 @@ pub(crate) fn read_env_files(
     loaded: &Loaded,
     warnings: &Warnings,
 ) -> Result<BTreeMap<String, String>> {
-    let (reader, mut found) = (Reader::new(warnings, None), Variables::new());
+    let reader = Reader::new(warnings, None);
+    let mut found = Variables::new();
     for path in paths {
         dotenv::read(path, dotenv::Format::Compose, &[&loaded.variables], &mut found, &reader)?;
     }

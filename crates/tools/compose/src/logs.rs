@@ -117,7 +117,8 @@ impl<'a> Follower<'a> {
                 }
             };
         }
-        let (seen, streams) = (BTreeMap::new(), FuturesUnordered::new());
+        let seen = BTreeMap::new();
+        let streams = FuturesUnordered::new();
         Ok(Self { api, options, limits, seen, width: 0, streams, is_closed: false })
     }
 
@@ -134,7 +135,8 @@ impl<'a> Follower<'a> {
         let width = replicas.clone().map(|it| it.name().len()).fold(self.width, usize::max);
         self.width = width;
         let Options { follow, timestamps, has_prefix, .. } = *self.options;
-        let (limits, before) = (std::mem::take(&mut self.limits), std::mem::take(&mut self.seen));
+        let limits = std::mem::take(&mut self.limits);
+        let before = std::mem::take(&mut self.seen);
         let mut streams: Vec<Stream<'a>> = Vec::new();
         for replica in replicas {
             let Some((id, started_ms)) = latest_run(replica) else {
@@ -212,7 +214,8 @@ async fn print(api: &ApiClient, name: String, path: String, prefix: String) -> R
     if !response.status().is_success() {
         return Err(refusal(response).await.context(failed()));
     }
-    let (mut body, mut pending) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut pending = Vec::new();
     while let Some(frame) = body.frame().await {
         pending.extend_from_slice(&frame.with_context(failed)?.into_data().unwrap_or_default());
         let end = match pending.iter().rposition(|byte| *byte == b'\n') {

@@ -15,7 +15,8 @@ pub struct Warnings(RefCell<Vec<String>>);
 
 impl Warnings {
     pub fn push(&self, note: impl Into<String>) {
-        let (note, mut notes) = (note.into(), self.0.borrow_mut());
+        let note = note.into();
+        let mut notes = self.0.borrow_mut();
         // The items of a list often cause the same note.
         if notes.last() != Some(&note) {
             notes.push(note);

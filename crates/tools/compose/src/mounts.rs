@@ -300,7 +300,8 @@ fn mount_at(path: &str, is_read_only: bool) -> VolumeMount {
 
 /// The volume with the one file of a ConfigMap or Secret.
 fn file_source(section: &str, name: String, mode: i32) -> Volume {
-    let (key, path) = (FILE_KEY.to_owned(), FILE_KEY.to_owned());
+    let key = FILE_KEY.to_owned();
+    let path = FILE_KEY.to_owned();
     let items = Some(vec![KeyToPath { key, path, mode: Some(mode), ..Default::default() }]);
     if section == "configs" {
         let source = ConfigMapVolumeSource { name, items, ..Default::default() };

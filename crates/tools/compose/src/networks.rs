@@ -26,7 +26,8 @@ const MAX_NAMESERVERS: usize = 3;
 /// Consumes the top-level `networks`. Returns the name of each by its key, and the names of the
 /// internal ones.
 pub fn declared(file: &mut Mapping<'_>) -> Result<(BTreeMap<String, String>, BTreeSet<String>)> {
-    let (mut names, mut internal) = (BTreeMap::new(), BTreeSet::new());
+    let mut names = BTreeMap::new();
+    let mut internal = BTreeSet::new();
     for (key, mut network) in file.entries("networks")? {
         let name = network.text("name")?.unwrap_or_else(|| key.clone());
         names.insert(key, name.to_ascii_lowercase());

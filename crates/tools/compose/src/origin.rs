@@ -103,7 +103,8 @@ fn repository_address(url: &str) -> String {
     let (has_scheme, rest) = url.split_once("://").map_or((false, url), |(_, rest)| (true, rest));
     let rest = rest.rsplit_once('@').map_or(rest, |(_, rest)| rest);
     let (host, path) = rest.split_once(if has_scheme { '/' } else { ':' }).unwrap_or(("", rest));
-    let (host, path) = (host.split(':').next().unwrap_or(host), path.trim_matches('/'));
+    let host = host.split(':').next().unwrap_or(host);
+    let path = path.trim_matches('/');
     format!("{host}/{}", path.strip_suffix(".git").unwrap_or(path)).to_lowercase()
 }
 
@@ -155,7 +156,8 @@ pub async fn own_services(existing: &Existing, loaded: &Loaded) -> Vec<String> {
 
 /// Makes `down` leave the services and volumes of other files alone, with what they need.
 pub async fn spare_foreign(cluster: &mut Cluster, loaded: &Loaded, with_volumes: bool) {
-    let (existing, origin) = (&mut cluster.existing, Origin::of(loaded).await);
+    let existing = &mut cluster.existing;
+    let origin = Origin::of(loaded).await;
     let foreign = origin.foreign(existing, &labels(loaded));
     report(existing, &foreign);
     let workloads =
@@ -178,7 +180,8 @@ fn spare_foreign_volumes(
     let volumes = volumes.as_object().into_iter().flatten();
     let named = Vec::from_iter(volumes.flat_map(|(key, it)| claim_names(key, it, &existing.label)));
     existing.own.retain(|object| {
-        let (kind, name) = (kind_of(object), name_of(object));
+        let kind = kind_of(object);
+        let name = name_of(object);
         let is_at_risk =
             is_anonymous(object) || with_named && (kind == CLAIM || pins::is_record(object));
         let is_own = named.iter().any(|it| it == name)
@@ -234,7 +237,8 @@ mod tests {
 
     #[test]
     fn services_without_a_record_belong_to_the_file_that_has_one_of_them() {
-        let (running, now) = ([("old", None), ("web", None)], origin(&["/a/compose.yaml"], &[]));
+        let running = [("old", None), ("web", None)];
+        let now = origin(&["/a/compose.yaml"], &[]);
         assert!(foreign(&running, &now, "web").is_empty());
         assert_eq!(foreign(&running, &now, "blog"), ["old", "web"]);
     }

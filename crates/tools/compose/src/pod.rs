@@ -96,7 +96,8 @@ impl Pod {
     /// Names a volume, adds it, and returns its name. All mounts of a claim have to use the same
     /// volume.
     pub fn add_volume(&mut self, source: Volume) -> String {
-        let (volumes, claim) = (self.spec.volumes.or_empty(), &source.persistent_volume_claim);
+        let volumes = self.spec.volumes.or_empty();
+        let claim = &source.persistent_volume_claim;
         let is_same = |it: &Volume| claim.is_some() && it.persistent_volume_claim == *claim;
         let position = volumes.iter().position(is_same);
         let name = format!("volume-{}", position.unwrap_or(volumes.len()));

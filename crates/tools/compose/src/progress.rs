@@ -155,7 +155,8 @@ pub async fn start(
     timeout: Duration,
 ) -> Result<BTreeSet<String>> {
     let started = async {
-        let (mut n_polls, mut was_blocked) = (0, false);
+        let mut n_polls = 0;
+        let mut was_blocked = false;
         loop {
             let (object, pods) = observe(cluster, name, workload).await?;
             if has_reached(&object, &pods, Condition::Started) {
@@ -302,7 +303,8 @@ mod tests {
             let status = json!({"containerStatuses": [{"state": {state: {}}}]});
             [Pod::decode(&json!({"status": status})).unwrap()]
         };
-        let (running, pulling) = (pod("running"), pod("waiting"));
+        let running = pod("running");
+        let pulling = pod("waiting");
         for (all, available, pods, expected) in [
             (2, 1, &running, [false, false]),
             (1, 0, &pulling, [false, false]),

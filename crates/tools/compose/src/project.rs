@@ -96,7 +96,8 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
         services: distinct(order.iter().chain(loaded.disabled.keys()), str::to_owned),
         existing,
     };
-    let (secrets, volumes) = (document["secrets"].clone(), document["volumes"].clone());
+    let secrets = document["secrets"].clone();
+    let volumes = document["volumes"].clone();
     let mut file = Mapping::new("", document, warnings)?;
     let mut shared = shared::take(&mut file, &names)?;
     let named = named_volumes(&volumes, &shared);

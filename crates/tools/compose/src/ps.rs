@@ -76,8 +76,10 @@ pub fn print(rows: &[Row]) {
 }
 
 fn state(replica: &Replica, now_ms: u64) -> (&'static str, String) {
-    let (pod, status) = (&replica.pod, replica.status());
-    let (exit, last_exit) = (status.and_then(terminated), status.and_then(last_terminated));
+    let pod = &replica.pod;
+    let status = replica.status();
+    let exit = status.and_then(terminated);
+    let last_exit = status.and_then(last_terminated);
     let describe = |exit: &ContainerStateTerminated| {
         format!("({}) {} ago", exit.exit_code, age(exit.finished_at.as_ref(), now_ms))
     };

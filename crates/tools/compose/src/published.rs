@@ -283,7 +283,8 @@ fn load_balancer_ports(service: &v1::Service) -> Vec<(&str, Port)> {
 impl Port {
     /// `None` for SCTP, which is not checked. An empty `address` stands for all addresses.
     fn new(number: i32, protocol: &str, address: &str) -> Option<Self> {
-        let (number, address) = (number.try_into().ok()?, address.parse().ok());
+        let number = number.try_into().ok()?;
+        let address = address.parse().ok();
         (protocol != "SCTP").then_some(Self { number, is_udp: protocol == "UDP", address })
     }
 
@@ -349,9 +350,12 @@ mod tests {
 
     #[tokio::test]
     async fn programs_at_localhost_are_found() {
-        let (tcp, udp) = (TcpListener::bind("127.0.0.1:0"), UdpSocket::bind("127.0.0.53:0"));
-        let (tcp, udp) = (tcp.await.unwrap(), udp.await.unwrap());
-        let (tcp, udp) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap());
+        let tcp = TcpListener::bind("127.0.0.1:0");
+        let udp = UdpSocket::bind("127.0.0.53:0");
+        let tcp = tcp.await.unwrap();
+        let udp = udp.await.unwrap();
+        let tcp = tcp.local_addr().unwrap();
+        let udp = udp.local_addr().unwrap();
         assert!(Port { number: tcp.port(), is_udp: false, address: None }.is_in_use().await);
         let port = |address| Port { number: udp.port(), is_udp: true, address };
         assert!(port(Some(udp.ip())).is_in_use().await);

@@ -58,7 +58,8 @@ pub async fn run(
     loaded.select(&args.services, args.include_deps);
     let provider = Provider::new(cluster, api).await;
     provider.engine()?;
-    let (mut seen, mut failed) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut failed = BTreeSet::new();
     for (_, service) in loaded.services() {
         let Some(image) = service["image"].as_str() else {
             continue;

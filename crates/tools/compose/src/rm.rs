@@ -83,7 +83,8 @@ fn select<'a>(
     named: &[String],
     states: &[(&str, &str)],
 ) -> (Vec<&'a Workload>, BTreeSet<String>) {
-    let (mut workloads, mut kept) = (Vec::new(), BTreeSet::new());
+    let mut workloads = Vec::new();
+    let mut kept = BTreeSet::new();
     for workload in &existing.workloads {
         let services = Vec::from_iter(Record::of(workload).services.into_values());
         let own = || states.iter().filter(|(service, _)| services.iter().any(|it| it == service));

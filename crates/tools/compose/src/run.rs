@@ -154,7 +154,8 @@ fn is_policy(object: &Value) -> bool {
 
 /// The project with only the one-off container, to which the flags have been applied.
 fn convert(cluster: &Cluster, loaded: &Loaded, args: &RunArgs) -> Result<Project> {
-    let (name, warnings) = (args.service(), Warnings::default());
+    let name = args.service();
+    let warnings = Warnings::default();
     let changed = args.overrides.apply(loaded, name, args.command(), &warnings)?;
     let mut project = crate::convert(changed, &cluster.existing, &warnings)?;
     project.select(&[name.to_owned()], false);

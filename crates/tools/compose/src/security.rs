@@ -125,7 +125,8 @@ fn capabilities(service: &mut Mapping<'_>) -> Result<Capabilities> {
         let names = service.strings(key)?.into_iter().map(|name| name.to_ascii_uppercase());
         Ok(names.map(|name| name.trim_start_matches("CAP_").to_owned()).collect())
     };
-    let (added, mut dropped) = (take("cap_add")?, take("cap_drop")?);
+    let added = take("cap_add")?;
+    let mut dropped = take("cap_drop")?;
     // If a capability is in both lists, Docker adds it, but Kubernetes would drop it.
     dropped.retain(|name| !added.contains(name));
     Ok(Capabilities { add: non_empty(added), drop: non_empty(dropped) })

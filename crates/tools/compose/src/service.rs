@@ -102,7 +102,8 @@ impl Converter<'_> {
         guests: Vec<(String, Mapping<'_>)>,
     ) -> Result<Service> {
         let names = self.names;
-        let (mut members, is_awaited) = (Members::default(), self.awaited.contains(name));
+        let mut members = Members::default();
+        let is_awaited = self.awaited.contains(name);
         let mut deploy = keys.nested("deploy")?;
         domains::refuse(&deploy, "this key belongs beside `deploy`, not below it")?;
         let mut settings = Deploy::take(&mut keys, &mut deploy, is_awaited)?;
@@ -120,7 +121,8 @@ impl Converter<'_> {
         let seed = format!("{}/{name}", names.project);
         let ports = ports::take(&mut keys, &seed, &mut container, &mut pod)?;
         pod.add(container, settings.lifecycle);
-        let (warnings, domain_key) = (keys.warnings, keys.path(domains::KEY));
+        let warnings = keys.warnings;
+        let domain_key = keys.path(domains::KEY);
         let note = |key: &str, text: &str| warnings.push(format!("services.{name}.{key}: {text}"));
         let routes = domains::take(&mut keys, &ports.named)?;
         if !routes.is_empty() {

@@ -213,7 +213,8 @@ impl Shared {
         name: String,
         is_own: bool,
     ) -> Result<File> {
-        let (content, variable) = (entry.text("content")?, entry.text("environment")?);
+        let content = entry.text("content")?;
+        let variable = entry.text("environment")?;
         let mut mode = FILE_MODE;
         let content = match (content, variable, entry.text("file")?) {
             _ if !is_own => None,

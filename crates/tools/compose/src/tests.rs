@@ -184,7 +184,8 @@ fn values_arrive_as_under_compose() {
     secrets: [{source: s, mode: 0440}]
 secrets: {s: {environment: HOME}}",
     );
-    let (template, options) = (template(&project), annotation(&template(&project), POD_ANNOTATION));
+    let options = annotation(&template(&project), POD_ANNOTATION);
+    let template = template(&project);
     let container = &template["spec"]["containers"][0];
     assert_eq!(container["command"], json!(["echo", "$$(date)"]));
     assert_eq!(

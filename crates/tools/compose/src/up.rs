@@ -86,7 +86,8 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<C
     if args.remove_orphans {
         project.storage.foreign.clear();
     }
-    let (api, timeout) = (target.api().await?, Duration::from_secs(args.timeout));
+    let api = target.api().await?;
+    let timeout = Duration::from_secs(args.timeout);
     domains::prepare(&cluster, &mut project).await?;
     if args.force_recreate || args.storage.renew_anon_volumes {
         project.recreate(&args.services);
@@ -112,7 +113,8 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<C
         apply::up(&cluster, &mut project, &options).await?;
     }
     if args.foreground.is_none() {
-        let (namespace, label) = (&cluster.namespace, &cluster.existing.label);
+        let namespace = &cluster.namespace;
+        let label = &cluster.existing.label;
         println!("\nkubectl get pods -n {namespace} -l app.kubernetes.io/part-of={label}");
     }
     if !args.preview.no_url_check {

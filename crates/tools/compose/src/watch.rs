@@ -125,8 +125,8 @@ impl<'a> Watcher<'a> {
     /// Handles changes, and only returns with an error. A failed update is reported, and the next
     /// change is handled as usual.
     pub async fn run(mut self) -> Result<()> {
-        let (cluster, api) =
-            (self.target.open_loaded(self.loaded).await?, self.target.api().await?);
+        let cluster = self.target.open_loaded(self.loaded).await?;
+        let api = self.target.api().await?;
         let mut initial = Work::default();
         for rule in self.rules.iter().filter(|it| it.syncs_initially) {
             initial.add_files(rule, &self.tree.list(&self.rules)?);

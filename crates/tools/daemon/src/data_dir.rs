@@ -74,7 +74,8 @@ impl DataDir {
     }
 
     fn check_against(&self, mounted: &[PathBuf]) -> Result<()> {
-        let (real, dir) = (mounts::real_path(&self.path), self.path.display());
+        let real = mounts::real_path(&self.path);
+        let dir = self.path.display();
         // The root is always there, but a chroot's table does not list it.
         let is_missing = |point: &PathBuf| point.parent().is_some() && !mounted.contains(point);
         let overlaps = |point: &PathBuf| real.starts_with(point) || point.starts_with(&real);

@@ -39,7 +39,8 @@ pub(crate) fn at_boot(fstab: &Path) -> Result<Vec<PathBuf>> {
 pub fn points(table: &str) -> Vec<PathBuf> {
     let point = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
-        let (source, point) = (fields.next()?, fields.next()?);
+        let source = fields.next()?;
+        let point = fields.next()?;
         let is_manual =
             fields.nth(1).is_some_and(|options| options.split(',').any(|it| it == "noauto"));
         let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];

@@ -208,7 +208,8 @@ impl Findings {
         if !self.is_legacy {
             self.ensure_valid()?;
         }
-        let (host, writer) = (kontiki_config::host_name(), || kontiki_io::output::LogWriter);
+        let host = kontiki_config::host_name();
+        let writer = || kontiki_io::output::LogWriter;
         telemetry::start(service, &host, &self.log_filter, writer)?;
         let is_clean = self.problems.is_empty() && self.tolerated.is_empty();
         for problem in self.problems.iter().chain(&self.tolerated) {
@@ -290,9 +291,11 @@ impl Findings {
     }
 
     fn initial_members(&mut self, config: &ServerConfig) {
-        let (mut ids, mut peers) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut peers = BTreeSet::new();
         for member in &config.initial_members {
-            let (peer, api) = (&member.peer_endpoint, &member.api_endpoint);
+            let peer = &member.peer_endpoint;
+            let api = &member.api_endpoint;
             self.check("initial-members.peer-endpoint", peer, check_endpoint(peer));
             self.check("initial-members.api-endpoint", api, check_endpoint(api));
             if member.id == 0 || !ids.insert(member.id) {

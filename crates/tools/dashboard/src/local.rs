@@ -207,7 +207,8 @@ impl State {
                 }
             }
             Some(_) => {
-                let (transport, namespace) = (Box::new(self.upstream.clone()), &self.namespace);
+                let transport = Box::new(self.upstream.clone());
+                let namespace = &self.namespace;
                 self.endpoints.serve(request, transport, Some(namespace)).await?
             }
         };

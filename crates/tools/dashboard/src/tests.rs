@@ -65,7 +65,8 @@ impl Page {
         ]);
         let pods = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["*"]}]);
         for (kind, rules) in [("ClusterRole", basics), ("Role", pods)] {
-            let (version, metadata) = (format!("{RBAC}/v1"), json!({"name": "jane"}));
+            let version = format!("{RBAC}/v1");
+            let metadata = json!({"name": "jane"});
             let role =
                 json!({"apiVersion": version, "kind": kind, "metadata": metadata, "rules": rules});
             let binding = json!({"apiVersion": version, "kind": format!("{kind}Binding"), "metadata": metadata,

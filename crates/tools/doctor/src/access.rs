@@ -165,7 +165,8 @@ fn check_version(report: &mut Report, endpoint: &str, response: &Response) -> bo
             return true;
         }
     };
-    let (version, own) = (text(&version["gitVersion"]), env!("CARGO_PKG_VERSION"));
+    let version = text(&version["gitVersion"]);
+    let own = env!("CARGO_PKG_VERSION");
     match version.split_once("+kontiki.") {
         Some((_, theirs)) if theirs == own => {
             report.ok("api", format!("Kontiki {own} at {endpoint}"))

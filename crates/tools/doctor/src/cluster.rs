@@ -52,7 +52,9 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
         report.ok(CHECK, quorum);
     }
     for member in members.iter().filter(|it| it.away) {
-        let (id, name, peer) = (member.id, &member.name, &member.peer_endpoint);
+        let id = member.id;
+        let name = &member.name;
+        let peer = &member.peer_endpoint;
         let remedy = format!(
             "start it; if it is lost for good, run `kontiki member remove {id}` and add a new one"
         );

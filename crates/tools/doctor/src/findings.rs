@@ -43,7 +43,8 @@ pub fn add_to(report: &mut Report, of_leader: &kontiki_findings::Report) {
         }
     }
     for check in checks {
-        let (name, n_before) = (check.as_str(), report.findings.len());
+        let name = check.as_str();
+        let n_before = report.findings.len();
         for finding in of_leader.findings.iter().filter(|it| it.check == *check) {
             report.add_from_leader(status_of(finding), describe(finding), finding);
         }

@@ -40,7 +40,8 @@ pub fn settings(layout: &Layout) -> Option<Settings> {
 
 /// Reports processes that have stopped or need a restart. Returns whether any process runs.
 pub fn check(report: &mut Report, layout: &Layout) -> bool {
-    let (flag, dir) = (clusters::flag(layout), layout.dir().display());
+    let flag = clusters::flag(layout);
+    let dir = layout.dir().display();
     let start = format!("kontiki start{flag}");
     let processes = Process::all(layout);
     if processes.iter().all(|it| it.pid().is_none()) {

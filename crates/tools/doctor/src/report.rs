@@ -126,8 +126,10 @@ impl Report {
 
     /// Prints the summary, or returns it as the command's error.
     pub fn finish(self, is_strict: bool) -> Result<()> {
-        let (n_errors, n_warnings) = (self.count(Status::Error), self.count(Status::Warning));
-        let (errors, warnings) = (counted(n_errors, "error"), counted(n_warnings, "warning"));
+        let n_errors = self.count(Status::Error);
+        let n_warnings = self.count(Status::Warning);
+        let errors = counted(n_errors, "error");
+        let warnings = counted(n_warnings, "warning");
         if self.is_printed {
             println!();
         }
@@ -160,7 +162,8 @@ impl Finding {
             Status::Warning => (Style::Warning, "warning"),
             Status::Error => (Style::Bad, "error"),
         };
-        let (check, message) = (&self.check, &self.message);
+        let check = &self.check;
+        let message = &self.message;
         println_styled!(style.of(format!("  {word:<9}")), format!("{check:<14}{message}"));
         if let Some(remedy) = &self.remedy {
             println_styled!(format!("{:25}", ""), Style::Strong.of(format!("fix: {remedy}")));

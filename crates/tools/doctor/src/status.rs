@@ -42,7 +42,8 @@ async fn print_status(args: Args) -> Result<()> {
     let virtual_ip = replicas.as_ref().and_then(virtual_ip);
     let (status, free, store_usage) = grpc::status(&client_config).await?;
     let backup = BackupStatus::get(&client_config).await?;
-    let (n_nodes, has_leader) = (status.n_nodes, cluster::has_leader(&status));
+    let n_nodes = status.n_nodes;
+    let has_leader = cluster::has_leader(&status);
     let report = if !has_leader {
         Err(anyhow!(findings::NO_LEADER))
     } else if args.format.is_document() {
@@ -116,7 +117,8 @@ async fn print_status(args: Args) -> Result<()> {
 
 fn print_store(usage: &StoreUsage) {
     let percent = usage.size_bytes.saturating_mul(100) / usage.quota_bytes.max(1);
-    let (size, quota) = (output::size(usage.size_bytes), output::size(usage.quota_bytes));
+    let size = output::size(usage.size_bytes);
+    let quota = output::size(usage.quota_bytes);
     println!("store: {size} of {quota} used ({percent}%)");
 }
 

@@ -62,7 +62,8 @@ impl Api {
     /// merge patch. A repeated `POST` can find the object that its first attempt has created.
     pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
-        let (mut delay, mut attempts) = (RETRY_DELAY, 0);
+        let mut delay = RETRY_DELAY;
+        let mut attempts = 0;
         loop {
             let request = self.client.send_with(method, path, &[], body.clone());
             let result = timeout(REQUEST_TIMEOUT, request)
@@ -106,7 +107,8 @@ impl Api {
             _ => PAGE_SIZE,
         };
         let collection = resource.collection(namespace);
-        let (mut objects, mut token) = (Vec::new(), String::new());
+        let mut objects = Vec::new();
+        let mut token = String::new();
         for _ in 0..=MAX_OBJECTS / limit {
             let path = format!("{collection}?limit={limit}&continue={}", escape(&token));
             let mut page = self.send("GET", &path, None).await?.json()?;
@@ -208,7 +210,8 @@ mod tests {
             reads.set(reads.get() + 1);
             anyhow::Ok(Some(Value::from(reads.get())))
         };
-        let (short, long) = (Duration::from_secs(5), Duration::from_secs(25));
+        let short = Duration::from_secs(5);
+        let long = Duration::from_secs(25);
         assert_eq!(poll_until(read, long, |_| false).await.unwrap(), Some(Value::from(2)));
         assert_eq!(poll_until(read, long, |_| true).await.unwrap(), Some(Value::from(3)));
         assert_eq!(poll_until(read, short, |_| true).await.unwrap(), None);

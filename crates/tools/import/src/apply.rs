@@ -403,7 +403,8 @@ async fn wait_for_webhook_pods(api: &Api, configuration: &Object) -> Result<()> 
         let Some(reference) = webhook.client_config.service.as_ref().filter(|_| is_required) else {
             continue;
         };
-        let (namespace, name) = (&reference.namespace, &reference.name);
+        let namespace = &reference.namespace;
+        let name = &reference.name;
         let root = format!("/api/v1/namespaces/{}", escape(namespace));
         let service = api.get(&format!("{root}/services/{}", escape(name))).await?;
         let service = service.with_context(|| {

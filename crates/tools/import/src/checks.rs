@@ -125,7 +125,9 @@ impl Forecast<'_> {
 
     /// Fails if the spec of the copy cannot be decoded.
     fn check(&self, item: &Item<'_>, findings: &mut Findings) -> Result<()> {
-        let (object, key, spec) = (item.source, &item.source.key, &item.desired["spec"]);
+        let object = item.source;
+        let key = &item.source.key;
+        let spec = &item.desired["spec"];
         if let Some(pod) = view::pod_spec(object.kind(), &object.json)
             && !object.is_finished()
         {

@@ -98,7 +98,8 @@ pub fn plan<'a>(
     let users = users_of_claims(source);
     let mut copies = Vec::new();
     for item in claims() {
-        let (claim, key) = (item.source, &item.source.key);
+        let claim = item.source;
+        let key = &item.source.key;
         let View::Claim(decoded) = claim.view() else { continue };
         let Some(status) = &decoded.status else { continue };
         let spec = decoded.spec.clone().unwrap_or_default();

@@ -116,7 +116,8 @@ async fn import(args: Args) -> Result<()> {
         path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
     }
     let from = args.kubeconfig.with_context_of(args.from_kubeconfig, args.from_context);
-    let (from_name, to_name) = (from.context_name()?, args.kubeconfig.context_name()?);
+    let from_name = from.context_name()?;
+    let to_name = args.kubeconfig.context_name()?;
     let cannot_read = |context: &str| format!("cannot read the cluster of the context {context:?}");
     let source_config = from.load().await.with_context(|| cannot_read(&from_name))?;
     let source = Source::new(&source_config)?;

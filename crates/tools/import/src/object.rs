@@ -66,7 +66,8 @@ impl Resource {
     /// The path of the collection in a namespace, or in all of them if `namespace` is empty.
     pub fn collection(&self, namespace: &str) -> String {
         let root = if self.api_version.contains('/') { "apis" } else { "api" };
-        let (version, plural) = (&self.api_version, &self.plural);
+        let version = &self.api_version;
+        let plural = &self.plural;
         match namespace {
             "" => format!("/{root}/{version}/{plural}"),
             _ => format!("/{root}/{version}/namespaces/{}/{plural}", escape(namespace)),

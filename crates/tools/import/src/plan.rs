@@ -160,7 +160,8 @@ fn importable<'a>(
                 .get(&object.key)
                 .is_some_and(|it| it.annotation(SOURCE_UID).is_none());
         if !defined.contains(&object.kind()) && !target.served.contains(&object.resource) {
-            let (kind, version) = (&object.key.kind, &object.resource.api_version);
+            let kind = &object.key.kind;
+            let version = &object.resource.api_version;
             let failure = target.unavailable.iter().find(|it| group_of(&it.0) == object.key.group);
             if let Some((failed, error)) = failure {
                 let problem = format!(

@@ -89,7 +89,8 @@ impl Report<'_> {
                         continue;
                     }
                 };
-                let (kind, names) = (single_line(kind), abridge(names.into_iter()));
+                let kind = single_line(kind);
+                let names = abridge(names.into_iter());
                 println_styled!(style.of(format!("  {mark} {kind} {names}{note}")));
             }
             if unchanged > 0 {

@@ -21,7 +21,8 @@ use crate::target::Target;
 use crate::{Options, checks};
 
 pub fn resource(api_version: &str, kind: &str) -> Rc<Resource> {
-    let (api_version, kind) = (api_version.to_owned(), kind.to_owned());
+    let api_version = api_version.to_owned();
+    let kind = kind.to_owned();
     Rc::new(Resource { api_version, plural: kind.to_lowercase(), kind, is_namespaced: false })
 }
 

@@ -125,7 +125,8 @@ fn is_own(all: &Value, name: &str, own: &Value) -> bool {
         let pem = STANDARD.decode(text(&cluster["certificate-authority-data"]));
         digests(&String::from_utf8_lossy(&pem.unwrap_or_default()))
     };
-    let (server, trusted) = (text(&ours["server"]), authorities(ours));
+    let server = text(&ours["server"]);
+    let trusted = authorities(ours);
     authorities(theirs).iter().any(|it| trusted.contains(it))
         || (theirs["server"] == server && !server.starts_with("https://127."))
 }
@@ -145,7 +146,8 @@ fn add(all: &mut Value, own: &Value) -> String {
         (is_own(all, name, own) && !is_shared)
             || entries.all(|(list, name)| entry_of(all, list, name).is_null())
     };
-    let (mut name, mut number) = (NAME.to_owned(), 1);
+    let mut name = NAME.to_owned();
+    let mut number = 1;
     while !is_usable(&name) {
         number += 1;
         name = format!("{NAME}-{number}");
@@ -214,7 +216,8 @@ mod tests {
     #[test]
     fn entry_follows_its_cluster_and_leaves_others_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, own) = (dir.path().join("config"), dir.path().join("own"));
+        let file = dir.path().join("config");
+        let own = dir.path().join("own");
         let [local, installed] = ["a", "b"].map(|name| Authority::generate(name).unwrap());
         let mut before = kubeconfig(&file, "https://127.0.0.1:6443", &local);
         for server in ["https://10.0.0.1:6443", "https://10.0.0.2:6443"] {

@@ -80,7 +80,8 @@ mod tests {
     fn recorded_runtime_is_stated_unless_it_is_docker() {
         let dir = tempfile::tempdir().unwrap();
         let key = |given: Option<&str>| {
-            let (runtime, data_dir) = (given.map(String::from), dir.path().to_owned());
+            let runtime = given.map(String::from);
+            let data_dir = dir.path().to_owned();
             let mut config = AgentConfig { runtime, data_dir, ..AgentConfig::default() };
             choose(&mut config).map(|()| config.runtime)
         };

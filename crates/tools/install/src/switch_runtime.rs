@@ -81,7 +81,8 @@ async fn switch(args: Args, open: OpenRuntime) -> Result<()> {
     let config = machine.load_resolved::<AgentConfig>()?.filter(|it| it.has_joined()).context(
         "no node is installed on this machine; `kontiki install` takes --runtime for a new one",
     )?;
-    let (old, new) = (RuntimeKind::recorded(&config.data_dir)?, &args.runtime);
+    let old = RuntimeKind::recorded(&config.data_dir)?;
+    let new = &args.runtime;
     let is_configured = config.runtime_kind().is_ok_and(|it| it == *new);
     let node = Node::new(config, None, false);
     let name = node.config.node_name.clone();
@@ -181,8 +182,10 @@ impl Switch<'_> {
         old: &RuntimeKind,
         open: OpenRuntime,
     ) -> Result<()> {
-        let (systemd, unit) = (self.machine.systemd(), Role::Agent.unit());
-        let (config, force) = (&self.node.config, self.args.force);
+        let systemd = self.machine.systemd();
+        let unit = Role::Agent.unit();
+        let config = &self.node.config;
+        let force = self.args.force;
         // Opened first, so that no pod is evicted for a runtime that does not work.
         self.progress.begin("runtimes");
         let target = open(config, &self.args.runtime).await?;
@@ -234,7 +237,8 @@ impl Switch<'_> {
         self.progress.begin("containers");
         let cordoned = set_unschedulable(client, &self.node.config.node_name, true).await;
         cordoned.context("cannot cordon the node")?;
-        let (systemd, unit) = (self.machine.systemd(), Role::Agent.unit());
+        let systemd = self.machine.systemd();
+        let unit = Role::Agent.unit();
         systemd.run(&["stop", &unit]).await?;
         self.node.run_cleanup(self.machine, &["--without-runtime"], true).await?;
         if *old == RuntimeKind::Builtin {
@@ -249,7 +253,8 @@ impl Switch<'_> {
     }
 
     async fn start(&mut self) -> Result<()> {
-        let (machine, new) = (self.machine, &self.args.runtime);
+        let machine = self.machine;
+        let new = &self.args.runtime;
         self.progress.begin("node");
         let draft = || {
             Draft::new(machine, None, |config: AgentConfig| {

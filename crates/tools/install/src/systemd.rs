@@ -76,7 +76,8 @@ impl Systemd {
 
     /// The last lines that a unit has logged since a time; none if the journal cannot be read.
     pub async fn journal(&self, unit: &str, since_unix_ms: u64) -> Vec<String> {
-        let (seconds, millis) = (since_unix_ms / 1000, since_unix_ms % 1000);
+        let seconds = since_unix_ms / 1000;
+        let millis = since_unix_ms % 1000;
         let since = format!("--since=@{seconds}.{millis:03}");
         let args = ["--quiet", "--output=cat", &since, "--unit", unit];
         // Not `--lines`: some versions count those from the start when they also get `--since`.

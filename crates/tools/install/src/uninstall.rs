@@ -117,7 +117,8 @@ async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
     // The running unit must use another config. A replica would be mistaken for one that has never
     // joined, and be stopped regardless of the quorum.
     if state.pid.is_some() && !config.data_dir().exists() {
-        let (unit, path) = (T::ROLE.unit(), machine.config(T::ROLE));
+        let unit = T::ROLE.unit();
+        let path = machine.config(T::ROLE);
         bail!(
             "{unit} runs without {}, so its data cannot be found; copy its config there and try again. Nothing was changed",
             path.display()
@@ -133,10 +134,8 @@ impl Plan {
         let server = find::<ServerConfig>(machine).await?;
         let agent = find::<AgentConfig>(machine).await?;
         let gateway = find::<GatewayConfig>(machine).await?;
-        let (agent, gateway) = (
-            agent.filter(|_| is_chosen(Role::Agent)),
-            gateway.filter(|_| is_chosen(Role::Gateway)),
-        );
+        let agent = agent.filter(|_| is_chosen(Role::Agent));
+        let gateway = gateway.filter(|_| is_chosen(Role::Gateway));
         let mut departure = None;
         if let Some(server) = &server {
             departure = Some(Departure::plan(server).await);
@@ -185,7 +184,8 @@ impl Plan {
             println!("  - delete {dir}, with the data of this node's local volumes");
         }
         if let Some(gateway) = &self.gateway {
-            let (name, dir) = (gateway.name(), gateway.data_dir.display());
+            let name = gateway.name();
+            let dir = gateway.data_dir.display();
             println!("  - stop the gateway {name}, and delete {dir}");
         }
         if let Some((config, departure)) = &self.replica {
@@ -212,7 +212,8 @@ impl Plan {
         args: &Args,
         left: &mut Vec<String>,
     ) -> Result<()> {
-        let (systemd, mut progress) = (machine.systemd(), Progress::default());
+        let systemd = machine.systemd();
+        let mut progress = Progress::default();
         if let Some(node) = &self.node {
             let timeout = Duration::from_secs(args.timeout);
             node.remove(machine, timeout, args.force, &mut progress, left).await?;

@@ -97,7 +97,8 @@ fn has_same_content(a: &Path, b: &Path) -> io::Result<bool> {
     let mut a = BufReader::new(File::open(a)?);
     let mut b = BufReader::new(File::open(b)?);
     loop {
-        let (left, right) = (a.fill_buf()?, b.fill_buf()?);
+        let left = a.fill_buf()?;
+        let right = b.fill_buf()?;
         let n_bytes = left.len().min(right.len());
         if n_bytes == 0 || left[..n_bytes] != right[..n_bytes] {
             return Ok(left.is_empty() && right.is_empty());

@@ -60,7 +60,8 @@ mod tests {
         assert!(!shares_files(&info("Docker Desktop", "/usr")));
 
         let own = i32::try_from(std::process::id()).unwrap();
-        let (usual, rootless) = (json!({}), json!({"SecurityOptions": ["name=rootless"]}));
+        let usual = json!({});
+        let rootless = json!({"SecurityOptions": ["name=rootless"]});
         assert!(!is_rootless_elsewhere(&usual, i32::MAX));
         assert!(!is_rootless_elsewhere(&rootless, own));
         assert!(is_rootless_elsewhere(&rootless, i32::MAX));

@@ -26,7 +26,8 @@ pub async fn find(engine: &Docker) -> Result<Option<SystemDetails>> {
 fn container_id(mountinfo: &str) -> Option<&str> {
     mountinfo.lines().find_map(|line| {
         let mut fields = line.split(' ').skip(3);
-        let (source, target) = (fields.next()?, fields.next()?);
+        let source = fields.next()?;
+        let target = fields.next()?;
         let id = source.rsplit('/').nth(1)?;
         let is_id = id.len() == 64 && id.bytes().all(|it| it.is_ascii_hexdigit());
         (target == "/etc/hostname" && is_id).then_some(id)

@@ -64,7 +64,8 @@ impl fmt::Display for Pushed {
 
 /// Formats bytes in the units that Docker uses for transfers, such as `12.3 kB`.
 fn decimal_size(n_bytes: u64) -> String {
-    let (mut value, mut unit) = (n_bytes as f64 / 1000.0, "kB");
+    let mut value = n_bytes as f64 / 1000.0;
+    let mut unit = "kB";
     for larger in ["MB", "GB"] {
         if value >= 999.95 {
             (value, unit) = (value / 1000.0, larger);
@@ -172,7 +173,8 @@ async fn follow(
     shown_as: &str,
 ) -> Result<Response, Failure> {
     let mut request = std::pin::pin!(request);
-    let (mut n_shown, mut stalled) = (0, Duration::ZERO);
+    let mut n_shown = 0;
+    let mut stalled = Duration::ZERO;
     let response = loop {
         if let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, &mut request).await {
             break response.map_err(Failure::Transient)?;

@@ -35,11 +35,13 @@ pub struct Delivery {
 /// A cluster without a name gets no context.
 pub fn deliver(layout: &Layout) -> Delivery {
     let mut delivery = Delivery { own: layout.kubeconfig(), shared: None, problem: None };
-    let (context, listed) = (clusters::context(layout), file_list::listed());
+    let context = clusters::context(layout);
+    let listed = file_list::listed();
     if context.is_none() && !listed.is_empty() {
         return delivery;
     }
-    let (home, caller) = (clusters::home(), Caller::find());
+    let home = clusters::home();
+    let caller = Caller::find();
     // Under sudo, root only writes files in its own home. All others are written as the caller.
     let (own_files, callers_files): (Vec<PathBuf>, Vec<PathBuf>) =
         listed.into_iter().partition(|it| caller.is_none() || it.starts_with(&home));
@@ -176,7 +178,8 @@ pub fn candidate_clusters(args: &KubeconfigArgs) -> Vec<Layout> {
 
 /// The local cluster of a context. No server is contacted, so the cluster may be stopped.
 pub fn cluster_of_context(args: &KubeconfigArgs) -> Result<Layout> {
-    let (name, server) = (args.context_name()?, args.anonymous_config()?);
+    let name = args.context_name()?;
+    let server = args.anonymous_config()?;
     let mut found = candidate_clusters(args);
     found.retain(|layout| leads_to(&server, layout) == Some(true));
     match found.as_slice() {
@@ -210,7 +213,8 @@ fn shares_authority(own: &ClientConfig, other: &ClientConfig) -> bool {
 /// Undoes [`deliver`].
 pub fn withdraw(layout: &Layout) -> Result<()> {
     let context = clusters::context(layout);
-    let (home, caller) = (clusters::home(), Caller::find());
+    let home = clusters::home();
+    let caller = Caller::find();
     let mut files = possible_files(layout, &home);
     files.retain(|it| caller.is_none() || it.starts_with(&home));
     let own = context

@@ -98,7 +98,8 @@ impl Log {
 
 /// The position of the first of the last `n_lines` complete lines.
 fn start_of_tail(file: &File, n_lines: usize) -> io::Result<u64> {
-    let (mut end, mut n_breaks) = (file.metadata()?.len(), 0);
+    let mut end = file.metadata()?.len();
+    let mut n_breaks = 0;
     while end > 0 {
         let start = end.saturating_sub(BLOCK_BYTES);
         let mut block = vec![0; (end - start) as usize];

@@ -93,7 +93,8 @@ impl UsedNetworks {
         octets: RangeInclusive<u8>,
         other: Option<Ipv4Net>,
     ) -> Result<String> {
-        let (first, last) = (candidate(*octets.start()), candidate(*octets.end()));
+        let first = candidate(*octets.start());
+        let last = candidate(*octets.end());
         let is_apart = |it: &Ipv4Net| other.is_none_or(|other| !overlap(*it, other));
         let candidates = octets.map(candidate).filter(is_apart);
         let free = candidates.filter(|it| self.conflict(*it).is_none());

@@ -195,7 +195,9 @@ impl Process {
         if self.pid().is_some() {
             return Ok(());
         }
-        let (name, line, log) = (&self.name, self.last_line(), self.log.display());
+        let name = &self.name;
+        let line = self.last_line();
+        let log = self.log.display();
         bail!("{name} exited: {line} (full log: {log})")
     }
 

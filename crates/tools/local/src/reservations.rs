@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn network_of_a_start_that_has_just_ended_is_not_chosen() {
-        let ([mut start], is_first_read) = (starts(), Cell::new(true));
+        let [mut start] = starts();
+        let is_first_read = Cell::new(true);
         let read = || {
             let mut used = UsedNetworks::default();
             if !is_first_read.replace(false) {

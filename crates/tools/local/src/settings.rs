@@ -160,7 +160,8 @@ impl Settings {
 
     /// Fails if the pod network is too small for the nodes.
     pub fn check_room(&self) -> Result<()> {
-        let (cidr, nodes) = (&self.cluster_cidr, self.nodes);
+        let cidr = &self.cluster_cidr;
+        let nodes = self.nodes;
         let bits =
             networks::ipv4(cidr).and_then(|it| NODE_PREFIX_BITS.checked_sub(it.prefix_len()));
         let room = bits.map_or(0, |bits| 1_u32 << bits);

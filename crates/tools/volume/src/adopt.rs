@@ -29,7 +29,8 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     let client = args.orphan.kubeconfig.api_client().await?;
     let directory = args.orphan.find(&client).await?;
-    let (handle, node) = (&directory.name, &directory.node);
+    let handle = &directory.name;
+    let node = &directory.node;
     let wanted = args.claim.as_ref().or(directory.claim.as_ref()).with_context(|| {
         format!("the last claim of {handle} is not known; name one with --claim NAMESPACE/NAME")
     })?;

@@ -41,8 +41,10 @@ pub struct ListArgs {
 pub async fn back_up(args: ClaimArgs) -> Result<()> {
     let client = args.kubeconfig.api_client().await?;
     let backup: Backup = order(&client, &args.claim, "backup", &BackupRequest::default()).await?;
-    let (size, added) = (output::size(backup.size_bytes), output::size(backup.added_bytes));
-    let (claim, id) = (&args.claim, short_id(&backup));
+    let size = output::size(backup.size_bytes);
+    let added = output::size(backup.added_bytes);
+    let claim = &args.claim;
+    let id = short_id(&backup);
     println!("Backed up {claim} as {id}: {size} of files, {added} added to the repository.");
     warn_if_inconsistent(&backup);
     Ok(())
@@ -174,7 +176,8 @@ pub(crate) async fn post<T: DeserializeOwned>(
     path: &str,
     request: &impl Serialize,
 ) -> Result<T> {
-    let (path, body) = (format!("{PATH}/{path}"), serde_json::to_vec(request)?);
+    let path = format!("{PATH}/{path}");
+    let body = serde_json::to_vec(request)?;
     read_reply(client.send_with("POST", &path, &[], body.into()).await?)
 }
 

@@ -141,7 +141,8 @@ impl Claim {
         let claim = self.get_or_create(client, description, handle, "?dryRun=All");
         local_volume(&claim.await?, node, handle)?;
         if is_btrfs_handle(handle) {
-            let (node, size) = (name_of(node), self.size_bytes(description)?.to_string());
+            let node = name_of(node);
+            let size = self.size_bytes(description)?.to_string();
             let path = format!("/api/v1/nodes/{node}/proxy{}", protocol::PATH);
             let response = client.send_with("POST", &path, &[], size.into()).await?;
             ensure!(response.code != 405, "the agent of {node} is too old; run `kontiki upgrade`");
@@ -178,12 +179,13 @@ impl Claim {
 
     /// The record that a directory supersedes all that the claim has used before.
     async fn choose(&self, client: &ApiClient, node: &Node, handle: &str) -> Result<Choice> {
-        let (claim, inventory) = (self.name.to_string(), Inventory::read(client, None).await?);
+        let claim = self.name.to_string();
+        let inventory = Inventory::read(client, None).await?;
         let known = inventory.choices.get(&claim);
         let used = inventory.directories.iter().filter(|it| it.claim.as_ref() == Some(&claim));
         let used: Vec<Location> = used.map(Directory::location).collect();
-        let (current, now_ms) =
-            (Location::new(name_of(node), handle), SystemClock::shared().unix_ms());
+        let current = Location::new(name_of(node), handle);
+        let now_ms = SystemClock::shared().unix_ms();
         Ok(Choice::after(known, claim, current, &used, now_ms))
     }
 
@@ -259,8 +261,8 @@ impl Claim {
         let objects = self.object.as_ref().zip(self.volume.as_ref());
         let (claim, old) = objects.context("the claim has no volume")?;
         let mut new = local_volume(claim, node, handle)?;
-        let (mut spec, source) =
-            (old.spec.clone().unwrap_or_default(), new.spec.unwrap_or_default());
+        let mut spec = old.spec.clone().unwrap_or_default();
+        let source = new.spec.unwrap_or_default();
         (spec.csi, spec.node_affinity) = (source.csi, source.node_affinity);
         new.spec = Some(spec);
         new.metadata.name.clone_from(&old.metadata.name);

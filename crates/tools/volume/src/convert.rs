@@ -24,7 +24,8 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 const MAX_USED_PERCENT: u64 = 80;
 
 pub async fn run(args: ClaimArgs) -> Result<()> {
-    let (name, client) = (&args.claim, args.kubeconfig.api_client().await?);
+    let name = &args.claim;
+    let client = args.kubeconfig.api_client().await?;
     let claim = Claim::read(&client, name).await?;
     let (node_name, old_handle) =
         claim.directory()?.with_context(|| format!("{name} is not a claim with a volume"))?;
@@ -40,15 +41,16 @@ pub async fn run(args: ClaimArgs) -> Result<()> {
         )
     })?;
     // If the node is still measuring the directory, the copy itself finds out whether it fits.
-    let (used, size_bytes) =
-        (directory.used_bytes.unwrap_or(0), claim.size_bytes(&Default::default())?);
+    let used = directory.used_bytes.unwrap_or(0);
+    let size_bytes = claim.size_bytes(&Default::default())?;
     ensure!(
         used <= size_bytes / 100 * MAX_USED_PERCENT,
         "the claim {name} of {} holds {}, and its size would be enforced; first raise its storage request to about twice its files",
         size(size_bytes),
         size(used)
     );
-    let (node, handle) = (ready_node(&client, node_name).await?, new_handle(true));
+    let node = ready_node(&client, node_name).await?;
+    let handle = new_handle(true);
     claim.check_attach(&client, &Default::default(), &node, &handle).await?;
     let source = Some(old_handle.to_owned());
     let request = json!(FileSystemRequest { volume_id: handle.clone(), size_bytes, source });

@@ -84,7 +84,8 @@ impl Inventory {
         let mut responses = stream::iter(nodes)
             .map(async |(node, is_connected)| (list_on(client, &node, is_connected).await, node))
             .buffered(CONCURRENT_NODES);
-        let (mut listings, mut unreachable) = (Vec::new(), Vec::new());
+        let mut listings = Vec::new();
+        let mut unreachable = Vec::new();
         while let Some((response, node)) = responses.next().await {
             match response {
                 Ok(listing) => listings.push((node, listing)),

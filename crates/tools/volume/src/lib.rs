@@ -85,7 +85,8 @@ struct Orphan {
 
 impl Orphan {
     async fn find(&self, client: &ApiClient) -> Result<Directory> {
-        let (name, node) = (&self.directory, &self.node);
+        let name = &self.directory;
+        let node = &self.node;
         let mut inventory = Inventory::read(client, Some(node)).await?;
         if let Some((_, error)) = inventory.unreachable.pop() {
             return Err(error.context(format!("cannot list the directories of node {node}")));

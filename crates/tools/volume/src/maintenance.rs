@@ -80,7 +80,8 @@ async fn reset(client: &ApiClient) -> Result<()> {
 
 async fn verify(client: &ApiClient, args: VerifyArgs) -> Result<()> {
     let VerifyArgs { claim, node, format } = args;
-    let (mut document, mut is_intact) = (json!({"snapshots": null, "claims": {}}), true);
+    let mut document = json!({"snapshots": null, "claims": {}});
+    let mut is_intact = true;
     let claims: Vec<String> = match claim {
         Some(claim) => vec![claim.to_string()],
         None => {

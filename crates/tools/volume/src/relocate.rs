@@ -32,7 +32,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let (name, target) = (&args.claim.claim, &args.node);
+    let name = &args.claim.claim;
+    let target = &args.node;
     let client = args.claim.kubeconfig.api_client().await?;
     let claim = Claim::read(&client, name).await?;
     let (old_node, old_handle) =
@@ -77,7 +78,8 @@ pub async fn replace_while_stopped(
     handle: &str,
     copy: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let (name, target) = (&claim.name, name_of(node));
+    let name = &claim.name;
+    let target = name_of(node);
     let (old_node, _) = claim.directory()?.context("the claim has no volume")?;
     Consumers::of(client, name).await?.check_replaceable()?;
     let copy = async {

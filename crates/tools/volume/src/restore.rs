@@ -56,7 +56,8 @@ pub async fn run(args: Args) -> Result<()> {
 
 async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
     let inventory = Inventory::read(client, None).await?;
-    let (mut n_restored, mut n_failed) = (0, 0);
+    let mut n_restored = 0;
+    let mut n_failed = 0;
     for directory in inventory.directories {
         let (Some(name), Status::Missing | Status::Unknown) = (&directory.claim, directory.status)
         else {
@@ -109,7 +110,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         .with_context(|| format!("cannot choose a backup in {}", listing.repository))?;
     if let Some(newer) = listing.backups.last().filter(|it| args.backup.is_none() && *it != backup)
     {
-        let (id, time) = (short_id(newer), taken_at(newer));
+        let id = short_id(newer);
+        let time = taken_at(newer);
         output::warn(&format!(
             "skipping the later backup {id} from {time}, which another cluster took"
         ));
@@ -159,7 +161,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         claim.check_attach(client, &backup.claim, &node, &handle).await?;
         Consumers::of(client, name).await?.check_replaceable()?;
     }
-    let (id, time) = (short_id(backup), taken_at(backup));
+    let id = short_id(backup);
+    let time = taken_at(backup);
     let size = output::size(backup.size_bytes);
     println!("Restoring the backup {id} of {source} from {time} ({size}) on node {node_name}.");
     backups::warn_if_inconsistent(backup);

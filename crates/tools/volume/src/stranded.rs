@@ -98,13 +98,15 @@ pub async fn find(
     if let Some(target) = target {
         ready_node(client, target).await?;
     }
-    let (mut claims, mut volumes) = (Vec::new(), BTreeMap::new());
+    let mut claims = Vec::new();
+    let mut volumes = BTreeMap::new();
     let add_claim = |claim: PersistentVolumeClaim| claims.push(claim);
     client.list_as("/api/v1/persistentvolumeclaims", add_claim).await?;
     let add_volume = |it: PersistentVolume| drop(volumes.insert(name_of(&it).to_owned(), it));
     client.list_as("/api/v1/persistentvolumes", add_volume).await?;
 
-    let (mut placement, mut leaving) = (Placement::default(), Vec::new());
+    let mut placement = Placement::default();
+    let mut leaving = Vec::new();
     for claim in &claims {
         let node = match volumes.get(claim_volume_name(claim)) {
             Some(volume) if is_reserved_for(volume, claim) => local_source(volume).map(|it| it.0),
@@ -133,8 +135,8 @@ pub async fn find(
     for (name, claim) in leaving {
         let listing = backups::listing(client, &name).await;
         let n_unreadable = listing.as_ref().map_or(0, |it| it.unreadable.len());
-        let (backup, volume) =
-            (listing.and_then(|it| newest(&it).cloned()), volumes.get(claim_volume_name(claim)));
+        let backup = listing.and_then(|it| newest(&it).cloned());
+        let volume = volumes.get(claim_volume_name(claim));
         let standby = newest_standby(&inventory, &name, volume)
             .filter(|_| !empty.contains(&name))
             .filter(|(_, unix_ms)| !backup.as_ref().is_ok_and(|it| is_newer(it, *unix_ms)));
@@ -179,8 +181,8 @@ impl StrandedClaim {
         target: &str,
         backup: Option<&Backup>,
     ) -> Result<()> {
-        let (node, claim) =
-            (ready_node(client, target).await?, self.read_unchanged(client, dead).await?);
+        let node = ready_node(client, target).await?;
+        let claim = self.read_unchanged(client, dead).await?;
         let handle = claim.new_handle(client, backup).await?;
         claim.check_attach(client, &Default::default(), &node, &handle).await?;
         claim.annotate(client, LEAVING_NODE, Some(dead)).await?;
@@ -201,8 +203,8 @@ impl StrandedClaim {
         if Claim::read(client, &self.name).await?.directory()? == Some((&copy.node, &copy.name)) {
             return Ok(());
         }
-        let (node, claim) =
-            (ready_node(client, &copy.node).await?, self.read_unchanged(client, dead).await?);
+        let node = ready_node(client, &copy.node).await?;
+        let claim = self.read_unchanged(client, dead).await?;
         claim.annotate(client, LEAVING_NODE, Some(dead)).await?;
         self.switch(client, dead, &node, &copy.name).await
     }

@@ -62,7 +62,8 @@ pub async fn power_loss(testbed: &mut Testbed) -> FaultResult {
 
 /// Waits until all pods of the node run in new containers.
 async fn wait_for_new_containers(testbed: &mut Testbed) -> FaultResult {
-    let (clients, nodes) = (&testbed.replicas.shared_clients, testbed.nodes());
+    let clients = &testbed.replicas.shared_clients;
+    let nodes = testbed.nodes();
     let before = testbed.pods.iter().filter(|(_, pod)| pod.node == node::NAME);
     let before: Vec<_> = before.collect();
     if before.is_empty() {

@@ -26,7 +26,8 @@ pub async fn restart(testbed: &mut Testbed) -> FaultResult {
 /// Upgrades from the previous build to the one under test, rolls back if possible, and upgrades
 /// again.
 pub async fn upgrade(testbed: &mut Testbed) -> FaultResult {
-    let (old, new) = (previous_binary().ok_or("KONTIKI_PREVIOUS is not set")?, kontiki_binary());
+    let old = previous_binary().ok_or("KONTIKI_PREVIOUS is not set")?;
+    let new = kontiki_binary();
     if testbed.replicas.program == old {
         roll_forward(testbed, &new).await;
     }

@@ -240,7 +240,8 @@ impl Cluster {
     }
 
     pub async fn power_on(&mut self, idx: usize) {
-        let (replica, node) = (&mut self.replicas.all[idx], &mut self.nodes[idx]);
+        let replica = &mut self.replicas.all[idx];
+        let node = &mut self.nodes[idx];
         replica.reboot();
         node.power_on(replica.machine.nest()).await;
         node.replace_agent(&self.agent_binary);

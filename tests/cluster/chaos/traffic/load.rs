@@ -102,7 +102,8 @@ impl Client {
 
 impl Load {
     pub fn new(name: &str) -> Self {
-        let (clients, threads) = (Vec::new(), Vec::new());
+        let clients = Vec::new();
+        let threads = Vec::new();
         Self { name: name.to_owned(), origin: Instant::now(), clients, threads }
     }
 
@@ -184,8 +185,10 @@ impl Load {
                 }
             }
             for (error, starts) in starts {
-                let (count, total) = (starts.len(), attempts.len());
-                let (first, last) = (starts[0], starts[count - 1]);
+                let count = starts.len();
+                let total = attempts.len();
+                let first = starts[0];
+                let last = starts[count - 1];
                 lines.push(format!(
                     "{}: {}: {count} of {total}, started at {first:+.2} to {last:+.2} s: {error}",
                     self.name, client.name

@@ -24,7 +24,8 @@ fn authority(pki: &Path) -> Authority {
 async fn replica_reissues_ca_and_certificates_that_are_not_yet_valid() {
     let cluster = LocalCluster::up(1, 0);
     let data = cluster.layout.data("server-1");
-    let (pki, start) = (data.join("pki"), now() + 100 * DAY);
+    let pki = data.join("pki");
+    let start = now() + 100 * DAY;
     cluster.kill_server(1).await;
     let key = rcgen::KeyPair::from_pem(&authority(&pki).pair().key_pem).unwrap();
     let mut params = rcgen::CertificateParams::default();
@@ -59,7 +60,8 @@ async fn replica_reissues_ca_and_certificates_that_are_not_yet_valid() {
 async fn gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     let cluster = LocalCluster::up(1, 0);
     let mut gateway = GatewayMachine::join(&cluster).await;
-    let (authority, pki) = (authority(&cluster.layout.pki()), gateway.dir.join("pki"));
+    let authority = authority(&cluster.layout.pki());
+    let pki = gateway.dir.join("pki");
     let subject = Subject::standalone_gateway("east", vec!["localhost".into()]);
 
     // Adding the address that the gateway connects from needs no token.
@@ -87,7 +89,8 @@ async fn gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     gateway.write_new_token(&cluster);
     gateway.wait_until_serving().await;
 
-    let (access, path) = (admin(&cluster), cluster.scratch().join("expired"));
+    let access = admin(&cluster);
+    let path = cluster.scratch().join("expired");
     let expired = authority.issue_between(&Subject::admin(), now() - 2 * DAY, now() - DAY);
     kubeconfig::write(&path, &access.server, &access.ca_pem, &expired.unwrap()).unwrap();
     let stderr = cluster.run_err(&["status", "--kubeconfig", path.to_str().unwrap()]);

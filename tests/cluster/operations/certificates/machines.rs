@@ -38,7 +38,8 @@ pub async fn join_node(
     name: &str,
     token: &str,
 ) -> anyhow::Result<ClientConfig> {
-    let (dir, admin) = (tempfile::tempdir()?, admin(cluster));
+    let dir = tempfile::tempdir()?;
+    let admin = admin(cluster);
     let config = AgentConfig {
         node_name: name.into(),
         data_dir: dir.path().into(),

@@ -40,7 +40,8 @@ async fn retiring_the_old_ca_invalidates_its_tokens_and_connections() {
         let jwks: Value = serde_json::from_str(&jwks).unwrap();
         jwks["keys"].as_array().unwrap().len()
     };
-    let (old, leaked) = (tokens().await, admin(&cluster));
+    let old = tokens().await;
+    let leaked = admin(&cluster);
     cluster.join_token("server");
 
     cluster.run_ok(&["certificates", "rotate"]);

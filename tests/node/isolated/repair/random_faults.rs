@@ -80,7 +80,8 @@ async fn wait_until_empty(node: &Node) {
 
 /// Returns whether the chosen process was running.
 fn kill_one(node: &Node, random: &SeededRandom) -> bool {
-    let (choice, idx) = (random.below(3), random.bits() as usize);
+    let choice = random.below(3);
+    let idx = random.bits() as usize;
     let (name, pids) = match choice {
         0 => ("a shim", node.shims()),
         1 => ("containerd", Vec::from_iter(node.containerd())),
@@ -123,9 +124,12 @@ async fn churn_with_faults(node: &Node) {
     wait_for_runs("first", 1).await;
     node.delete("first").await;
     wait_until_empty(node).await;
-    let (before, memory_before) = (resources(node, &script), memory_kib(node).unwrap());
+    let before = resources(node, &script);
+    let memory_before = memory_kib(node).unwrap();
 
-    let (mut n_kills, mut all, mut current) = (0, Vec::new(), VecDeque::new());
+    let mut n_kills = 0;
+    let mut all = Vec::new();
+    let mut current = VecDeque::new();
     while n_kills < max_kills {
         let name = format!("pod-{}", all.len());
         let policy = if random.below(3) == 0 { "Never" } else { "Always" };

@@ -106,7 +106,8 @@ pub(super) fn ca_bundles(text: &str) -> Result<BTreeMap<String, String>, Error> 
     let malformed =
         || invalid("...", "a line of hosts, then certificates in PEM format, and no key");
     let mut bundles = BTreeMap::<String, String>::new();
-    let (mut hosts, mut has_certificate) = (Vec::new(), false);
+    let mut hosts = Vec::new();
+    let mut has_certificate = false;
     let mut lines = lines(text)?;
     while let Some(line) = lines.next() {
         if line == BEGIN && !hosts.is_empty() {

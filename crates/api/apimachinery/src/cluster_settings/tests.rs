@@ -101,7 +101,8 @@ fn mirrors_keep_their_order_and_lose_the_api_prefix() {
 #[test]
 fn certificates_belong_to_the_hosts_above_them() {
     let pem = |body| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
-    let (one, two) = (pem("MAE="), pem("MAI="));
+    let one = pem("MAE=");
+    let two = pem("MAI=");
     let text = format!("a.test b.test:5000\n{one}# another\na.test\n{two}").replace('\n', "\r\n");
     let bundles = parse("registry-ca-bundles", &text).unwrap().registry_ca_bundles;
     assert_eq!((&bundles["a.test"], &bundles["b.test:5000"]), (&format!("{one}{two}"), &one));

@@ -51,7 +51,8 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
 }
 
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let (meta, old) = (Meta::new(new), Meta::new(old));
+    let meta = Meta::new(new);
+    let old = Meta::new(old);
     let mut errors = Vec::new();
     if old.is_deleting() {
         errors.extend(no_new_finalizers(meta, old));

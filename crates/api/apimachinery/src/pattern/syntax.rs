@@ -256,7 +256,8 @@ impl<'a> Translator<'a> {
 
     fn change_flags(&mut self, before: &'a str) -> Result<(), Error> {
         self.skip("?");
-        let (mut flags, mut is_on) = (self.flags, true);
+        let mut flags = self.flags;
+        let mut is_on = true;
         loop {
             let lacks_flag = self.since(before).ends_with('-');
             match self.take() {
@@ -377,7 +378,8 @@ impl<'a> Translator<'a> {
     /// Reads two digits, or any number of them in braces.
     fn hexadecimal(&mut self) -> Option<u32> {
         if !self.skip("{") {
-            let (high, low) = (self.take()?, self.take()?);
+            let high = self.take()?;
+            let low = self.take()?;
             return Some(high.to_digit(16)? * 16 + low.to_digit(16)?);
         }
         let mut code = None;

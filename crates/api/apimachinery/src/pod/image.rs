@@ -141,8 +141,8 @@ mod tests {
     #[test]
     fn pull_policy_follows_the_tag() {
         let id = "859ab6768a6f26a79bc42b231664111317d095a4f04e4b6fe79ce37b3d199097";
-        let (digested, latest) =
-            (format!("nginx@sha256:{id}"), format!("nginx:latest@sha256:{id}"));
+        let digested = format!("nginx@sha256:{id}");
+        let latest = format!("nginx:latest@sha256:{id}");
         let long = format!("x:{}", "a".repeat(MAX_TAG_BYTES + 1));
         for image in [
             "nginx",

@@ -78,7 +78,8 @@ fn qos_class_from_resources(all: impl Iterator<Item = QosResources>) -> &'static
             };
         }
     };
-    let (mut sum, mut is_limited) = (QosResources::default(), true);
+    let mut sum = QosResources::default();
+    let mut is_limited = true;
     for qos_resources in all {
         is_limited &= qos_resources.limits.iter().all(Option::is_some);
         add(&mut sum.requests, qos_resources.requests);

@@ -40,7 +40,8 @@ pub fn validate_lists(
     let none = Amounts::new();
     let limits = requirements.limits.as_ref().unwrap_or(&none);
     let requests = requirements.requests.as_ref().unwrap_or(&none);
-    let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
+    let limits_path = path.child("limits");
+    let requests_path = path.child("requests");
     for (name, amount) in limits {
         name_rule(errors, limits_path.key(name), name);
         self::validate_amount(errors, limits_path.key(name), name, amount);

@@ -67,7 +67,8 @@ pub fn container_totals(spec: &PodSpec, select: Selector) -> Amounts {
     for container in &spec.containers {
         add(&mut total, &amounts_of(container));
     }
-    let (mut sidecars, mut highest) = (Amounts::new(), Amounts::new());
+    let mut sidecars = Amounts::new();
+    let mut highest = Amounts::new();
     for container in spec.init_containers.iter().flatten() {
         let mut init_requests = amounts_of(container);
         if is_sidecar(container) {

@@ -149,7 +149,8 @@ impl Decoder {
         into: &mut Map<String, Value>,
     ) -> Result<(), Error> {
         let depth = descend(depth)?;
-        let (mut key, mut value) = (String::new(), None);
+        let mut key = String::new();
+        let mut value = None;
         let mut entry = Reader::new(raw.bytes(field.name)?);
         while let Some((number, raw)) = entry.next()? {
             match number {

@@ -49,7 +49,9 @@ fn quantity(bytes: &[u8]) -> Result<Value, Error> {
 }
 
 fn int_or_string(bytes: &[u8]) -> Result<Value, Error> {
-    let (mut kind, mut int, mut text) = (INT, 0, String::new());
+    let mut kind = INT;
+    let mut int = 0;
+    let mut text = String::new();
     let mut reader = Reader::new(bytes);
     while let Some((number, raw)) = reader.next()? {
         match number {
@@ -125,7 +127,9 @@ fn read_schema_or(
     bytes: &[u8],
     depth: usize,
 ) -> Result<Value, Error> {
-    let (mut schema, mut allows, mut others) = (None, false, Vec::new());
+    let mut schema = None;
+    let mut allows = false;
+    let mut others = Vec::new();
     let mut reader = Reader::new(bytes);
     while let Some((number, raw)) = reader.next()? {
         match (content, number) {

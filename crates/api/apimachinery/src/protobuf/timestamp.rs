@@ -28,7 +28,8 @@ pub(super) fn decode(bytes: &[u8], precision: Precision) -> Result<Value, Error>
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    let (mut seconds, mut nanos) = (0, 0);
+    let mut seconds = 0;
+    let mut nanos = 0;
     let mut reader = Reader::new(bytes);
     while let Some((number, raw)) = reader.next()? {
         match number {

@@ -89,7 +89,8 @@ fn translate_root(
 /// Finds `apiVersion` and `kind`, which are among the first members of most objects.
 fn type_meta(json: &str) -> Result<(&str, &str), Declined> {
     let mut scanner = Scanner::new(json);
-    let (mut api_version, mut kind) = (None, None);
+    let mut api_version = None;
+    let mut kind = None;
     let mut has_more = scanner.open(b'{', b'}')?;
     while has_more {
         match scanner.key()?.raw {
@@ -164,7 +165,8 @@ impl Translator<'_> {
         field: &'static Field,
         out: &mut Vec<u8>,
     ) -> Result<(), Declined> {
-        let (input, depth) = (self.scanner.rest(), self.scanner.depth());
+        let input = self.scanner.rest();
+        let depth = self.scanner.depth();
         if let Some(known) = self.recent.find(field, depth, input) {
             out.extend_from_slice(&known.encoded);
             self.scanner.skip_known(known.json.len());
@@ -188,7 +190,8 @@ impl Translator<'_> {
                 }
             }
             Label::Map => {
-                let (mut has_more, mut previous) = (self.scanner.open(b'{', b'}')?, None);
+                let mut has_more = self.scanner.open(b'{', b'}')?;
+                let mut previous = None;
                 while has_more {
                     let key = self.scanner.sorted_key(&mut previous)?;
                     out.try_delimited(field.number, |out| {
@@ -308,7 +311,8 @@ impl EncodedFields {
                 return;
             }
             if let Content::Inline(inner) = &field.content {
-                let (before, mut is_empty) = (out.len(), true);
+                let before = out.len();
+                let mut is_empty = true;
                 out.delimited(field.number, |out| {
                     let start = out.len();
                     self.append_in_order(inner, out);

@@ -78,7 +78,8 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         let key = self.varint()?;
-        let (number, wire_type) = (key >> 3, key & 7);
+        let number = key >> 3;
+        let wire_type = key & 7;
         if number == 0 || number > MAX_NUMBER {
             return Err(Error::new(format!("proto: illegal tag {number} (wire type {key})")));
         }

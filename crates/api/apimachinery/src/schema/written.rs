@@ -214,7 +214,8 @@ mod tests {
     #[test]
     fn object_does_not_change_when_a_client_writes_it_back() {
         for kind in KINDS {
-            let (schema, mut object) = (for_test(kind), json!({}));
+            let schema = for_test(kind);
+            let mut object = json!({});
             check(schema, &mut object).unwrap();
             complete(schema, &mut object);
             let mut written = object.clone();

@@ -83,7 +83,8 @@ impl fmt::Display for FieldSelector {
 /// Splits at unescaped commas.
 fn split(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
-    let (mut start, mut escaped) = (0, false);
+    let mut start = 0;
+    let mut escaped = false;
     for (idx, c) in text.char_indices() {
         match c {
             _ if escaped => escaped = false,

@@ -23,7 +23,8 @@ impl Checker<'_> {
     }
 
     pub(super) fn map(&mut self, entries: &mut [Entry]) -> Type {
-        let (mut keys, mut values) = (Type::Unbound, Type::Unbound);
+        let mut keys = Type::Unbound;
+        let mut values = Type::Unbound;
         for entry in entries {
             let key = match self.check(&mut entry.key) {
                 // Keys of these types fail at run time. Keeping the type would let it grow with

@@ -94,8 +94,10 @@ impl<'e> Estimator<'e> {
 }
 
 fn string_cost(call: &Call, operands: &Operands<'_, '_>) -> Option<CallCost> {
-    let (text, second) = (operands.size(0), operands.size(1));
-    let (is_member, read) = (call.target.is_some(), text.traversal_cost());
+    let text = operands.size(0);
+    let second = operands.size(1);
+    let is_member = call.target.is_some();
+    let read = text.traversal_cost();
     // The length of the text times the number of states, which is estimated as a quarter of the
     // pattern's length.
     let match_cost = || {
@@ -204,7 +206,8 @@ pub(super) fn sort_cost(list: Size, key: &Type) -> (u64, Size) {
 }
 
 fn other_cost(call: &Call, operands: &Operands<'_, '_>) -> CallCost {
-    let (first, second) = (operands.size(0), operands.size(1));
+    let first = operands.size(0);
+    let second = operands.size(1);
     // A comparison reads at most the smaller operand.
     let comparison = Size::up_to(first.max.min(second.max)).traversal_cost();
     let parsing = match operands.ty(1) {

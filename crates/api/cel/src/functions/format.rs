@@ -21,7 +21,8 @@ pub(super) fn format<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> E
         return no_such_overload();
     };
     charge_read(context, template)?;
-    let (mut text, mut next) = (String::new(), 0);
+    let mut text = String::new();
+    let mut next = 0;
     let mut rest = template.as_str();
     while let Some(offset) = rest.find('%') {
         text.push_str(&rest[..offset]);
@@ -138,7 +139,8 @@ fn superscript(exponent: i32) -> String {
 
 /// Checks a literal template against the types of a literal list of arguments.
 pub(crate) fn check_template(template: &str, arguments: &[&Type]) -> Result<(), EvalError> {
-    let (mut rest, mut n_clauses) = (template, 0);
+    let mut rest = template;
+    let mut n_clauses = 0;
     while let Some((_, after)) = rest.split_once('%') {
         if let Some(after) = after.strip_prefix('%') {
             rest = after;
@@ -239,7 +241,8 @@ fn write_value(
         Value::Map(map) => {
             let mut parts = Vec::new();
             for (key, value) in map.entries() {
-                let (mut k, mut v) = (String::new(), String::new());
+                let mut k = String::new();
+                let mut v = String::new();
                 write_value(&mut k, &key, context, depth + 1)?;
                 write_value(&mut v, &value, context, depth + 1)?;
                 parts.push((k, v));

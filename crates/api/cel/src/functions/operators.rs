@@ -202,7 +202,8 @@ fn same_keys(
     };
     for key in keys {
         let key = Value::string(key.as_str());
-        let (a, b) = (a.get(&key, context.budget)?, b.get(&key, context.budget)?);
+        let a = a.get(&key, context.budget)?;
+        let b = b.get(&key, context.budget)?;
         let same = match (a, b) {
             (Some(a), Some(b)) => a.equals(&b, context.budget)?,
             (None, None) => true,

@@ -62,7 +62,9 @@ pub(super) fn member(
 
 /// Parses a comma-separated list of types, in the notation of the tables.
 fn parse_types(text: &str) -> Vec<Type> {
-    let (mut parts, mut depth, mut start) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut depth = 0;
+    let mut start = 0;
     for (i, c) in text.char_indices() {
         match c {
             '(' => depth += 1,

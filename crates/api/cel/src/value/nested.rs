@@ -31,7 +31,8 @@ impl Value<'_> {
     /// The nesting depth of the lists, maps and optionals that the expression has created. Borrowed
     /// JSON counts as 0, because its depth is already limited.
     pub(crate) fn depth(&self) -> usize {
-        let (mut value, mut levels) = (self, 0);
+        let mut value = self;
+        let mut levels = 0;
         while let Value::Optional(Some(inner)) = value {
             value = inner;
             levels += 1;

@@ -58,7 +58,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     let environment = validate_policy(&mut errors, new, old, &shared);
     validate_operations(&mut errors, new, "matchConstraints");
-    let (path, mutations) = (SPEC.child("mutations"), list(new, "/spec/mutations"));
+    let path = SPEC.child("mutations");
+    let mutations = list(new, "/spec/mutations");
     if mutations.is_empty() {
         errors.required(path, "mutations must contain at least one item");
     }
@@ -90,7 +91,8 @@ fn validate_mutation(
         let supported = PatchType::ALL.map(PatchType::name);
         return errors.one_of(path.child("patchType"), name, &supported);
     };
-    let (own_path, own) = (path.child(patch_type.field()), &mutation[patch_type.field()]);
+    let own_path = path.child(patch_type.field());
+    let own = &mutation[patch_type.field()];
     let source = text(own, "/expression").trim();
     if own.is_null() {
         errors.required(own_path, format!("must be specified when patchType is {name}"));

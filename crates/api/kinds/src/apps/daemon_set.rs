@@ -102,7 +102,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<DaemonSetSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    let (selector_path, template_path) = (SPEC.child("selector"), SPEC.child("template"));
+    let selector_path = SPEC.child("selector");
+    let template_path = SPEC.child("template");
     let specified = new.pointer("/spec/selector");
     let selector = specified.filter(|selector| !selector.is_null()).map(|_| &spec.selector);
     label_selector::validate(&mut errors, &selector_path, selector);
@@ -143,7 +144,8 @@ fn validate_rolling_update(errors: &mut Errors, path: &Path<'_>, rolling: &Rolli
     let zero = IntOrString::Int(0);
     let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&zero);
     let surge = rolling.max_surge.as_ref().unwrap_or(&zero);
-    let (unavailable_path, surge_path) = (path.child("maxUnavailable"), path.child("maxSurge"));
+    let unavailable_path = path.child("maxUnavailable");
+    let surge_path = path.child("maxSurge");
     validate_int_or_percent(errors, unavailable_path, unavailable);
     validate_int_or_percent(errors, surge_path, surge);
     validate_at_most_100_percent(errors, unavailable_path, unavailable);

@@ -24,8 +24,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 pub fn validate_selectors(spec: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     for field in SELECTORS {
-        let (path, selector) = (ATTRIBUTES.child(field), &spec["resourceAttributes"][field]);
-        let (raw, requirements) = (text(selector, "/rawSelector"), list(selector, "/requirements"));
+        let path = ATTRIBUTES.child(field);
+        let selector = &spec["resourceAttributes"][field];
+        let raw = text(selector, "/rawSelector");
+        let requirements = list(selector, "/requirements");
         if !raw.is_empty() && !requirements.is_empty() {
             let detail = "may not specified at the same time as requirements";
             errors.invalid(path.child("rawSelector"), raw, detail);
@@ -49,7 +51,8 @@ fn validate_requirement(
     requirement: &Value,
     is_label_selector: bool,
 ) {
-    let (key, values) = (text(requirement, "/key"), list(requirement, "/values"));
+    let key = text(requirement, "/key");
+    let values = list(requirement, "/values");
     match text(requirement, "/operator") {
         "In" | "NotIn" if values.is_empty() => {
             let detail = "must be specified when `operator` is 'In' or 'NotIn'";
@@ -75,8 +78,8 @@ fn validate_requirement(
 pub fn evaluation_error(spec: &Value) -> Option<String> {
     let is_usable = |field: &str| {
         let selector = &spec["resourceAttributes"][field];
-        let (raw, mut requirements) =
-            (text(selector, "/rawSelector"), list(selector, "/requirements").iter());
+        let raw = text(selector, "/rawSelector");
+        let mut requirements = list(selector, "/requirements").iter();
         if field == "labelSelector" {
             LabelSelector::parse(raw).is_ok()
                 && requirements.all(|item| {

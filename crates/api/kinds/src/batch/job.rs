@@ -125,7 +125,8 @@ fn prepare_create(job: &mut Value) {
         return;
     }
     let meta = Meta::new(job);
-    let (uid, name) = (meta.uid().to_owned(), meta.name().to_owned());
+    let uid = meta.uid().to_owned();
+    let name = meta.name().to_owned();
     let unlabelled = meta.labels().next().is_none();
     let spec = ensure_object(object_mut(job), "spec");
     let labels =

@@ -133,7 +133,8 @@ fn admit_delete(class: &Value) -> Result<(), Denied> {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (value_path, policy_path) = (Path::root("value"), Path::root("preemptionPolicy"));
+    let value_path = Path::root("value");
+    let policy_path = Path::root("preemptionPolicy");
     if let Some(old) = old {
         if int(new, "/value") != int(old, "/value") {
             errors.forbidden(value_path, "may not be changed in an update.");

@@ -54,8 +54,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             &scheduling_path.child("nodeSelector"),
             scheduling.node_selector.as_ref(),
         );
-        let (path, tolerations) =
-            (scheduling_path.child("tolerations"), scheduling.tolerations.or_empty());
+        let path = scheduling_path.child("tolerations");
+        let tolerations = scheduling.tolerations.or_empty();
         placement::validate_tolerations(&mut errors, &path, tolerations);
         let mut seen = BTreeSet::new();
         for (path, item) in path.items(tolerations) {

@@ -74,7 +74,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_address(address: &EndpointAddress, path: &str) -> Vec<FieldError> {
-    let (mut errors, path) = (Errors::default(), Path::root(path));
+    let mut errors = Errors::default();
+    let path = Path::root(path);
     validate_endpoint_ip(&mut errors, path.child("ip"), &address.ip);
     errors.check_if_set(path.child("hostname"), address.hostname.or_empty(), dns1123_label);
     if let Some(node) = &address.node_name {
@@ -84,7 +85,8 @@ fn validate_address(address: &EndpointAddress, path: &str) -> Vec<FieldError> {
 }
 
 fn validate_port(port: &EndpointPort, needs_name: bool, path: &str) -> Vec<FieldError> {
-    let (mut errors, path) = (Errors::default(), Path::root(path));
+    let mut errors = Errors::default();
+    let path = Path::root(path);
     let name = port.name.or_empty();
     if needs_name || !name.is_empty() {
         errors.check_required(path.child("name"), name, dns1123_label);

@@ -172,7 +172,9 @@ fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem)
 
 /// Requires `min <= defaultRequest <= default <= max`.
 fn validate_order(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bounds) {
-    let (min, max, limit) = (("min", bounds.min), ("max", bounds.max), bounds.limit);
+    let min = ("min", bounds.min);
+    let max = ("max", bounds.max);
+    let limit = bounds.limit;
     let request = ("default request", bounds.request);
     // Each row also has whether the error shows the lower or the higher value, and the field to
     // report.

@@ -327,7 +327,8 @@ mod tests {
 
     #[test]
     fn external_id_is_immutable() {
-        let (old, new) = (json!({}), json!({"spec": {"externalID": "x"}}));
+        let old = json!({});
+        let new = json!({"spec": {"externalID": "x"}});
         assert_eq!(
             validate(&new, Some(&old))[0].to_string(),
             "spec.externalID: Forbidden: may not be updated"

@@ -80,7 +80,8 @@ fn admit(
     let Some(old) = old.filter(|_| admission.subresource.is_some()) else {
         return Ok(());
     };
-    let (sent, stored) = (text(new, SINCE), text(old, SINCE));
+    let sent = text(new, SINCE);
+    let stored = text(old, SINCE);
     let is_same_phase = text(new, "/status/phase") == text(old, "/status/phase");
     let since = if is_same_phase { stored } else { admission.now };
     if (sent.is_empty() || sent == stored) && !since.is_empty() {

@@ -178,7 +178,8 @@ pub(crate) fn class_warning(object: &Value) -> Option<String> {
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let volume = text(object, "/spec/volumeName");
-    let (mut capacity, mut modes) = (String::new(), String::new());
+    let mut capacity = String::new();
+    let mut modes = String::new();
     if !volume.is_empty() {
         capacity = capacity_cell(object, "/status/capacity/storage");
         modes = modes_cell(list(object, "/status/accessModes"));
@@ -258,7 +259,8 @@ mod tests {
             ("none", "2Gi", "Bound", unsupported),
             ("", "2Gi", "Bound", unsupported),
         ] {
-            let (old, new) = (claim(class, "1Gi", phase), claim(class, size, phase));
+            let old = claim(class, "1Gi", phase);
+            let new = claim(class, size, phase);
             let message = admit_resize(&new, &old, get_class)
                 .map_or_else(|denied| denied.0, |()| String::new());
             assert_eq!(message, expected, "{class} {size} {phase}");

@@ -135,7 +135,8 @@ fn validate_part(part: Subresource, new: &Value, old: &Value) -> Vec<FieldError>
 }
 
 fn fields(pod: &Value) -> Vec<(&'static str, String)> {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     // `podIPs` takes precedence over the legacy `podIP`.
     let address = match &status["podIPs"][0]["ip"] {

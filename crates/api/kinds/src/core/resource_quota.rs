@@ -228,7 +228,8 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         return invalid_row(&KIND);
     };
     let used = status.used.unwrap_or_default();
-    let (mut requests, mut limits) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut limits = Vec::new();
     let text = |amount: Option<&RawQuantity>| {
         amount.and_then(parse).map_or("0".to_owned(), |amount| amount.to_string())
     };

@@ -54,8 +54,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<APIServiceSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    let (group, version) = (spec.group.or_empty(), spec.version.or_empty());
-    let (name, required) = (Meta::new(new).name(), format!("{version}.{group}"));
+    let group = spec.group.or_empty();
+    let version = spec.version.or_empty();
+    let name = Meta::new(new).name();
+    let required = format!("{version}.{group}");
     if !name.is_empty() && name != required {
         let detail = format!("must be `spec.version+\".\"+spec.group`: {required:?}");
         errors.invalid(Path::root("metadata").child("name"), name, detail);

@@ -69,7 +69,8 @@ fn storage_version(definition: &Value) -> Option<&str> {
 fn default(object: &mut Value) {
     let names = &mut object["spec"]["names"];
     if let Some(kind) = names["kind"].as_str().filter(|kind| !kind.is_empty()) {
-        let (singular, list) = (kind.to_lowercase(), format!("{kind}List"));
+        let singular = kind.to_lowercase();
+        let list = format!("{kind}List");
         let names = object_mut(names);
         for (field, value) in [("singular", singular), ("listKind", list)] {
             let specified = names.get(field).and_then(Value::as_str);

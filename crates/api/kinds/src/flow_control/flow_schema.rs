@@ -120,8 +120,8 @@ fn validate_policy_rule(errors: &mut Errors, path: &Path<'_>, rule: &PolicyRules
     for (i, item) in rule.subjects.iter().enumerate() {
         validate_subject(errors, &subjects_path.index(i), item);
     }
-    let (resources, non_resources) =
-        (rule.resource_rules.or_empty(), rule.non_resource_rules.or_empty());
+    let resources = rule.resource_rules.or_empty();
+    let non_resources = rule.non_resource_rules.or_empty();
     if resources.is_empty() && non_resources.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.required(*path, detail);
@@ -175,7 +175,8 @@ fn validate_subject(errors: &mut Errors, path: &Path<'_>, subject: &Subject) {
 }
 
 fn validate_service_account(errors: &mut Errors, path: &Path<'_>, account: &ServiceAccountSubject) {
-    let (name, namespace) = (account.name.as_str(), account.namespace.as_str());
+    let name = account.name.as_str();
+    let namespace = account.namespace.as_str();
     match name {
         "" => errors.required(path.child("name"), ""),
         "*" => {}

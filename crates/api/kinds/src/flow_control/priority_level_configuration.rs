@@ -88,7 +88,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let detail = "type must be 'Exempt' if and only if name is 'exempt'";
         errors.invalid(SPEC.child("type"), kind, detail);
     }
-    let (exempt_path, limited_path) = (SPEC.child("exempt"), SPEC.child("limited"));
+    let exempt_path = SPEC.child("exempt");
+    let limited_path = SPEC.child("limited");
     match kind {
         "Exempt" => {
             if spec.limited.is_some() {

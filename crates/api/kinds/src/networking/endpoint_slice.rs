@@ -63,7 +63,8 @@ fn default(object: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (path, address_type) = (Path::root("addressType"), text(new, "/addressType"));
+    let path = Path::root("addressType");
+    let address_type = text(new, "/addressType");
     if let Some(old) = old {
         errors.immutable(path, &address_type, &text(old, "/addressType"));
     }
@@ -100,7 +101,8 @@ fn validate_endpoints(endpoints: &[Endpoint], address_type: &str) -> Vec<FieldEr
 }
 
 fn validate_address(address: &str, address_type: &str, path: &str) -> Vec<FieldError> {
-    let (mut errors, path) = (Errors::default(), Path::root(path));
+    let mut errors = Errors::default();
+    let path = Path::root(path);
     match address_type {
         "IPv4" | "IPv6" => {
             let parsed = validate_endpoint_ip(&mut errors, path, address);
@@ -137,7 +139,8 @@ fn validate_domain_name(errors: &mut Errors, path: Path<'_>, name: &str) {
 }
 
 fn validate_details(endpoint: &Endpoint, path: &str) -> Vec<FieldError> {
-    let (mut errors, path) = (Errors::default(), Path::root(path));
+    let mut errors = Errors::default();
+    let path = Path::root(path);
     if let Some(hostname) = &endpoint.hostname {
         errors.check(path.child("hostname"), hostname, names::dns1123_label);
     }
@@ -179,12 +182,14 @@ fn validate_ports(ports: &[EndpointPort]) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut seen = HashSet::new();
     for (path, port) in Path::root("ports").items(ports) {
-        let (mut found, name) = (Errors::default(), port.name.or_empty());
+        let mut found = Errors::default();
+        let name = port.name.or_empty();
         found.check_if_set(path.child("name"), name, names::dns1123_label);
         if !seen.insert(name) {
             found.duplicate(path.child("name"), name);
         }
-        let (protocol, app_protocol) = (port.protocol.as_deref(), port.app_protocol.as_deref());
+        let protocol = port.protocol.as_deref();
+        let app_protocol = port.app_protocol.as_deref();
         validate_protocol(&mut found, &path, protocol, app_protocol);
         errors.extend(found.0);
     }

@@ -112,7 +112,8 @@ fn ip_blocks(policy: &Value) -> impl Iterator<Item = (String, &Value)> {
 fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[NetworkPolicyPort]) {
     for (path, port) in path.items(ports) {
         errors.one_of_if_set(path.child("protocol"), port.protocol.as_deref(), PROTOCOLS);
-        let (port_path, end_path) = (path.child("port"), path.child("endPort"));
+        let port_path = path.child("port");
+        let end_path = path.child("endPort");
         match (&port.port, port.end_port) {
             (Some(IntOrString::Int(number)), end) => {
                 errors.port_number(port_path, *number);
@@ -145,7 +146,8 @@ fn validate_peers(
     old_cidrs: &BTreeSet<&str>,
 ) {
     for (path, peer) in path.items(peers) {
-        let (pods, namespaces) = (peer.pod_selector.as_ref(), peer.namespace_selector.as_ref());
+        let pods = peer.pod_selector.as_ref();
+        let namespaces = peer.namespace_selector.as_ref();
         label_selector::validate(errors, &path.child("podSelector"), pods);
         label_selector::validate(errors, &path.child("namespaceSelector"), namespaces);
         if let Some(block) = &peer.ip_block {

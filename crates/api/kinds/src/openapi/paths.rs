@@ -25,7 +25,8 @@ pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {
     }
     if kind.is_virtual() {
         let read = Operation::new(kind, "read", "get", "").returns(&definition);
-        let (list, read) = (list(kind, &definition, "").build(), read.build());
+        let list = list(kind, &definition, "").build();
+        let read = read.build();
         let parameters = |with_name| common_parameters(kind, with_name);
         paths.insert(collection, json!({"get": list, "parameters": parameters(false)}));
         paths.insert(object, json!({"get": read, "parameters": parameters(true)}));

@@ -309,7 +309,8 @@ mod tests {
             );
         }
         let mut errors = Errors::default();
-        let (new, old) = (annotations(&[("a", "1")]), annotations(&[(MIRROR_ANNOTATION, "x")]));
+        let new = annotations(&[("a", "1")]);
+        let old = annotations(&[(MIRROR_ANNOTATION, "x")]);
         validate_unchanged(&mut errors, &path, &new, &old);
         validate_unchanged(&mut errors, &path, &old, &new);
         assert_eq!(

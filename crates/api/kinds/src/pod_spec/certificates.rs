@@ -76,8 +76,8 @@ fn validate_certificate(errors: &mut Errors, path: &Path<'_>, source: &PodCertif
         source.user_annotations.as_ref(),
     );
     errors.one_of_if_set(path.child("keyType"), Some(source.key_type.as_str()), KEY_TYPES);
-    let (seconds_path, max_s) =
-        (path.child("maxExpirationSeconds"), max_lifetime_s(&source.signer_name));
+    let seconds_path = path.child("maxExpirationSeconds");
+    let max_s = max_lifetime_s(&source.signer_name);
     match source.max_expiration_seconds {
         Some(seconds @ ..3600) => {
             errors.invalid(

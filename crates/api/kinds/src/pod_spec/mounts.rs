@@ -31,7 +31,8 @@ fn validate_volume_mounts(
         devices.iter().map(|entry| entry.device_path.as_str()).collect();
     let mut paths = BTreeSet::new();
     for (item, mount) in field_path.items(container.volume_mounts.or_empty()) {
-        let (name, path) = (mount.name.as_str(), mount.mount_path.as_str());
+        let name = mount.name.as_str();
+        let path = mount.mount_path.as_str();
         if name.is_empty() {
             errors.required(item.child("name"), "");
         }
@@ -70,7 +71,8 @@ fn validate_volume_mounts(
 
 /// Upstream reports an invalid sub-path on the list, not on the item.
 fn validate_sub_paths(errors: &mut Errors, list: &Path<'_>, item: &Path<'_>, mount: &VolumeMount) {
-    let (path, expression) = (mount.sub_path.or_empty(), mount.sub_path_expr.or_empty());
+    let path = mount.sub_path.or_empty();
+    let expression = mount.sub_path_expr.or_empty();
     if !path.is_empty() {
         names::validate_local_descending_path(errors, list.child("subPath"), path);
     }
@@ -133,9 +135,11 @@ fn validate_volume_devices(
     let mount_names: BTreeSet<&str> = mounts.iter().map(|entry| entry.name.as_str()).collect();
     let mount_paths: BTreeSet<&str> =
         mounts.iter().map(|entry| entry.mount_path.as_str()).collect();
-    let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut paths = BTreeSet::new();
     for (field_path, device) in field_path.items(container.volume_devices.or_empty()) {
-        let (name, path) = (device.name.as_str(), device.device_path.as_str());
+        let name = device.name.as_str();
+        let path = device.device_path.as_str();
         if name.is_empty() {
             errors.required(field_path.child("name"), "");
         }

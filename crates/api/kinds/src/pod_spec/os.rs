@@ -127,7 +127,8 @@ fn validate_host_process(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         .security_context
         .as_ref()
         .and_then(|context| context.windows_options.as_ref()?.host_process);
-    let (mut container_count, mut host_process_count) = (0, 0);
+    let mut container_count = 0;
+    let mut host_process_count = 0;
     each_context(spec, path, |path, context| {
         let container_level =
             context.and_then(|context| context.windows_options.as_ref()?.host_process);

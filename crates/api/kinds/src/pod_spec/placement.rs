@@ -177,8 +177,10 @@ fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTer
 
 pub fn validate_tolerations(errors: &mut Errors, path: &Path<'_>, tolerations: &[Toleration]) {
     for (path, toleration) in path.items(tolerations) {
-        let (key, value) = (toleration.key.or_empty(), toleration.value.or_empty());
-        let (operator, effect) = (toleration.operator.or_empty(), toleration.effect.or_empty());
+        let key = toleration.key.or_empty();
+        let value = toleration.value.or_empty();
+        let operator = toleration.operator.or_empty();
+        let effect = toleration.effect.or_empty();
         if !key.is_empty() {
             names::validate_label_key(errors, path.child("key"), key);
         } else if operator != "Exists" {
@@ -314,7 +316,8 @@ fn validate_label_keys(
 
 /// Copies the node affinity between two pod specs, so that a comparison of them skips it.
 pub fn copy_node_affinity(to: &mut Value, from: &Value) {
-    let (affinity, from) = (&mut to["affinity"], &from["affinity"]);
+    let affinity = &mut to["affinity"];
+    let from = &from["affinity"];
     affinity["nodeAffinity"] = from["nodeAffinity"].clone();
     let mut fields = affinity.as_object().into_iter().flatten();
     if from.is_null() && fields.all(|(_, value)| value.is_null()) {

@@ -79,7 +79,8 @@ pub fn validate(errors: &mut Errors, volume: &Path<'_>, field: &str, source: &Va
         "azureDisk" => validate_azure_disk(errors, path, source),
         "cinder" => require_in_secret_ref(errors, path, source, "name"),
         "storageos" => {
-            let (name, namespace) = (text(source, "/volumeName"), text(source, "/volumeNamespace"));
+            let name = text(source, "/volumeName");
+            let namespace = text(source, "/volumeNamespace");
             errors.check_required(path.child("volumeName"), name, names::dns1123_label);
             errors.check_if_set(path.child("volumeNamespace"), namespace, names::dns1123_label);
             require_in_secret_ref(errors, path, source, "name");
@@ -125,7 +126,8 @@ fn validate_flex_options(errors: &mut Errors, path: &Path<'_>, options: &Value) 
 }
 
 fn validate_azure_disk(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    let (caching, kind) = (source["cachingMode"].as_str(), source["kind"].as_str());
+    let caching = source["cachingMode"].as_str();
+    let kind = source["kind"].as_str();
     errors.one_of_if_set(path.child("cachingMode"), caching, &["None", "ReadOnly", "ReadWrite"]);
     errors.one_of_if_set(path.child("kind"), kind, &["Dedicated", "Managed", "Shared"]);
     let (prefix, form) = match kind {
@@ -154,7 +156,8 @@ fn validate_u8_range(errors: &mut Errors, path: &Path<'_>, source: &Value, field
 }
 
 fn validate_flocker(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    let (name, uuid) = (text(source, "/datasetName"), text(source, "/datasetUUID"));
+    let name = text(source, "/datasetName");
+    let uuid = text(source, "/datasetUUID");
     match (name.is_empty(), uuid.is_empty()) {
         (true, true) => errors.required(*path, "one of datasetName and datasetUUID is required"),
         (false, false) => {
@@ -221,7 +224,8 @@ fn is_qualified_iscsi_name(name: &str) -> bool {
 }
 
 fn validate_fibre_channel(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    let (names, ids) = (list(source, "/targetWWNs"), list(source, "/wwids"));
+    let names = list(source, "/targetWWNs");
+    let ids = list(source, "/wwids");
     let names_path = path.child("targetWWNs");
     match (names.is_empty(), ids.is_empty()) {
         (true, true) => {

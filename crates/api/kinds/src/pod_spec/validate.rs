@@ -234,8 +234,10 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
         }
     }
     let Some(config) = config else { return };
-    let (servers, searches) = (config.nameservers.or_empty(), config.searches.or_empty());
-    let (servers_path, searches_path) = (path.child("nameservers"), path.child("searches"));
+    let servers = config.nameservers.or_empty();
+    let searches = config.searches.or_empty();
+    let servers_path = path.child("nameservers");
+    let searches_path = path.child("searches");
     if servers.len() > 3 {
         let detail = "must not have more than 3 nameservers";
         errors.invalid(servers_path, servers, detail);

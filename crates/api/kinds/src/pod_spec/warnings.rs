@@ -119,7 +119,8 @@ pub fn template(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
         return Vec::new();
     };
     let annotations = template.metadata.and_then(|metadata| metadata.annotations);
-    let (annotations, spec) = (annotations.unwrap_or_default(), template.spec.unwrap_or_default());
+    let annotations = annotations.unwrap_or_default();
+    let spec = template.spec.unwrap_or_default();
     let mut warnings = pod_spec_warnings(path, &annotations, &spec);
     let path = format!("{path}.metadata.annotations");
     warn_app_armor(&mut warnings, &path, &annotations, &spec);

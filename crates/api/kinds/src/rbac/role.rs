@@ -44,7 +44,8 @@ fn validate_rule(rule: &PolicyRule, namespaced: bool, path: &Path<'_>) -> Vec<Fi
     if rule.verbs.is_empty() {
         errors.required(path.child("verbs"), "verbs must contain at least one value");
     }
-    let (groups, resources) = (rule.api_groups.or_empty(), rule.resources.or_empty());
+    let groups = rule.api_groups.or_empty();
+    let resources = rule.resources.or_empty();
     let urls = rule.non_resource_urls.or_empty();
     if urls.is_empty() {
         if groups.is_empty() {

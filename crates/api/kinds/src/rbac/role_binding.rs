@@ -71,7 +71,8 @@ fn validate_reference(errors: &mut Errors, reference: &RoleRef, namespaced: bool
 
 fn validate_subject(subject: &Subject, namespaced: bool, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (name, group) = (subject.name.as_str(), subject.api_group.or_empty());
+    let name = subject.name.as_str();
+    let group = subject.api_group.or_empty();
     let field_path = |field: &str| format!("{path}.{field}");
     if name.is_empty() {
         errors.push(FieldError::required(field_path("name"), ""));

@@ -74,7 +74,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<DeviceTaintRuleSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    let (path, selector) = (SPEC.child("deviceSelector"), spec.device_selector.unwrap_or_default());
+    let path = SPEC.child("deviceSelector");
+    let selector = spec.device_selector.unwrap_or_default();
     if let Some(driver) = &selector.driver {
         names::validate_csi_driver_name(&mut errors, path.child("driver"), driver);
     }
@@ -90,7 +91,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (path, pointer) = (Path::root("status.conditions"), "/status/conditions");
+    let path = Path::root("status.conditions");
+    let pointer = "/status/conditions";
     if check_len(&mut errors, path, list(new, pointer).len(), MAX_CONDITIONS) {
         conditions::validate(&mut errors, &path, new, pointer);
     }

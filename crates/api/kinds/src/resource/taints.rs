@@ -24,7 +24,8 @@ pub(super) fn default_time_added(taint: &mut Fields, now: &str) {
 }
 
 pub(super) fn validate_device(errors: &mut Errors, path: &Path<'_>, device: &Device) {
-    let (list_path, taints) = (path.child("taints"), device.taints.or_empty());
+    let list_path = path.child("taints");
+    let taints = device.taints.or_empty();
     if check_len(errors, list_path, taints.len(), MAX_TAINTS) {
         for (path, taint) in list_path.items(taints) {
             validate_taint(errors, &path, taint);
@@ -48,7 +49,8 @@ pub(super) fn validate_tolerations(
         return;
     }
     for (path, toleration) in list_path.items(tolerations) {
-        let (key, value) = (toleration.key.or_empty(), toleration.value.or_empty());
+        let key = toleration.key.or_empty();
+        let value = toleration.value.or_empty();
         if !key.is_empty() {
             names::validate_label_key(errors, path.child("key"), key);
         }

@@ -77,8 +77,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (version_path, list_path) =
-        (Path::root("status.resourceVersion"), Path::root("status.conditions"));
+    let version_path = Path::root("status.resourceVersion");
+    let list_path = Path::root("status.conditions");
     let [version, old_version] = [new, old].map(|it| text(it, "/status/resourceVersion"));
     if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
         errors.invalid(

@@ -242,10 +242,8 @@ fn canonicalizing_a_value_does_not_change_its_owner() {
 
 #[test]
 fn each_manager_owns_fields_in_its_own_api_version() {
-    let (v1, v2) = (
-        by_path("autoscaling", "v1", "horizontalpodautoscalers").unwrap(),
-        kind("horizontalpodautoscalers.autoscaling"),
-    );
+    let v1 = by_path("autoscaling", "v1", "horizontalpodautoscalers").unwrap();
+    let v2 = kind("horizontalpodautoscalers.autoscaling");
     let mut live = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler",
         "metadata": {"name": "web"},
         "spec": {"maxReplicas": 3, "targetCPUUtilizationPercentage": 40}});
@@ -277,10 +275,8 @@ fn each_manager_owns_fields_in_its_own_api_version() {
 
 #[test]
 fn apply_in_another_version_removes_omitted_fields() {
-    let (v1, v2) = (
-        by_path("autoscaling", "v1", "horizontalpodautoscalers").unwrap(),
-        kind("horizontalpodautoscalers.autoscaling"),
-    );
+    let v1 = by_path("autoscaling", "v1", "horizontalpodautoscalers").unwrap();
+    let v2 = kind("horizontalpodautoscalers.autoscaling");
     let config = |version: &str, spec: Value| {
         json!({"apiVersion": version, "kind": "HorizontalPodAutoscaler",
             "metadata": {"name": "web"}, "spec": spec})

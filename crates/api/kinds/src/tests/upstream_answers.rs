@@ -146,7 +146,8 @@ fn pod_specs() {
 #[test]
 #[rustfmt::skip]
 fn stop_signal_must_be_a_signal() {
-    let (at, invalid) = ("/spec/containers/0/lifecycle/stopSignal", "spec.containers[0].lifecycle.stopSignal Invalid");
+    let at = "/spec/containers/0/lifecycle/stopSignal";
+    let invalid = "spec.containers[0].lifecycle.stopSignal Invalid";
     creates("pods", &pod(), &[
         (at, json!("SIGQUIT"), ""), (at, json!("SIGRTMIN+3"), ""), (at, json!("15"), ""),
         (at, json!("SIGRTMIN+16"), invalid), (at, json!("NONSENSE"), invalid),
@@ -191,7 +192,8 @@ fn workloads() {
 #[test]
 #[rustfmt::skip]
 fn job_template_changes_only_while_it_is_suspended_without_pods() {
-    let (at, cpu) = ("/spec/template/spec/containers/0/resources/requests/cpu", json!("1"));
+    let at = "/spec/template/spec/containers/0/resources/requests/cpu";
+    let cpu = json!("1");
     updates("jobs.batch", &job(), &[(at, cpu.clone(), "spec.template Invalid")]);
     let mut suspended = with(&job(), "/spec/suspend", &json!(true));
     suspended["status"] = json!({"startTime": "2026-01-01T00:00:00Z", "conditions": [{"type": "Suspended", "status": "True"}]});

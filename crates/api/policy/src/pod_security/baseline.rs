@@ -78,7 +78,8 @@ fn app_armor(pod: &PodView<'_>) -> CheckResult {
     }
     let values: Vec<&str> = forbidden.iter().chain(&annotations).map(String::as_str).collect();
     let reason = plural(values.len(), "forbidden AppArmor profile", "forbidden AppArmor profiles");
-    let (offenders, values) = (offenders.join(" and "), quoted(values));
+    let offenders = offenders.join(" and ");
+    let values = quoted(values);
     let detail = format!("{offenders} must not set AppArmor profile type to {values}");
     violation(reason, detail)
 }
@@ -116,7 +117,8 @@ fn capabilities(pod: &PodView<'_>) -> CheckResult {
     if names.is_empty() {
         return None;
     }
-    let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
+    let offenders = describe_containers(&names);
+    let forbidden = quoted_set(&forbidden);
     violation(
         "non-default capabilities",
         format!("{offenders} must not include {forbidden} in securityContext.capabilities.add"),
@@ -211,7 +213,8 @@ fn hosts(pod: &PodView<'_>) -> CheckResult {
     let names: Vec<&str> = names.into_iter().collect();
     let uses = plural(names.len(), "uses", "use");
     let noun = plural(forbidden.len(), "probe or lifecycle host", "probe or lifecycle hosts");
-    let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
+    let offenders = describe_containers(&names);
+    let forbidden = quoted_set(&forbidden);
     let detail = format!("{offenders} {uses} {noun} {forbidden}");
     violation("probe or lifecycle host", detail)
 }
@@ -239,7 +242,8 @@ pub(super) fn proc_mount(pod: &PodView<'_>) -> CheckResult {
     if names.is_empty() {
         return None;
     }
-    let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
+    let offenders = describe_containers(&names);
+    let forbidden = quoted_set(&forbidden);
     let detail = format!("{offenders} must not set securityContext.procMount to {forbidden}");
     violation("procMount", detail)
 }

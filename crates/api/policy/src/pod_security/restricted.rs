@@ -88,7 +88,8 @@ fn capabilities(pod: &PodView<'_>) -> CheckResult {
     if !adding.is_empty() {
         let forbidden: BTreeSet<String> =
             containers(pod.spec).flat_map(|container| added(&container)).collect();
-        let (offenders, forbidden) = (describe_containers(&adding), quoted_set(&forbidden));
+        let offenders = describe_containers(&adding);
+        let forbidden = quoted_set(&forbidden);
         details.push(format!(
             "{offenders} must not include {forbidden} in securityContext.capabilities.add"
         ));

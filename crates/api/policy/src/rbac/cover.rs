@@ -31,7 +31,8 @@ pub fn covers(owned: &[PolicyRule], granted: &[PolicyRule]) -> bool {
 /// The parts of `granted` that `owned` does not cover, merged by resource. A long result is
 /// truncated.
 pub fn missing(owned: &[PolicyRule], granted: &[PolicyRule]) -> Vec<PolicyRule> {
-    let (mut missing, mut missing_bytes) = (Vec::new(), 0);
+    let mut missing = Vec::new();
+    let mut missing_bytes = 0;
     let mut parts_left = MAX_PARTS;
     for rule in granted {
         if owned.iter().any(|held| covers_whole(held, rule)) {

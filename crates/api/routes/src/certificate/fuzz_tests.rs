@@ -38,7 +38,8 @@ fn p521_key() -> Vec<u8> {
 fn certificates() -> [Vec<u8>; 3] {
     let key = KeyPair::try_from(ed25519_key()).unwrap();
     let named = CertificateParams::new(["a.test", "*.b.test", "192.0.2.1"].map(String::from));
-    let (named, mut plain) = (named.unwrap(), CertificateParams::default());
+    let named = named.unwrap();
+    let mut plain = CertificateParams::default();
     plain.distinguished_name.push(DnType::CommonName, "c.test");
     let rsa = [&b"\x30\x48\x02\x41\x00"[..], &[0xc1; 64], b"\x02\x03\x01\x00\x01"].concat();
     let rsa = Subject(&rcgen::PKCS_RSA_SHA256, rsa);
@@ -67,7 +68,8 @@ fn parse(chain_pem: &[u8], key_pem: &[u8]) -> Parsed {
 
 #[test]
 fn damaged_certificate_is_only_served_with_its_own_key() {
-    let (corpus, key_pem) = (certificates(), pem("PRIVATE KEY", &ed25519_key()));
+    let corpus = certificates();
+    let key_pem = pem("PRIVATE KEY", &ed25519_key());
     let public_key = KeyPair::try_from(ed25519_key()).unwrap().der_bytes().to_vec();
     let unsupported = pem("RSA PRIVATE KEY", b"\x30\x00");
     assert_eq!(

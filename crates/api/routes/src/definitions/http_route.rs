@@ -60,7 +60,8 @@ fn rule(match_all: &Value) -> Value {
              (has(f.urlRewrite) && has(f.urlRewrite.path) && f.urlRewrite.path.type == 'ReplacePrefixMatch'))"
         )
     };
-    let (own, of_backend) = (replaces_prefix("self"), replaces_prefix("b"));
+    let own = replaces_prefix("self");
+    let of_backend = replaces_prefix("b");
     let prefix = format!(
         "({one_prefix}) || !(({own}) || (has(self.backendRefs) && self.backendRefs.exists(b, {of_backend})))"
     );

@@ -202,7 +202,8 @@ pub fn pending_conditions(kinds: &[&str]) -> Value {
 /// object, select distinct sections of it.
 pub fn distinct_sections(list: Value, same: &str) -> Value {
     let section_of = |it: &str| format!("(has({it}.sectionName) ? {it}.sectionName : '')");
-    let (one, two) = (section_of("a"), section_of("b"));
+    let one = section_of("a");
+    let two = section_of("b");
     let all_or_none =
         format!("self.all(a, self.all(b, !({same}) || ({one} == '') == ({two} == '')))");
     let unique = format!("self.all(a, self.exists_one(b, {same} && {one} == {two}))");

@@ -77,8 +77,8 @@ impl<'a> Applicant<'a> {
             let own = listener.host();
             self.hosts.iter().any(|host| host.intersects(&own))
         })?;
-        let (reserved, message) =
-            (self.resolver.reserved_hosts(), "its hostnames are reserved for other namespaces");
+        let reserved = self.resolver.reserved_hosts();
+        let message = "its hostnames are reserved for other namespaces";
         narrow(&mut listeners, (HOSTNAME_RESERVED, message), |listener| {
             let own = listener.host();
             let is_allowed = reserved.allows(&own, self.namespace);

@@ -37,7 +37,8 @@ pub(super) struct Target {
 impl Backends<'_> {
     pub(super) fn target(self, reference: &BackendRef) -> Result<Target, ConditionReason> {
         let group = reference.group.as_deref().unwrap_or_default();
-        let (kind, name) = (reference.kind.as_deref().unwrap_or("Service"), &reference.name);
+        let kind = reference.kind.as_deref().unwrap_or("Service");
+        let name = &reference.name;
         let Some(number) = reference.port.filter(|_| (group, kind) == ("", "Service")) else {
             let message = format!("{kind} {name} is not a Service with a port");
             return Err(ConditionReason::new("InvalidKind", message));

@@ -89,7 +89,8 @@ impl Claims {
         state: &ListenerState,
         gateway: &ObjectName,
     ) -> Result<(), Refusal> {
-        let (port, protocol) = (listener.port(), listener.protocol());
+        let port = listener.port();
+        let protocol = listener.protocol();
         let Some(claim) = self.0.get(&(address, port, protocol.transport())) else {
             return Ok(());
         };
@@ -163,7 +164,8 @@ fn check_others(
     namespace: &str,
     resolver: &dyn ObjectResolver,
 ) -> Result<(), Refusal> {
-    let (port, protocol) = (listener.port(), listener.protocol());
+    let port = listener.port();
+    let protocol = listener.protocol();
     let of_ingresses = match (protocol.transport(), port) {
         (Transport::Tcp, HTTP_PORT) => ListenerProtocol::Http,
         (Transport::Tcp, HTTPS_PORT) => ListenerProtocol::Https,
@@ -204,7 +206,8 @@ fn accepted_protocol(listener: &ListenerState) -> Option<ListenerProtocol> {
 /// Marks the accepted listeners of one object that cannot be told apart.
 fn mark_indistinct(listeners: &mut [ListenerState]) {
     let between = |one: &ListenerState, two: &ListenerState| {
-        let (first, second) = (accepted_protocol(one)?, accepted_protocol(two)?);
+        let first = accepted_protocol(one)?;
+        let second = accepted_protocol(two)?;
         if one.spec.name == two.spec.name
             || (one.spec.port, first.transport()) != (two.spec.port, second.transport())
         {

@@ -97,8 +97,8 @@ impl ListenerState {
     }
 
     fn resolve_kinds(&mut self, protocol: ListenerProtocol) {
-        let (supported, named) =
-            (RouteKind::for_protocol(protocol), &self.spec.allowed_routes.kinds);
+        let supported = RouteKind::for_protocol(protocol);
+        let named = &self.spec.allowed_routes.kinds;
         let names = |reference: &ObjectRef, kind: &RouteKind| {
             reference.kind == kind.name() && matches!(reference.group.as_str(), "" | GROUP)
         };
@@ -109,7 +109,8 @@ impl ListenerState {
             .collect();
         let other = named.iter().find(|it| !supported.iter().any(|kind| names(it, kind)));
         let unresolved = other.map(|other| {
-            let (kind, protocol) = (&other.kind, &self.spec.protocol);
+            let kind = &other.kind;
+            let protocol = &self.spec.protocol;
             let message = format!("routes of kind {kind} cannot use the protocol {protocol}");
             ConditionReason::new("InvalidRouteKinds", message)
         });

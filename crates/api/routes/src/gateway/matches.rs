@@ -75,7 +75,8 @@ pub(super) fn unusable_regex<'a>(matches: impl Iterator<Item = &'a Match>) -> Op
             compiled = path::compile_full(text);
         }
         if let Err(error) = compiled {
-            let (text, cause) = (quote(text), path::error_cause(&error));
+            let text = quote(text);
+            let cause = path::error_cause(&error);
             return Some(format!("{text} is not a supported regular expression: {cause}"));
         }
     }

@@ -104,7 +104,8 @@ impl Gateways {
                 sets_by_gateway.entry(gateway).or_default().push(set);
             }
         }
-        let (mut all, mut claims) = (Self::default(), Claims::default());
+        let mut all = Self::default();
+        let mut claims = Claims::default();
         for gateway in &gateways {
             let mut parent = Parent::of_gateway(gateway, resolver);
             claims.resolve_conflicts(&mut parent, resolver);
@@ -179,7 +180,8 @@ impl Parent {
         parent: &Self,
         resolver: &dyn ObjectResolver,
     ) -> Self {
-        let (name, gateway_name) = (ObjectName::of(&set.metadata), &parent.gateway);
+        let name = ObjectName::of(&set.metadata);
+        let gateway_name = &parent.gateway;
         let allowed = &gateway.spec.allowed_listeners.namespaces;
         let rejection = if allowed.allow(&name.namespace, &gateway_name.namespace, "None", resolver)
         {

@@ -61,7 +61,8 @@ impl Policies {
         let references = &policy.spec.validation.ca_certificate_refs;
         let (ca_bundles, unresolved_refs) = referrer.ca_bundles(references, "InvalidKind");
         let tls = settings(policy, ca_bundles);
-        let (mut services, mut rejection) = (Vec::new(), tls.clone().err());
+        let mut services = Vec::new();
+        let mut rejection = tls.clone().err();
         for target in &policy.spec.target_refs {
             if !target.group.is_empty() || target.kind != "Service" {
                 let message = format!("{} {} is not a Service", target.kind, target.name);

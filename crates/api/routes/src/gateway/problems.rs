@@ -140,7 +140,8 @@ fn of_attachment(attachment: &Attachment<'_>) -> Option<Problem> {
         (Ok(_), GatewayAddresses::NotAssigned(_)) => (ProblemKind::NoAddress, "it has no address"),
         (Ok(_), _) => (ProblemKind::NotServed, "none of its matching listeners is served"),
     };
-    let (parent, name) = (attachment.parent.key.kind.name(), &attachment.parent_ref.name);
+    let parent = attachment.parent.key.kind.name();
+    let name = &attachment.parent_ref.name;
     Some(Problem::new(kind, format!("{parent} {name} does not serve this route: {cause}")))
 }
 

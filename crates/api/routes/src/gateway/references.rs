@@ -69,7 +69,8 @@ impl Referrer<'_> {
         references: &[ObjectRef],
         invalid_kind: &'static str,
     ) -> (Vec<String>, Option<ConditionReason>) {
-        let (mut names, mut unresolved) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut unresolved = None;
         for reference in references {
             match self.ca_bundle(reference, invalid_kind) {
                 Ok(name) => names.push(name.to_string()),

@@ -57,7 +57,8 @@ fn listeners(texts: &[&str]) -> Value {
 /// namespace `infra`, to port 80 of a Service.
 fn forward(parent: &str, hostnames: &[&str], service: &str) -> Value {
     let mut parts = parent.split(':');
-    let (name, section) = (parts.next(), parts.next());
+    let name = parts.next();
+    let section = parts.next();
     json!({
         "parentRefs": [{"name": name, "namespace": "infra", "sectionName": section}],
         "hostnames": hostnames,
@@ -118,7 +119,8 @@ impl Cluster {
 
     fn evaluate(&self, route: &Value) -> Option<EvaluatedRoute> {
         let kind = RouteKind::from_name(route["kind"].as_str()?)?;
-        let (gateways, policies) = (self.gateways(), self.policies());
+        let gateways = self.gateways();
+        let policies = self.policies();
         let context = Context { gateways: &gateways, policies: &policies, resolver: self };
         Some(evaluate(kind, &decode(route), context))
     }

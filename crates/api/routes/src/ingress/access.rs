@@ -145,7 +145,8 @@ fn users(secret: &Secret, is_map: bool) -> (BTreeMap<String, String>, usize) {
             })
             .collect()
     };
-    let (mut users, mut n_unusable) = (BTreeMap::new(), 0);
+    let mut users = BTreeMap::new();
+    let mut n_unusable = 0;
     for (user, hash) in entries {
         if Hash::parse(hash).is_some() {
             users.entry(user.to_owned()).or_insert(hash.to_owned());
@@ -271,8 +272,10 @@ fn with_return_url(url: String, parameter: &str) -> String {
 
 fn limits(annotations: &mut Annotations<'_>) -> Option<Limits> {
     let mut number = |name: &str| annotations.essential(name, NUMBER).unwrap_or(0);
-    let (per_second, per_minute) = (number("limit-rps"), number("limit-rpm"));
-    let (concurrent, multiplier) = (number("limit-connections"), number("limit-burst-multiplier"));
+    let per_second = number("limit-rps");
+    let per_minute = number("limit-rpm");
+    let concurrent = number("limit-connections");
+    let multiplier = number("limit-burst-multiplier");
     let exempt = annotations.setting("limit-allowlist", NETWORKS);
     let former = annotations.setting("limit-whitelist", NETWORKS);
     (per_second > 0 || per_minute > 0 || concurrent > 0).then(|| Limits {

@@ -120,7 +120,8 @@ pub fn review(ingress: &Ingress, problems: &mut Vec<Problem>) -> Ports {
 /// Maps Traefik's usual entry points to the proxy's ports. Any other entry point selects no port,
 /// because it may have been private.
 fn entry_points(names: &str, problems: &mut Vec<Problem>) -> Ports {
-    let (mut http, mut https) = (false, false);
+    let mut http = false;
+    let mut https = false;
     for name in list(names) {
         match name {
             "web" | "http" => http = true,

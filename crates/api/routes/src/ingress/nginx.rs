@@ -198,7 +198,8 @@ fn redirect(annotations: &mut Annotations<'_>) -> Option<Redirect> {
         let status_code = annotations.setting(&code_name, REDIRECT_CODE);
         Some(Redirect { location, status_code: status_code.unwrap_or(default_code) })
     };
-    let (temporal, permanent) = (read("temporal-redirect", 302), read("permanent-redirect", 301));
+    let temporal = read("temporal-redirect", 302);
+    let permanent = read("permanent-redirect", 301);
     temporal.or(permanent)
 }
 
@@ -233,7 +234,8 @@ fn cors(annotations: &mut Annotations<'_>) -> Option<Cors> {
         return None;
     }
     let mut names = |name: &str| annotations.setting(name, TOKENS).map(|all| all.join(", "));
-    let (methods, headers) = (names("cors-allow-methods"), names("cors-allow-headers"));
+    let methods = names("cors-allow-methods");
+    let headers = names("cors-allow-headers");
     let expose_headers = names("cors-expose-headers");
     Some(Cors {
         origins: origins(annotations),

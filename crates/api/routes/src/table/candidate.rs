@@ -65,8 +65,8 @@ struct PathRank {
 
 impl PathRank {
     fn new(path: &PathMatch) -> Self {
-        let (is_exact, is_full_regex) =
-            (matches!(path, PathMatch::Exact(_)), matches!(path, PathMatch::FullRegex(_)));
+        let is_exact = matches!(path, PathMatch::Exact(_));
+        let is_full_regex = matches!(path, PathMatch::FullRegex(_));
         let prefix = match path {
             PathMatch::FullRegex(text) => path::literal_prefix(text.trim_start_matches('^')),
             other => other.text(),
@@ -84,7 +84,8 @@ pub(super) fn compile(
     source: &Arc<Source>,
     policy: Option<&Arc<Policy>>,
 ) -> Vec<Vec<Arc<Candidate>>> {
-    let (name, created) = (Arc::<str>::from(name), Arc::<str>::from(routes.created.as_str()));
+    let name = Arc::<str>::from(name);
+    let created = Arc::<str>::from(routes.created.as_str());
     let candidate = |rule: &Arc<Rule>, rule_idx: usize, idx: usize| {
         let condition = rule.matches.get(idx);
         let rank = Rank {
@@ -192,7 +193,8 @@ impl Candidate {
     }
 
     pub(super) fn captures(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let (policy, text) = (self.policy.as_ref()?, self.path()?.text());
+        let policy = self.policy.as_ref()?;
+        let text = self.path()?.text();
         let target = policy.rewrite_target.as_deref();
         if policy.redirect.is_none() && target.is_none_or(|target| target == text) {
             return None;

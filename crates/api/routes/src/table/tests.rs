@@ -95,7 +95,8 @@ fn older_object_wins_between_equal_rules() {
         created: created.into(),
         ..ingress("", &[&format!("a.io Prefix / {name}")])
     };
-    let (old, new) = (routes("2026-01-01", "old"), routes("2026-01-02", "new"));
+    let old = routes("2026-01-01", "old");
+    let new = routes("2026-01-02", "new");
     let table = Table::new([("a", &new), ("b", &old)]);
     assert_eq!(service(&table, "GET a.io/"), "old");
     let table = Table::new([("b", &new), ("a", &new)]);

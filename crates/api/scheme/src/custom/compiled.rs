@@ -77,7 +77,8 @@ impl Cache {
     /// Removes the least recently used entries other than `kept`, until the rest fits. Returns
     /// them, so that they are freed without the lock.
     fn evict(&self, kept: &Compiled) -> Vec<Arc<Compiled>> {
-        let (mut entries, mut evicted) = (self.lock(), Vec::new());
+        let mut entries = self.lock();
+        let mut evicted = Vec::new();
         let mut total_bytes: usize = entries.iter().map(|entry| entry.size_bytes()).sum();
         while total_bytes > self.capacity_bytes {
             let others = (0..entries.len()).filter(|idx| !std::ptr::eq(&*entries[*idx], kept));

@@ -48,14 +48,16 @@ pub struct CustomKinds {
 
 impl Definition {
     fn new(object: &Value, revision: u64) -> Self {
-        let (spec, accepted) = (&object["spec"], &object["status"]["acceptedNames"]);
+        let spec = &object["spec"];
+        let accepted = &object["status"]["acceptedNames"];
         let text = |value: &Value| -> Box<str> { value.as_str().unwrap_or_default().into() };
         let texts = |value: &Value| -> Vec<Box<str>> {
             items(value).iter().filter_map(Value::as_str).map(Into::into).collect()
         };
         let conversion = &spec["conversion"];
         let meta = Meta::new(object);
-        let (group, kind) = (text(&spec["group"]), text(&accepted["kind"]));
+        let group = text(&spec["group"]);
+        let kind = text(&accepted["kind"]);
         let versions =
             versions_of(object).iter().map(|version| Version::new(object, version, &group, &kind));
         Self {

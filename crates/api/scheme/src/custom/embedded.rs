@@ -98,7 +98,8 @@ pub fn validate(schema: &Structural, object: &Value) -> Vec<FieldError> {
     if !schema.any(&|schema| schema.is_embedded) {
         return Vec::new();
     }
-    let (mut errors, mut object) = (Vec::new(), object.clone());
+    let mut errors = Vec::new();
+    let mut object = object.clone();
     let walked = walk(schema, &mut object, &Path::EMPTY, &mut |value, path| {
         if errors.len() < MAX_REPORTED {
             errors.extend(resource_errors(value, &path.to_string()));
@@ -111,7 +112,8 @@ pub fn validate(schema: &Structural, object: &Value) -> Vec<FieldError> {
 
 fn resource_errors(resource: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (api_version, kind) = (format!("{path}.apiVersion"), format!("{path}.kind"));
+    let api_version = format!("{path}.apiVersion");
+    let kind = format!("{path}.kind");
     match resource["apiVersion"].as_str() {
         None => errors.push(FieldError::required(api_version, "")),
         Some("") => errors.push(FieldError::invalid(api_version, "", "must not be empty")),

@@ -108,7 +108,8 @@ fn take<'a>(
             let bound = |position: i64| {
                 if position < 0 { position + len } else { position }.clamp(0, len) as usize
             };
-            let (from, to) = (bound(from.unwrap_or(0)), bound(to.unwrap_or(len)));
+            let from = bound(from.unwrap_or(0));
+            let to = bound(to.unwrap_or(len));
             let stride = stride.unwrap_or(1).max(1) as usize;
             out.extend(items.get(from..to).into_iter().flatten().step_by(stride));
         }
@@ -381,7 +382,8 @@ mod tests {
     fn exponential_paths_stop_at_the_budget() {
         let object = (0..60).fold(json!(1), |value, _| json!([value]));
         for text in ["[0,0]".repeat(60), "..*".repeat(30)] {
-            let (path, mut budget) = (JsonPath::parse(&text).unwrap(), Budget(10_000));
+            let path = JsonPath::parse(&text).unwrap();
+            let mut budget = Budget(10_000);
             assert!(path.find(&object, &mut budget).is_empty(), "{text}");
             assert_eq!(budget.0, 0);
         }

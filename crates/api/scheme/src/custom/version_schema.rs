@@ -106,7 +106,8 @@ mod tests {
             schema
         };
         let n_errors = |schema: &VersionSchema| {
-            let (compiled, object) = (schema.compiled(), json!({"name": "123"}));
+            let compiled = schema.compiled();
+            let object = json!({"name": "123"});
             compiled.validate(&object, None).len()
                 + compiled.rules().validate(&compiled.structural, &object, None).len()
         };

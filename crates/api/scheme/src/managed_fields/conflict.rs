@@ -21,7 +21,8 @@ pub(crate) fn all_paths(conflicts: &Conflicts) -> FieldSet {
 
 /// The error that a client gets. It counts all conflicts, and lists the first `MAX_ERRORS`.
 pub(crate) fn to_status(conflicts: &Conflicts) -> Status {
-    let (mut causes, mut lines) = (Vec::new(), Vec::new());
+    let mut causes = Vec::new();
+    let mut lines = Vec::new();
     for (manager, set) in conflicts {
         let paths = set.paths(MAX_ERRORS - causes.len());
         if !paths.is_empty() {

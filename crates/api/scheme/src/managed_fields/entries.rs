@@ -164,7 +164,9 @@ mod tests {
     fn renewing_an_entry_equals_releasing_and_granting_its_fields() {
         let mut n_renewed = 0;
         for bits in 0..1 << 12 {
-            let (own, changed, removed) = (bits & 15, (bits >> 4) & 15, bits >> 8);
+            let own = bits & 15;
+            let changed = (bits >> 4) & 15;
+            let removed = bits >> 8;
             let stored = || {
                 Entries::stored(vec![
                     managed::encode_entry(key("kubelet"), managed(subset(own), "t1")),
@@ -172,7 +174,8 @@ mod tests {
                 ])
             };
             let changes = Comparison { removed: subset(removed), changed: subset(changed) };
-            let (mut renewed, mut expected) = (stored(), stored());
+            let mut renewed = stored();
+            let mut expected = stored();
             if renewed.renew(&key("kubelet"), &changes, "t3") {
                 n_renewed += 1;
                 expected.release("v1", &changes);

@@ -75,13 +75,15 @@ fn merge_items(
         .filter(|key| live_by_key.contains_key(*key))
         .cloned()
         .collect();
-    let (merged, out) = (BTreeSet::new(), Vec::new());
+    let merged = BTreeSet::new();
+    let out = Vec::new();
     ListMerge { shape, live, config, live_by_key, config_keys, shared, merged, out }.run()
 }
 
 impl ListMerge<'_> {
     fn run(mut self) -> Result<Option<Value>, Status> {
-        let (mut live_index, mut config_index) = (0, 0);
+        let mut live_index = 0;
+        let mut config_index = 0;
         while live_index < self.live.len() || config_index < self.config.len() {
             if let (Some((live_key, _)), Some((config_key, _))) =
                 (self.live.get(live_index), self.config.get(config_index))

@@ -77,7 +77,8 @@ impl Writer {
             if ignored.is_some_and(|node| node.member) {
                 continue;
             }
-            let (field, before) = (shape.field(name), self.json.len());
+            let field = shape.field(name);
+            let before = self.json.len();
             self.field_key(name);
             match value {
                 _ if !field.is_in_zero_value => self.added(field, value, true),

@@ -104,7 +104,8 @@ pub(crate) fn compare(
         };
     }
     let Difference { removed, changed } = compare_at(shape, old, Some(new), Some(ignored));
-    let (removed, changed) = (removed.below, changed.below);
+    let removed = removed.below;
+    let changed = changed.below;
     Comparison { removed, changed }
 }
 
@@ -250,7 +251,8 @@ fn compare_fields(
 }
 
 fn compare_items(shape: Shape<'_>, old: &[Value], new: &[Value]) -> Difference {
-    let (old, mut new) = (grouped(shape, old), grouped(shape, new));
+    let old = grouped(shape, old);
+    let mut new = grouped(shape, new);
     let mut out = Difference::default();
     for (element, before) in old {
         let after = new.remove(&element).unwrap_or_default();
@@ -264,7 +266,8 @@ fn compare_items(shape: Shape<'_>, old: &[Value], new: &[Value]) -> Difference {
 
 /// Items that share a key are compared as if they were atomic.
 fn compare_group(shape: Shape<'_>, before: &[&Value], after: &[&Value]) -> Difference {
-    let (first, last) = (before.first().copied(), after.first().copied());
+    let first = before.first().copied();
+    let last = after.first().copied();
     match (before.len(), after.len()) {
         (0 | 1, 0 | 1) => compare_at(shape.item(), first, last, None),
         (2.., 2..) => {

@@ -120,7 +120,8 @@ impl<'a> FieldManager<'a> {
         let owned =
             walk::created(self.kind.schema().shape(), new, Some(unowned_on_create(self.kind)));
         if !owned.is_empty() {
-            let (api_version, time) = (self.kind.api_version().to_owned(), self.time.to_owned());
+            let api_version = self.kind.api_version().to_owned();
+            let time = self.time.to_owned();
             let entry = managed::entry(self.key(false), api_version, Some(time), owned.into());
             managed::put(new, vec![entry]);
         }

@@ -76,7 +76,8 @@ impl CredentialSource {
 }
 
 fn from_variables(var: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
-    let (key, secret) = (var("AWS_ACCESS_KEY_ID")?, var("AWS_SECRET_ACCESS_KEY")?);
+    let key = var("AWS_ACCESS_KEY_ID")?;
+    let secret = var("AWS_SECRET_ACCESS_KEY")?;
     Some(match var("AWS_SESSION_TOKEN") {
         Some(token) => Credentials::new_with_token(key, secret, token),
         None => Credentials::new(key, secret),
@@ -90,7 +91,8 @@ fn read(file: &Path) -> Result<Credentials> {
 /// Reads the default profile. Lines before the first profile count too, so a file of environment
 /// variables also works.
 fn parse(text: &str) -> Option<Credentials> {
-    let (mut is_default, mut settings) = (true, Vec::new());
+    let mut is_default = true;
+    let mut settings = Vec::new();
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             is_default = line == "[default]";

@@ -31,7 +31,8 @@ struct Download {
 
 pub(crate) async fn download(s3: Arc<S3>, file: &str) -> Result<Content> {
     let (head, body) = request(&s3, file, 0).await?.into_parts();
-    let (file, etag) = (file.to_owned(), head.headers.get(ETAG).cloned());
+    let file = file.to_owned();
+    let etag = head.headers.get(ETAG).cloned();
     let download = Download { s3, file, etag, body, delivered_bytes: 0, repeated_bytes: 0 };
     let chunks = futures::stream::try_unfold(download, |mut download| async move {
         Ok(download.next().await?.map(|chunk| (chunk, download)))

@@ -125,7 +125,8 @@ impl InstanceRole {
 
     async fn request(&self, method: Method, path: &str, headers: HeaderMap) -> Result<String> {
         // A proxy would reach the metadata of its own machine.
-        let (url, no_proxy) = (self.endpoint.join(path)?, Proxies::default());
+        let url = self.endpoint.join(path)?;
+        let no_proxy = Proxies::default();
         let response =
             direct::send(method, &url, &Trust::System, &no_proxy, headers, Bytes::new()).await?;
         let status = response.status();

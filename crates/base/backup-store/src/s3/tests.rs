@@ -98,7 +98,8 @@ async fn metadata_service(clock: Arc<ManualClock>, is_down: Arc<AtomicBool>) -> 
 
 #[tokio::test]
 async fn instance_role_is_refreshed_before_it_expires_and_outlasts_an_outage() {
-    let (clock, is_down) = (ManualClock::new(0), Arc::<AtomicBool>::default());
+    let clock = ManualClock::new(0);
+    let is_down = Arc::<AtomicBool>::default();
     let endpoint = metadata_service(clock.clone(), is_down.clone()).await;
     let role =
         InstanceRole::new(variables(&[(ENDPOINT_VARIABLE, &endpoint)]), clock.clone()).unwrap();
@@ -122,7 +123,8 @@ async fn long_upload_is_signed_with_the_current_credentials() {
     let clock = ManualClock::new(0);
     let metadata = metadata_service(clock.clone(), Arc::default()).await;
     let tokens = Arc::new(Mutex::new(Vec::new()));
-    let (seen, slow_clock) = (tokens.clone(), clock.clone());
+    let seen = tokens.clone();
+    let slow_clock = clock.clone();
     let endpoint = serve(move |request| {
         seen.lock().unwrap().extend(parameter(request, "X-Amz-Security-Token"));
         slow_clock.advance(HOUR);
@@ -174,8 +176,8 @@ async fn listing_follows_tokens_and_markers_but_not_in_circles() {
         (200, format!("<ListBucketResult>{object}{rest}</ListBucketResult>"))
     };
     let endpoint = serve(move |request| {
-        let (token, marker) =
-            (parameter(request, "continuation-token"), parameter(request, "marker"));
+        let token = parameter(request, "continuation-token");
+        let marker = parameter(request, "marker");
         match (token.as_deref(), marker.as_deref()) {
             (None, None) => page("data/1", "<NextContinuationToken>t</NextContinuationToken>"),
             (Some("t"), None) => page("data/2", "<IsTruncated>true</IsTruncated>"),
@@ -216,12 +218,15 @@ async fn ranges_and_missing_files_are_recognized() {
 async fn scripted(responses: &[&'static str]) -> (Store, Arc<Mutex<Vec<(u32, String)>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let store = store(&format!("http://{}", listener.local_addr().unwrap()));
-    let (responses, log) = (responses.to_vec(), Arc::new(Mutex::new(Vec::new())));
+    let responses = responses.to_vec();
+    let log = Arc::new(Mutex::new(Vec::new()));
     let requests = log.clone();
     spawn(TaskKind::Connection, async move {
         for number in 1..100 {
             let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
-            let (responses, log, mut range) = (responses.clone(), log.clone(), String::new());
+            let responses = responses.clone();
+            let log = log.clone();
+            let mut range = String::new();
             spawn(TaskKind::Connection, async move {
                 while let Ok(Some(line)) = lines.next_line().await {
                     range.extend(line.strip_prefix("range: bytes="));

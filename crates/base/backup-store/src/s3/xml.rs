@@ -66,7 +66,8 @@ impl Page {
 
     /// `None` after the last page.
     pub(super) fn next(&self) -> Result<Option<Cursor>> {
-        let (token, marker) = (&self.next_continuation_token, &self.next_marker);
+        let token = &self.next_continuation_token;
+        let marker = &self.next_marker;
         let is_last = match self.is_truncated.trim() {
             "" => token.is_empty() && marker.is_empty(),
             flag => flag == "0" || flag.eq_ignore_ascii_case("false"),

@@ -70,7 +70,8 @@ impl Request<'_> {
             self.scope,
             COMPONENT,
         ];
-        let (code_text, dry_run) = (code.to_string(), if self.is_dry_run { "All" } else { "" });
+        let code_text = code.to_string();
+        let dry_run = if self.is_dry_run { "All" } else { "" };
         // A disruption budget answers an eviction with 429 too, but that is no sign of overload.
         let is_terminated = code == 504 || (code == 429 && self.subresource != "eviction");
         Series {

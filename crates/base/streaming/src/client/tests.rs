@@ -150,7 +150,8 @@ async fn forwarded_port_is_half_closed_and_reports_errors() {
 async fn upgrade_with(response: &str) -> (String, Result<Upgraded, String>) {
     let (client, server) = duplex(4096);
     let serving = async {
-        let (mut server, mut request) = (BufReader::new(server), String::new());
+        let mut server = BufReader::new(server);
+        let mut request = String::new();
         while !request.ends_with("\r\n\r\n") {
             assert_ne!(server.read_line(&mut request).await.unwrap(), 0);
         }

@@ -118,8 +118,8 @@ async fn input_reaches_a_pod_that_has_closed_its_direction() {
             let open = encoder.open(stream, &[("streamtype", kind), ("port", "80")]);
             client.write_all(&open).await.unwrap();
         }
-        let (mut reader, mut seen) =
-            (spdy::Reader::new(&mut client, b""), testing::Received::default());
+        let mut reader = spdy::Reader::new(&mut client, b"");
+        let mut seen = testing::Received::default();
         while seen.ended.len() < 2 {
             seen.record(reader.next().await.unwrap().unwrap());
         }

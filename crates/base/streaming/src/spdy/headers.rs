@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn header_blocks_round_trip() {
-        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
+        let mut encoder = Encoder::default();
+        let mut decoder = Decoder::default();
         for round in 0..3 {
             let value = round.to_string();
             let block = encoder.encode(&[("streamtype", "data"), ("port", &value)]);
@@ -144,7 +145,8 @@ mod tests {
     fn excessive_compression_ratio_is_rejected() {
         let mut compress = Compress::new(Compression::best(), true);
         compress.set_dictionary(&DICTIONARY).unwrap();
-        let (mut encoder, mut decoder) = (Encoder(compress), Decoder::default());
+        let mut encoder = Encoder(compress);
+        let mut decoder = Decoder::default();
         let value = "x".repeat(MAX_BLOCK_BYTES - 100);
         let mut decode = || decoder.decode(&encoder.encode(&[("name", &value)]));
         assert!(decode().is_ok());

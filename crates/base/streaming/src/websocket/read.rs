@@ -259,7 +259,8 @@ mod tests {
                 let _ = client.write_all(&bytes).await;
             });
         let mut reader = Reader::new(server, b"");
-        let (mut events, mut message) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut message = Vec::new();
         while let Some(event) = reader.next().await? {
             match event {
                 Event::Chunk(chunk) => {

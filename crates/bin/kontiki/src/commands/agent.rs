@@ -114,7 +114,9 @@ pub async fn run(args: Args) -> Result<()> {
         let default = AgentConfig::default().data_dir;
         dir = Some(upgrade::launch(&args.config, &args.data_dir, default).await?);
     }
-    let (cleanup, purge, without_runtime) = (args.cleanup, args.purge, args.without_runtime);
+    let cleanup = args.cleanup;
+    let purge = args.purge;
+    let without_runtime = args.without_runtime;
     if args.now && !cleanup {
         bail!("--now needs --cleanup");
     }

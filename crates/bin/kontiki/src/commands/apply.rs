@@ -67,7 +67,8 @@ async fn apply(
     args: &Args,
     written: &mut ApplyId,
 ) -> Result<()> {
-    let (mut n_objects, mut n_rejected) = (0, 0);
+    let mut n_objects = 0;
+    let mut n_rejected = 0;
     let mut only_error: Option<anyhow::Error> = None;
     let report = |Applied { name, outcome, warnings }| {
         let name = output::single_line(&name);

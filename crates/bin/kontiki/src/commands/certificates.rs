@@ -214,7 +214,8 @@ async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()>
         ca_digest: kontiki_pki::bundle_digest(&client_config.ca_pem),
     };
     let response = renewal::request_renewal(grpc::channel(&client_config).await?, request).await?;
-    let (ca_pem, cert_pem) = (&response.ca_pem, &response.certificate_pem);
+    let ca_pem = &response.ca_pem;
+    let cert_pem = &response.certificate_pem;
     let Some(old_key) = old_key else {
         return kubeconfig::replace(&kubeconfig.files(), &client_config, ca_pem, cert_pem);
     };

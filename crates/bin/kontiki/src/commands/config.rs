@@ -180,7 +180,8 @@ struct Write {
 
 /// A Secret exists as long as the ConfigMap may need it: it is written first and deleted last.
 async fn write(connection: &mut Connection, mut changes: Changes) -> Result<()> {
-    let (mut writes, mut deleted) = (Vec::new(), Vec::new());
+    let mut writes = Vec::new();
+    let mut deleted = Vec::new();
     for secret in SECRET_KEYS {
         match changes.remove(secret.key) {
             Some(Some(text)) => writes.push(Write {
@@ -247,8 +248,8 @@ async fn delete_secret(connection: &mut Connection, name: &str) -> Result<()> {
 async fn merge(connection: &mut Connection, write: &Write, query: &str) -> Result<Response> {
     let Write { resource, name, data, .. } = write;
     let collection = format!("/api/v1/namespaces/{NAMESPACE}/{resource}");
-    let (path, patch) =
-        (format!("{collection}/{name}{query}"), json!({ "data": data }).to_string());
+    let path = format!("{collection}/{name}{query}");
+    let patch = json!({ "data": data }).to_string();
     let mut response = connection.send("PATCH", &path, patch.clone().into()).await?;
     if response.code == 404 {
         if data.as_object().is_some_and(|it| it.values().all(Value::is_null)) {

@@ -34,7 +34,8 @@ pub async fn run(args: Args) -> Result<()> {
         None => args.kubeconfig.namespace()?,
     };
     let server = config.server.clone();
-    let (context, port) = (args.kubeconfig.context_name()?, args.port.unwrap_or(0));
+    let context = args.kubeconfig.context_name()?;
+    let port = args.port.unwrap_or(0);
     let dashboard = LocalDashboard::bind(config, context, namespace, port, allowed_uids()).await?;
     let shutdown = shutdown_signal()?;
     eprintln!("Serving the dashboard of {server} as {}; press Ctrl-C to stop.", dashboard.user());

@@ -21,7 +21,8 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     let (_, object_ref, history) = args.target.read().await?;
     let comparison = Comparison::new(&history, args.revision)?;
-    let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
+    let kind = &object_ref.resource.plural;
+    let name = &object_ref.name;
     println!("{kind}/{name}: revision {} → {}", comparison.from, comparison.to);
     match comparison.change {
         ChangeType::Deleted => println_styled!(Style::Bad.of("- deleted")),

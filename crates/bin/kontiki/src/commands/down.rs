@@ -167,7 +167,8 @@ mod tests {
     #[test]
     fn purge_removes_the_keys_behind_a_link() {
         let dir = tempfile::tempdir().unwrap();
-        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        let link = dir.path().join("link");
+        let target = dir.path().join("target");
         std::fs::create_dir_all(target.join("pki")).unwrap();
         for name in ["pki/ca.key", "admin-token", "cluster.toml", "kubeconfig", "other"] {
             std::fs::write(target.join(name), "").unwrap();

@@ -154,7 +154,8 @@ fn rows(replica: &ReplicaEncryption) -> Vec<Vec<String>> {
         "" => "-",
         resources => resources,
     };
-    let (id, rotation) = (replica.replica_id.to_string(), replica.rotation.to_string());
+    let id = replica.replica_id.to_string();
+    let rotation = replica.rotation.to_string();
     let row = |cells: [&str; 5]| {
         let common = [&id, resources, state, &rotation];
         common.into_iter().chain(cells).map(String::from).collect()
@@ -163,7 +164,8 @@ fn rows(replica: &ReplicaEncryption) -> Vec<Vec<String>> {
     for key in &replica.keys {
         let created = kontiki_pki::date(key.created_unix_ms / 1000);
         let used = if key.seals { "encrypt" } else { "decrypt" };
-        let (objects, entries) = (key.n_objects.to_string(), key.n_log_entries.to_string());
+        let objects = key.n_objects.to_string();
+        let entries = key.n_log_entries.to_string();
         rows.push(row([&key.id, used, &created, &objects, &entries]));
     }
     if replica.n_plain_objects > 0 {

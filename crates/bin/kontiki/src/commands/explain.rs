@@ -77,14 +77,16 @@ pub async fn run(args: Args) -> Result<()> {
 
 /// Also returns the leader's findings on the object.
 async fn explain(objects: &ObjectClient, args: &Args) -> Result<(Explanation, Vec<Finding>)> {
-    let (target, namespace) = (args.target.object.join("/"), args.target.namespace.as_deref());
+    let target = args.target.object.join("/");
+    let namespace = args.target.namespace.as_deref();
     let from = args.from.as_deref().map(|text| match text.split_once('/') {
         Some((namespace, pod)) if pod.contains('/') => {
             ObjectRef::parse(objects, pod, Some(namespace))
         }
         _ => ObjectRef::parse(objects, text, namespace),
     });
-    let (from, now_ms) = (from.transpose()?, SystemClock::shared().unix_ms());
+    let from = from.transpose()?;
+    let now_ms = SystemClock::shared().unix_ms();
     if target.contains("://") {
         let namespace = namespace.unwrap_or_default();
         let explanation = Explanation::for_url(objects, &target, namespace, from.as_ref(), now_ms);
@@ -199,7 +201,8 @@ fn print_scores(current_node: &str, report: &Report) {
                 .map(|(plugin, score)| format!("{plugin} {score}"))
                 .collect::<Vec<_>>()
                 .join(", ");
-            let (name, total) = (name.clone(), node.total().to_string());
+            let name = name.clone();
+            let total = node.total().to_string();
             rows.push(vec![name, "yes".into(), total, scores, String::new()]);
         }
         for (idx, refusal) in node.filter_failures.iter().enumerate() {

@@ -18,6 +18,7 @@ pub async fn run(args: Args) -> Result<()> {
     preflight::gateway(&config).start("kontiki-gateway")?;
     daemon::protect_from_oom_killer();
     dir.watch(daemon::data_dir::GATEWAY_CERTIFICATE)?;
-    let (data_dir, is_enabled) = (config.data_dir.clone(), config.remote_upgrade);
+    let data_dir = config.data_dir.clone();
+    let is_enabled = config.remote_upgrade;
     upgrade::run(&data_dir, is_enabled, gateway::run(config.complete()?)).await
 }

@@ -48,7 +48,8 @@ impl ClusterArgs {
 
     pub fn layout(&self) -> Result<Layout> {
         if self.context.is_some() || self.kubeconfig.is_some() {
-            let (file, context) = (self.kubeconfig.clone(), self.context.clone());
+            let file = self.kubeconfig.clone();
+            let context = self.context.clone();
             let args = KubeconfigArgs::default().with_context_of(file, context);
             return kubeconfigs::cluster_of_context(&args);
         }
@@ -169,7 +170,8 @@ fn containers(layout: &Layout) -> Result<Containers> {
 async fn node(config: &Path, task: NodeTask) -> Result<()> {
     daemon::init()?;
     let containers = containers(&layout_in(config.ancestors().nth(2))?)?;
-    let (config, stop) = (kontiki_config::load(config)?, shutdown_signal()?);
+    let config = kontiki_config::load(config)?;
+    let stop = shutdown_signal()?;
     match containers.run_node(config, task, stop).await? {
         0 => Ok(()),
         // The agent's own message stays the last line of the log.

@@ -100,7 +100,8 @@ pub async fn run(args: Args) -> Result<()> {
             let status = status.unwrap_or_default();
             let cluster_id = status.cluster_id;
             if let Some(member) = status.members.iter().find(|it| it.id == id) {
-                let (name, context) = (&member.name, args.kubeconfig.context_name()?);
+                let name = &member.name;
+                let context = args.kubeconfig.context_name()?;
                 println!("removing {name} from cluster {cluster_id} (context {context}) ...");
             }
             grpc::call(cluster.remove_member(RemoveMemberRequest { id })).await?;

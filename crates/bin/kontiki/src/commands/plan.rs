@@ -54,7 +54,8 @@ async fn plan(args: &Args) -> Result<bool> {
     let mut notes = Vec::new();
     let forecast = Forecast::predict(&objects, &plan.changes, usize::MAX, &mut notes).await;
     notes.iter().for_each(|note| eprintln!("note: {note}"));
-    let (forecast, changed) = (forecast?, plan.has_changes());
+    let forecast = forecast?;
+    let changed = plan.has_changes();
     if args.format.is_document() {
         args.format.print(&plan.to_json(&forecast))?;
     } else {

@@ -55,7 +55,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let (name, is_document) = (args.name.as_str(), args.format.is_document());
+    let name = args.name.as_str();
+    let is_document = args.format.is_document();
     ensure!(dns1123_subdomain(name).is_empty(), "{name:?} is not the name of a node or a replica");
     ensure!(
         args.yes || args.dry_run || !is_document,
@@ -106,7 +107,8 @@ pub async fn run(args: Args) -> Result<()> {
     removing.await.with_context(|| format!("{name} is not retired yet; run the command again"))?;
     say(format!("\nRemoved {name} from the cluster."));
 
-    let (mut document, mut left) = (plan.to_json(), Vec::new());
+    let mut document = plan.to_json();
+    let mut left = Vec::new();
     for (idx, claim) in plan.claims.iter().enumerate() {
         let outcome = match plan.action(claim) {
             Action::Promote(copy, _) => {

@@ -47,7 +47,8 @@ pub async fn run(args: Args) -> Result<()> {
     let mut cluster = grpc::cluster(&client_config).await?;
     match args.action {
         Action::Create { role, ttl, format } => {
-            let (role, ttl_s) = (role.as_str(), parse_ttl_s(&ttl)?);
+            let role = role.as_str();
+            let ttl_s = parse_ttl_s(&ttl)?;
             let request = CreateTokenRequest { role: role.to_owned(), ttl_s };
             let token = grpc::call(cluster.create_token(request)).await?.token;
             let service = if role == "node" { "agent" } else { role };

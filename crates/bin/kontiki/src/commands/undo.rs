@@ -60,7 +60,8 @@ pub async fn run(args: Args) -> Result<()> {
         ObjectArgs { object: args.object, namespace: args.namespace, kubeconfig: args.kubeconfig };
     let (objects, object_ref, history) = target.read().await?;
     let undone = undo(&objects, &object_ref, &history, args.to, args.dry_run).await?;
-    let (outcome, source_revision) = (undone.outcome, undone.from);
+    let outcome = undone.outcome;
+    let source_revision = undone.from;
     let title = format!("{}/{}", object_ref.resource.plural, object_ref.name);
     match undone.revision {
         Some(revision) => println!(

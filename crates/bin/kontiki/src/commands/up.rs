@@ -277,7 +277,8 @@ fn new_settings(
     ensure_no_other_files(layout)?;
     configs::remove_unfinished(layout)?;
     let cluster_id = kontiki_pki::random_hex(8);
-    let (servers, nodes) = (args.servers.unwrap_or(3), args.nodes.unwrap_or(1));
+    let servers = args.servers.unwrap_or(3);
+    let nodes = args.nodes.unwrap_or(1);
     // Named clusters run next to others, so they leave the usual ports to the default one.
     let is_named = clusters::name(layout).is_some_and(|name| name != clusters::DEFAULT);
     let port = args.port.unwrap_or(if is_named { 0 } else { DEFAULT_PORT });
@@ -289,7 +290,8 @@ fn new_settings(
         }
         used
     };
-    let (pods, services) = (args.cluster_cidr.as_deref(), args.service_cidr.as_deref());
+    let pods = args.cluster_cidr.as_deref();
+    let services = args.service_cidr.as_deref();
     // Other clusters only avoid networks that are listed, or that get routes on this machine.
     let networks = if is_listed || (nodes > 0 && !has_containers) {
         reservations.choose_networks(read_used, pods, services)?
@@ -343,7 +345,9 @@ fn existing_settings(
 ) -> Result<Settings> {
     Process::adopt_orphans(layout)?;
     let mut settings: Settings = kontiki_config::load(&layout.settings())?;
-    let (servers, nodes, port) = (settings.servers, settings.nodes, settings.port);
+    let servers = settings.servers;
+    let nodes = settings.nodes;
+    let port = settings.port;
     // The flag may lack the IPv6 network that `--ipv6` has added.
     let differs = |given: &Option<String>, stored: &str| {
         given.as_deref().is_some_and(|it| it != stored && Some(it) != stored.split(',').next())

@@ -44,7 +44,8 @@ fn assert_same(title: &str, accepted: &BTreeSet<String>) {
 
 #[test]
 fn reference_has_the_cluster_settings_and_their_defaults() {
-    let (keys, documented) = (cluster_settings::keys(), documented("Cluster settings"));
+    let keys = cluster_settings::keys();
+    let documented = documented("Cluster settings");
     assert_same("Cluster settings", &keys.keys().map(|key| (*key).to_owned()).collect());
     for (key, default) in keys.into_iter().filter(|(_, default)| !default.is_empty()) {
         assert_eq!(documented[key].trim_matches('`'), default, "{key}");
@@ -63,7 +64,8 @@ fn reference_has_the_keys_of_servers_agents_and_gateways() {
 
 #[test]
 fn reference_has_the_keys_of_the_backup_table() {
-    let (settings, server) = (cluster_settings::keys(), section("Server"));
+    let settings = cluster_settings::keys();
+    let server = section("Server");
     for (prefix, keys) in [
         ("", accepted::<BackupConfig>()),
         ("s3.", accepted::<S3Config>()),

@@ -111,7 +111,8 @@ fn parser_accepts_every_documented_command() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let mut pages = markdown_files(&root.join("docs"));
     pages.push(root.join("README.md"));
-    let (mut n_commands, mut problems) = (0, Vec::new());
+    let mut n_commands = 0;
+    let mut problems = Vec::new();
     for page in &pages {
         for (place, command) in commands_of_page(&fs::read_to_string(page).unwrap()) {
             n_commands += 1;

@@ -74,7 +74,8 @@ impl LogFile {
         // Newest first.
         backups.sort_unstable();
         backups.reverse();
-        let (max_backups, max_age_days) = (self.rotation.max_backups, self.rotation.max_age_days);
+        let max_backups = self.rotation.max_backups;
+        let max_age_days = self.rotation.max_age_days;
         for (idx, (rotated_ms, backup)) in backups.iter().enumerate() {
             let is_old = max_age_days > 0 && rotated_ms + max_age_days * DAY_MS < now_ms;
             if (max_backups > 0 && idx >= max_backups) || is_old {

@@ -104,7 +104,8 @@ impl JoinService {
         let invalid = || Status::new(Reason::Unauthorized, reason);
         let token = Token::parse(text).map_err(|_| invalid())?;
         let target = target(SECRETS, &format!("{SECRET_PREFIX}{}", token.id))?;
-        let (context, options) = (server_context(), GetOptions::default());
+        let context = server_context();
+        let options = GetOptions::default();
         let stored = self.api.get(&context, &target, &options).await;
         let (stored, created) = match stored {
             Ok(ResponseObject::Object(object)) => (object.value(), object.created),
@@ -119,7 +120,8 @@ impl JoinService {
         }
         let now = self.now_unix_s();
         if let Some(end) = info.expires_unix_s.filter(|end| *end <= now) {
-            let (end, now) = (kontiki_pki::date(end), kontiki_pki::date(now));
+            let end = kontiki_pki::date(end);
+            let now = kontiki_pki::date(now);
             let reason = format!(
                 "the join token expired at {end} (the replica's clock shows {now}); create a new one with `kontiki token create`"
             );
@@ -207,8 +209,9 @@ impl JoinService {
                 "expires": text(&expires_unix_s.unwrap_or(0).to_string()),
             },
         });
-        let (context, target, options) =
-            (server_context(), target(SECRETS, "")?, WriteOptions::default());
+        let context = server_context();
+        let target = target(SECRETS, "")?;
+        let options = WriteOptions::default();
         self.api.create(&context, &target, secret.into(), &options).await?;
         let info = TokenInfo { id: token.id.clone(), role, expires_unix_s };
         Ok((token.to_string(), info))

@@ -68,7 +68,8 @@ impl Checker<'_> {
         if let Some(last) = Record::read(self.consensus).last
             && catalog.entries.is_empty()
         {
-            let (location, replica) = (last.location, last.replica);
+            let location = last.location;
+            let replica = last.replica;
             catalog.entries.push(Entry { location, replica, ..Entry::default() });
         }
         catalog
@@ -165,7 +166,8 @@ impl Checker<'_> {
 
     /// The expected snapshots and their actual sizes; `None` for a missing one.
     async fn compare(&self) -> Result<Vec<(BackupName, Entry, Option<u64>)>> {
-        let (mut expected, stored) = (self.expected(), self.stored().await?);
+        let mut expected = self.expected();
+        let stored = self.stored().await?;
         if let Some(oldest) = stored.keys().next().filter(|_| self.expires_externally) {
             expected = expected.split_off(oldest);
         }
@@ -182,7 +184,9 @@ impl Checker<'_> {
         let mut earlier = self.compare().await?;
         earlier.retain(|(name, ..)| name != newest);
         earlier.sort_by_key(|(_, entry, _)| entry.read_at);
-        let (mut missing, mut problems, mut read) = (Vec::new(), BTreeMap::new(), None);
+        let mut missing = Vec::new();
+        let mut problems = BTreeMap::new();
+        let mut read = None;
         for (name, entry, size_bytes) in earlier {
             missing.extend(size_bytes.is_none().then(|| name.clone()));
             let problem = match (size_bytes, &entry.checksum) {
@@ -227,7 +231,8 @@ impl Checker<'_> {
     /// Reads all snapshots. If the newest is damaged, the next one becomes due at once.
     pub(super) async fn verify(&self) -> Result<SnapshotVerification> {
         self.detect_sharing().await?;
-        let (mut result, mut is_newest_damaged) = (SnapshotVerification::default(), false);
+        let mut result = SnapshotVerification::default();
+        let mut is_newest_damaged = false;
         let stored = self.stored().await?.into_keys().map(|name| self.store.location(&name));
         result.unchecked.extend(stored);
         let catalog = self.catalog();
@@ -262,7 +267,8 @@ impl Checker<'_> {
     /// Accepts the loss of the snapshots that this replica cannot see. Returns whether there were
     /// any.
     pub(super) async fn reset(&self) -> Result<bool> {
-        let (entries, stored) = (self.catalog().entries, self.stored().await?);
+        let entries = self.catalog().entries;
+        let stored = self.stored().await?;
         let names = entries.iter().filter_map(|it| self.store.name_at(&it.location));
         let lost: Vec<_> = names.filter(|name| !stored.contains_key(name)).collect();
         if lost.is_empty() {

@@ -97,9 +97,11 @@ mod tests {
     #[test]
     #[allow(deprecated, reason = "most operators have X25519 keys")]
     fn decryption_needs_the_right_key_and_the_whole_file() {
-        let (own, other) = (age::x25519::Identity::generate(), age::x25519::Identity::generate());
+        let own = age::x25519::Identity::generate();
+        let other = age::x25519::Identity::generate();
         let recipients = Recipients::parse(&[own.to_public().to_string()]).unwrap();
-        let (plain, mut encrypted) = (vec![7; 200_000], Vec::new());
+        let plain = vec![7; 200_000];
+        let mut encrypted = Vec::new();
         let chunks = [Ok(plain.clone().into())].into_iter();
         recipients.write(chunks, &mut encrypted).unwrap();
         assert!(!detect(&plain[..]).unwrap().0);

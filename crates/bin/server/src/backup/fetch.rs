@@ -116,7 +116,8 @@ impl Source {
         };
         // A pipe can only be read once.
         let is_local = url.is_none() && path.is_file();
-        let (identity, scratch_dir) = (self.identity.clone(), scratch_dir.to_owned());
+        let identity = self.identity.clone();
+        let scratch_dir = scratch_dir.to_owned();
         let copying = tokio::task::spawn_blocking(move || {
             let (is_encrypted, mut input) = encryption::detect(input)?;
             if is_local && !is_encrypted {

@@ -24,7 +24,9 @@ impl BackupName {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (stem, _) = text.strip_prefix("kontiki-")?.split_once(".snapshot")?;
         let mut parts = stem.split('-');
-        let (series, number, time) = (parts.next()?, parts.next()?, parts.next()?);
+        let series = parts.next()?;
+        let number = parts.next()?;
+        let time = parts.next()?;
         let time = NaiveDateTime::parse_from_str(time, TIME).ok()?;
         let name = Self {
             series: series.to_owned(),
@@ -51,7 +53,9 @@ impl BackupName {
 impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = DateTime::from_timestamp(self.unix_s, 0).unwrap_or_default();
-        let (series, number, time) = (&self.series, self.number, time.format(TIME));
+        let series = &self.series;
+        let number = self.number;
+        let time = time.format(TIME);
         let age = if self.is_encrypted { ".age" } else { "" };
         write!(f, "kontiki-{series}-{number:06}-{time}.snapshot{age}")
     }
@@ -83,7 +87,8 @@ mod tests {
             is_encrypted: false,
         };
         // The clock was ahead when the first one was taken.
-        let (first, newest) = (name("a", 1, 9000), name("a", 3, 30));
+        let first = name("a", 1, 9000);
+        let newest = name("a", 3, 30);
         let stored = vec![newest.clone(), name("b", 1, 0), name("a", 2, 20), first.clone()];
         assert_eq!(newest.superseded(stored.clone(), 2), [first]);
         assert_eq!(newest.superseded(stored.clone(), 1).len(), 2);

@@ -39,7 +39,8 @@ pub(crate) async fn run(
         read_and_export(&consensus);
         sleep(WRITE_RETRY_DELAY).await;
     }
-    let (holder, mut earlier_attempt) = (random_hex(8), None);
+    let holder = random_hex(8);
+    let mut earlier_attempt = None;
     loop {
         match settings.backup_policy() {
             Some(policy) => {
@@ -86,10 +87,12 @@ impl Schedule {
 
     /// Takes backups until the policy changes.
     async fn run(&self, consensus: &Consensus, keys: &impl Fn() -> BTreeMap<String, String>) {
-        let (replica, holder) = (self.replica.clone(), self.holder.clone());
+        let replica = self.replica.clone();
+        let holder = self.holder.clone();
         let record = self.read_record(consensus);
         let mut timer = Timer::new(self.policy.interval, replica, holder, record, &*self.clock);
-        let (mut could_claim, mut last_seen) = (true, None);
+        let mut could_claim = true;
+        let mut last_seen = None;
         loop {
             let record = self.read_record(consensus);
             // The policy is read second, so that it is not older than the record.
@@ -207,13 +210,15 @@ impl Schedule {
             consensus.save_snapshot(unix_ms, keys).await.context("cannot take a snapshot")?;
         let content = encode(snapshot, self.policy.recipients.clone());
         let checksum = self.policy.store.put(name, content).await?;
-        let (location, size_bytes) = (self.policy.store.location(name), checksum.size_bytes);
+        let location = self.policy.store.location(name);
+        let size_bytes = checksum.size_bytes;
         Ok((Completed { unix_ms, replica: self.replica.clone(), location, size_bytes }, checksum))
     }
 
     /// Fails unless the destination returns what was written. Returns false if it forbids reading.
     async fn read_back(&self, name: &BackupName, written: &Checksum) -> Result<bool> {
-        let (store, location) = (&self.policy.store, self.policy.store.location(name));
+        let store = &self.policy.store;
+        let location = self.policy.store.location(name);
         match store.checksum(name).await {
             Ok(stored) if stored == *written => Ok(true),
             Err(error) if is_forbidden(&error) => Ok(false),

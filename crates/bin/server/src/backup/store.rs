@@ -64,7 +64,8 @@ impl Store {
     /// Reads a backup, and returns the checksum of what the destination has.
     pub(super) async fn checksum(&self, name: &BackupName) -> Result<Checksum> {
         let mut content = self.files.get(&name.to_string()).await?;
-        let (mut hasher, mut size_bytes) = (digest::Context::new(&SHA256), 0);
+        let mut hasher = digest::Context::new(&SHA256);
+        let mut size_bytes = 0;
         while let Some(chunk) = content.try_next().await? {
             hasher.update(&chunk);
             size_bytes += chunk.len() as u64;

@@ -52,8 +52,8 @@ impl LiveSettings {
     async fn admit_change(&self, old: &Values, new: &Values) -> Result<AdmittedSettings> {
         // The Secret may just have been written through another replica.
         self.catch_up().await;
-        let (snapshot, cluster_id) =
-            (self.consensus.store().snapshot(), self.consensus.cluster_id());
+        let snapshot = self.consensus.store().snapshot();
+        let cluster_id = self.consensus.cluster_id();
         let all = old.keys().chain(new.keys()).map(String::as_str);
         let changed: BTreeSet<&str> = all.filter(|key| old.get(*key) != new.get(*key)).collect();
         for group in changed.iter().map(|key| group_of(key)).collect::<BTreeSet<_>>() {

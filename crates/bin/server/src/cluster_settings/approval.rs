@@ -137,7 +137,8 @@ mod tests {
             (BACKUP_TO, "/copy", true),
             (BACKUP_CLUSTER_ID, "new", true),
         ] {
-            let (mut approval, mut new) = (original.clone(), old.clone());
+            let mut approval = original.clone();
+            let mut new = old.clone();
             new.insert(key.to_owned(), text.to_owned());
             approval.approve(&old, &new, "new");
             assert_eq!(approval.check(BACKUP, &new, "new").is_ok(), resumes, "{key}");

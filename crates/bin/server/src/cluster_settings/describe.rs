@@ -60,7 +60,8 @@ impl<'a> Config<'a> {
         }
         let mut settings = Vec::new();
         for (key, default) in defaults {
-            let (in_file, is_replaced) = (self.values.get(key), replaced.contains(group_of(key)));
+            let in_file = self.values.get(key);
+            let is_replaced = replaced.contains(group_of(key));
             let (value, source) = match (in_store.get(key), in_file) {
                 (Some(_), _) if secret_key(key).is_some() => (Some(HIDDEN.into()), Source::Store),
                 (Some(text), _) => (Some(text.clone()), Source::Store),
@@ -68,8 +69,8 @@ impl<'a> Config<'a> {
                 _ if key == STORE_QUOTA => (self.default_quota(), Source::Default),
                 _ => ((!default.is_empty()).then(|| default.to_owned()), Source::Default),
             };
-            let (overrides_file, problem) =
-                (is_replaced && in_file.is_some(), problems.get(key).cloned());
+            let overrides_file = is_replaced && in_file.is_some();
+            let problem = problems.get(key).cloned();
             settings.push(Setting { key: key.to_owned(), value, source, overrides_file, problem });
         }
         derive_volume_defaults(&mut settings);
@@ -154,7 +155,8 @@ fn text(value: &Value) -> Option<String> {
 
 /// The keys of a `[backup]` table that differ from their defaults.
 fn backup_values(config: &BackupConfig) -> Values {
-    let (tree, defaults) = (json!(config), keys());
+    let tree = json!(config);
+    let defaults = keys();
     let mut values = Values::new();
     for (key, default) in defaults.into_iter().filter(|(key, _)| group_of(key) == BACKUP) {
         let found = match key {

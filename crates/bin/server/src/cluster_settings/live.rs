@@ -66,7 +66,8 @@ impl LiveSettings {
     pub(crate) async fn follow(self: Arc<Self>) {
         let changed = Arc::new(Notify::new());
         let subscribe = |key: Key| {
-            let (namespace, name) = (Some(key.namespace.clone()), Some(key.name.clone()));
+            let namespace = Some(key.namespace.clone());
+            let name = Some(key.name.clone());
             let interest = Interest { namespace, name, ..Interest::resource(key.resource.clone()) };
             let changed = changed.clone();
             self.consensus.store().subscribe(&interest, Arc::new(move || changed.notify_one()))

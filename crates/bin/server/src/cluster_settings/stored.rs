@@ -74,7 +74,8 @@ impl Stored {
     pub(super) fn read(snapshot: &Snapshot, cluster_id: &str, previous: &Self) -> Self {
         let mut this =
             Self { revisions: revisions(snapshot), data: data(snapshot), ..Self::default() };
-        let (mut values, approval) = (replica_values(&this.data), Approval::read(snapshot));
+        let mut values = replica_values(&this.data);
+        let approval = Approval::read(snapshot);
         values.extend(
             [NOTIFY_HEARTBEAT, NOTIFY_TO].into_iter().filter_map(|it| secret(snapshot, it)),
         );

@@ -199,13 +199,15 @@ mod tests {
     }
 
     fn parsed(pairs: &[&str]) -> Result<Parsed> {
-        let (values, mut parsed) = (values(pairs), Parsed::default());
+        let values = values(pairs);
+        let mut parsed = Parsed::default();
         parsed.add(group_of(values.keys().next().unwrap()), &values).map(|()| parsed)
     }
 
     #[test]
     fn invalid_values_are_refused_by_key_without_quoting_secrets() {
-        let (folder, bucket) = ("backup.to=/b", "backup.to=s3://b");
+        let folder = "backup.to=/b";
+        let bucket = "backup.to=s3://b";
         let cases: &[(&[&str], &str)] = &[
             (&["event-ttl=60"], "event-ttl: invalid duration"),
             (&["store-quota=1Gi"], "store-quota: expected a number"),

@@ -80,10 +80,12 @@ async fn publish(
     send: impl Fn(Bytes),
     mut released: oneshot::Receiver<()>,
 ) {
-    let (mut sent, mut repeat_at) = (Vec::new(), Instant::now());
+    let mut sent = Vec::new();
+    let mut repeat_at = Instant::now();
     let mut is_released = false;
     loop {
-        let (clients, now) = (list(), Instant::now());
+        let clients = list();
+        let now = Instant::now();
         if clients != sent || now >= repeat_at || is_released {
             send(serde_json::to_vec(&clients).expect("addresses can be serialized").into());
             (sent, repeat_at) = (clients, now + REPEAT_PERIOD);

@@ -64,7 +64,8 @@ impl Updater {
         self.consensus.store().set_event_budget(budget.watch_history_bytes);
         let previous = self.reporter.state().quota_bytes.replace(budget.quota_bytes);
         if previous != Some(budget.quota_bytes) {
-            let (memory_mib, quota_mib) = (memory_bytes >> 20, budget.quota_bytes >> 20);
+            let memory_mib = memory_bytes >> 20;
+            let quota_mib = budget.quota_bytes >> 20;
             tracing::info!(memory_mib, quota_mib, "this replica's memory and store quota");
         }
         Ok(())

@@ -141,7 +141,8 @@ impl Holder {
         let Some(address) = directory.shared.virtual_ip else {
             return Ok(());
         };
-        let (ip, port) = (*address.ip(), address.port());
+        let ip = *address.ip();
+        let port = address.port();
         ensure!(
             self.listen.ip().is_unspecified() && self.listen.port() == port,
             "it needs listen = \"0.0.0.0:{port}\""
@@ -217,7 +218,8 @@ impl Holder {
         let held = self.held.get_or_insert_with(|| {
             tracing::info!(ip = %address.ip(), "holding the virtual IP");
             let (announcing, released) = oneshot::channel();
-            let (consensus, connections) = (self.consensus.clone(), self.connections.clone());
+            let consensus = self.consensus.clone();
+            let connections = self.connections.clone();
             spawn(TaskKind::Housekeeping, announce(consensus, connections, address, released));
             Held {
                 address,

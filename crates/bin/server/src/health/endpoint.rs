@@ -100,7 +100,8 @@ impl Endpoint {
     ) -> Result<Fetched, Error> {
         let prefix = if freshness == Freshness::Cached { CACHED } else { &[][..] };
         let known_id = last.map_or(&[][..], |it| &it.id[..]);
-        let (asked, payload) = (Instant::now(), [prefix, known_id].concat());
+        let asked = Instant::now();
+        let payload = [prefix, known_id].concat();
         let mut response = self.health.consensus.call(leader, METHOD, payload.into()).await?;
         let id = response.try_next().await?.unwrap_or_default();
         let report = match last.filter(|it| it.id == id) {

@@ -95,7 +95,8 @@ impl FactSource {
 
     fn store_usage(&self) -> Option<StoreUsage> {
         let store = self.consensus.store();
-        let (limit, stored) = (store.quota().limit()?, store.snapshot().usage());
+        let limit = store.quota().limit()?;
+        let stored = store.snapshot().usage();
         Some(StoreUsage {
             size_bytes: stored.object_bytes as u64,
             quota_bytes: limit.size_bytes as u64,
@@ -109,7 +110,8 @@ impl FactSource {
         let members: BTreeMap<_, _> =
             self.consensus.members().into_iter().map(|it| (it.id, it)).collect();
         let ask = |id: &ReplicaId, trends| {
-            let (consensus, settings) = (self.consensus.clone(), self.settings.clone());
+            let consensus = self.consensus.clone();
+            let settings = self.settings.clone();
             ask_replica(consensus, settings, members[id].clone(), trends).boxed()
         };
         let mut answers = self.replicas.poll(members.keys().copied().collect(), ask).await;

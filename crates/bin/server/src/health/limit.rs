@@ -46,7 +46,8 @@ fn omit_findings(report: &mut Report, is_known: impl Fn(&Finding) -> bool) {
     }));
     turns.sort_by_key(|(turn, _)| *turn);
 
-    let (mut is_kept, mut counts) = (vec![true; findings.len()], BTreeMap::new());
+    let mut is_kept = vec![true; findings.len()];
+    let mut counts = BTreeMap::new();
     for &(_, idx) in &turns[MAX_FINDINGS..] {
         is_kept[idx] = false;
         *counts.entry((&findings[idx].check, &findings[idx].object.namespace)).or_insert(0) += 1;

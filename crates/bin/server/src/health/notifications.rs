@@ -86,7 +86,8 @@ impl Notifications {
         *self.0.notifier.lock() = Some(notifier.clone());
         // A report may be left from an earlier term.
         reports.mark_unchanged();
-        let (host, mut configs) = (Leader { consensus, api, term }, settings.notify());
+        let host = Leader { consensus, api, term };
+        let mut configs = settings.notify();
         loop {
             let config = configs.borrow_and_update().clone();
             tokio::select! {

@@ -62,7 +62,9 @@ mod tests {
     fn continuous_requests_get_between_one_and_three_percent_of_a_core() {
         for cost in [2, 40, 5000].map(Duration::from_millis) {
             let start = Instant::now();
-            let (mut pacer, mut now, mut used) = (Pacer::new(start), start, Duration::ZERO);
+            let mut pacer = Pacer::new(start);
+            let mut now = start;
+            let mut used = Duration::ZERO;
             while now < start + HOUR {
                 (now, used) = (pacer.next_round(now) + cost, used + cost);
                 pacer.record_round(now, used, false);

@@ -139,7 +139,8 @@ mod tests {
     /// Runs rounds at the given seconds. A round has the finding if it has the start that the check
     /// gives. Returns the finding's start in the last round, in seconds.
     fn start_after(rounds: &[(u64, Option<u64>)], unchecked: &[&str]) -> u64 {
-        let (mut starts, mut report) = (Starts::default(), Report::default());
+        let mut starts = Starts::default();
+        let mut report = Report::default();
         let finding = Finding::new(Check::NODES, ObjectRef::node("a"), Severity::Error, "", "", "");
         for (now_s, given_s) in rounds {
             let findings = Vec::from_iter(given_s.map(|it| finding.clone().with_since(it * 1000)));
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn hold_begins_anew_when_a_finding_outlasts_its_cause() {
-        let (mut starts, replica) = (Starts::default(), ObjectRef::replica("a"));
+        let mut starts = Starts::default();
+        let replica = ObjectRef::replica("a");
         let own = Finding::new(Check::REPLICAS, replica, Severity::Error, "", "", "");
         let effect = Finding { caused_by: Some(ObjectRef::node("a")), ..own.clone() };
         let rounds = [(100, &effect), (400, &effect), (410, &own), (420, &own)];

@@ -30,7 +30,8 @@ enum Operation {
 }
 
 pub(crate) fn handler(images: &Arc<ImageStore>, api: &ApiServer) -> AuthorizingHandler<Body> {
-    let (images, api) = (images.clone(), api.clone());
+    let images = images.clone();
+    let api = api.clone();
     Box::new(move |context, request| Box::pin(serve(images.clone(), api.clone(), context, request)))
 }
 
@@ -130,7 +131,8 @@ mod tests {
 
     /// The status codes of a listing, an offer, an upload and a pull.
     async fn codes(api: &ApiServer, context: &Context, namespace: &str) -> Vec<u16> {
-        let (image, mut codes) = (format!("{PATH}/{namespace}/web/{}", "a".repeat(64)), Vec::new());
+        let image = format!("{PATH}/{namespace}/web/{}", "a".repeat(64));
+        let mut codes = Vec::new();
         for (method, uri) in [
             (Method::GET, format!("{PATH}/{namespace}")),
             (Method::POST, format!("{image}/offer")),
@@ -164,7 +166,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_nodes_pull_and_they_do_nothing_else() {
-        let (api, groups) = (server().await, vec!["system:nodes".to_owned()]);
+        let api = server().await;
+        let groups = vec!["system:nodes".to_owned()];
         let user = User { name: "system:node:n1".into(), groups, ..User::default() };
         let node = Context { user, ..Context::default() };
         assert_eq!(codes(&api, &node, "default").await, [403, 403, 403, 200]);

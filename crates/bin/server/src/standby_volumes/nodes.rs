@@ -82,7 +82,8 @@ impl Nodes {
             Some(_) => None,
             None => Some(self.full_copies.acquire(to.node.clone()).await),
         };
-        let (send, receive) = (format!("/{}/send", from.name), format!("/{}/receive", to.name));
+        let send = format!("/{}/send", from.name);
+        let receive = format!("/{}/receive", to.name);
         let sending = self.post(&from.node, &send, None, json!(parent).to_string().into());
         let sent = timeout(SNAPSHOT_TIMEOUT, sending).await.context("it took too long").flatten();
         let (mut head, stream) = sent.map_err(TransferError::Send)?.into_parts();

@@ -106,13 +106,15 @@ async fn validate_config_map(
     if let Some(key) = new.and_then(|it| it["binaryData"].as_object()?.keys().next()) {
         return Err(format!("{key}: the value is not text; save its file as UTF-8"));
     }
-    let (old, new) = (data(request.old), data(new));
+    let old = data(request.old);
+    let new = data(new);
     let mut changed = new.clone();
     changed.retain(|key, value| old.get(key) != Some(value));
     if let Some((key, error)) = ClusterSettings::parse(&changed).1.first() {
         return Err(format!("{key}: {error}"));
     }
-    let (old, new) = (replica_values(&old), replica_values(&new));
+    let old = replica_values(&old);
+    let new = replica_values(&new);
     let Some(key) = old.keys().chain(new.keys()).find(|key| old.get(*key) != new.get(*key)) else {
         return Ok(());
     };
@@ -128,7 +130,8 @@ async fn validate_secret(
     new: Option<&Value>,
     effects: &mut Effects,
 ) -> Result<(), String> {
-    let (before, after) = (data(request.old), data(new));
+    let before = data(request.old);
+    let after = data(new);
     if request.old.is_some() && new.is_some() && before == after {
         return Ok(());
     }
@@ -150,7 +153,8 @@ async fn authorized_replica<'a>(
     request: &Request<'a>,
     key: &str,
 ) -> Result<&'a dyn ReplicaSettings, String> {
-    let (server, user) = (request.server, &request.context.user);
+    let server = request.server;
+    let user = &request.context.user;
     // Only a rule with wildcards matches a request for wildcards.
     let mut everything = Attributes::new(user, "*", request.target);
     everything.namespace = "";

@@ -38,7 +38,8 @@ pub(super) fn decode_mutated(
     let Some(kind) = kind else {
         return Ok(());
     };
-    let (server, target) = (request.server, request.target);
+    let server = request.server;
+    let target = request.target;
     check_type(kind, object).map_err(|error| internal(error.message))?;
     server.check_item_count(target, kind, object)?;
     let unknown = strict_errors(kind, object).map_err(internal)?;

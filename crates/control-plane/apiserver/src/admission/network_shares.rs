@@ -77,7 +77,8 @@ impl Plugin for NetworkShares {
     }
 
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
-        let (target, resource) = (request.target, request.target.kind.resource());
+        let target = request.target;
+        let resource = request.target.kind.resource();
         matches!(request.operation, Operation::Create | Operation::Update)
             && target.subresource.is_none()
             && budget_index(resource).is_some()
@@ -85,8 +86,10 @@ impl Plugin for NetworkShares {
     }
 
     fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
-        let (server, target) = (request.server, request.target);
-        let (resource, namespace) = (target.kind.resource(), &target.namespace);
+        let server = request.server;
+        let target = request.target;
+        let resource = target.kind.resource();
+        let namespace = &target.namespace;
         let usage = &server.0.network_usage;
         usage
             .check(server.store(), resource, namespace, request.old, new)
@@ -207,14 +210,16 @@ mod tests {
             (INGRESSES, ingress, 112),
             (GATEWAYS, json!({"listeners": listeners, "addresses": list(2)}), 56),
         ] {
-            let (store, usage) = (Store::default(), NetworkUsage::default());
+            let store = Store::default();
+            let usage = NetworkUsage::default();
             let object = json!({"metadata": {"name": "web"}, "spec": spec});
             let check = |namespace, old| usage.check(&store, resource, namespace, old, &object);
             let key = |idx: usize| Key::new(resource, "red", idx.to_string());
             let bytes = bytes::Bytes::from(object.to_string());
             for idx in 0..n_fitting {
                 assert_eq!(check("red", None), Ok(()), "{resource} {idx}");
-                let (header, bytes) = (Header::default(), bytes.clone());
+                let header = Header::default();
+                let bytes = bytes.clone();
                 apply(&store, Op::Create { key: key(idx), header, bytes });
             }
             assert!(check("red", None).unwrap_err().contains("red would have more than its share"));

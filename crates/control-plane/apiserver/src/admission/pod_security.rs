@@ -142,7 +142,8 @@ fn pod(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), 
     let enforced = decoded.violations(policy.enforce);
     decoded.audit(policy.audit, effects);
     if let Some(violations) = enforced {
-        let (standard, details) = (policy.enforce, violations.details());
+        let standard = policy.enforce;
+        let details = violations.details();
         let message = format!("violates PodSecurity \"{standard}\": {details}");
         return Err(request.forbidden(new, &message));
     }
@@ -220,7 +221,8 @@ fn would_violate(standard: Standard, violations: &Violations) -> String {
 /// container.
 fn is_significant(new: &Value, old: &Value) -> bool {
     let differs = |list: &str| {
-        let (new, old) = (items(&new["spec"][list]), items(&old["spec"][list]));
+        let new = items(&new["spec"][list]);
+        let old = items(&old["spec"][list]);
         new.len() != old.len() || new.iter().zip(old).any(|(new, old)| new["image"] != old["image"])
     };
     let existing = items(&old["spec"]["ephemeralContainers"]);
@@ -242,7 +244,8 @@ fn namespace(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Resul
     if errors != old_errors {
         reject_invalid(request, new, &errors)?;
     }
-    let (enforce, before) = (policy.enforce, before.enforce);
+    let enforce = policy.enforce;
+    let before = before.enforce;
     let is_less_strict = enforce.version == before.version && enforce.level <= before.level;
     if enforce != before && enforce.level != Level::Privileged && !is_less_strict {
         effects.warnings.extend(existing_pod_warnings(request, enforce));

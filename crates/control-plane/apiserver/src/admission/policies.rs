@@ -90,7 +90,8 @@ async fn validate(
         .list(resources::VALIDATING_ADMISSION_POLICY_BINDINGS, None, None)
         .filter_map(|object| object.typed::<Binding>().ok())
         .collect();
-    let (mut denials, mut audited) = (Vec::new(), Vec::new());
+    let mut denials = Vec::new();
+    let mut audited = Vec::new();
     let policies: Vec<Arc<Object>> =
         snapshot.list(resources::VALIDATING_ADMISSION_POLICIES, None, None).collect();
     for object in policies {
@@ -175,7 +176,8 @@ impl BoundPolicy<'_> {
         audited: &mut Vec<Value>,
         effects: &mut Effects,
     ) {
-        let (policy, binding) = (&self.policy.name, &self.binding.name);
+        let policy = &self.policy.name;
+        let binding = &self.binding.name;
         for decision in decisions {
             for (i, violation) in decision.failures {
                 let Violation { message, reason } = violation;
@@ -242,7 +244,8 @@ impl Policy {
 }
 
 fn denial_status(request: &Request<'_>, new: Option<&Value>, denial: &Denial) -> Status {
-    let (policy, message) = (&denial.policy, &denial.message);
+    let policy = &denial.policy;
+    let message = &denial.message;
     let message = match &denial.binding {
         Some(binding) => format!(
             "ValidatingAdmissionPolicy '{policy}' with binding '{binding}' denied request: {message}"

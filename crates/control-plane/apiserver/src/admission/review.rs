@@ -54,7 +54,8 @@ pub(super) async fn convert<'a>(
 
 /// The request without its objects.
 pub(super) fn request_json(request: &Request<'_>, versioned: &Versioned<'_>) -> Map<String, Value> {
-    let (target, kind) = (request.target, &versioned.kind);
+    let target = request.target;
+    let kind = &versioned.kind;
     let new = versioned.new.as_deref();
     let mut review = Map::new();
     let mut set = |field: &str, value: Value| {

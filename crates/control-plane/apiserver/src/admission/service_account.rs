@@ -115,7 +115,8 @@ async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
         };
     }
     if account_name(pod).is_empty() {
-        let (namespace, name) = (&request.target.namespace, Meta::new(pod).name());
+        let namespace = &request.target.namespace;
+        let name = Meta::new(pod).name();
         let message = format!("no service account specified for pod {namespace}/{name}");
         return Err(request.forbidden(pod, &message));
     }
@@ -151,7 +152,8 @@ fn mirror_pod_violation(pod: &Value) -> Option<&'static str> {
 /// Looks up the pod's account, again after a read barrier if it is missing. Waits for the default
 /// account to be created.
 async fn account(request: &Request<'_>, pod: &Value) -> Result<Arc<Value>, Status> {
-    let (namespace, name) = (request.target.namespace.as_str(), account_name(pod));
+    let namespace = request.target.namespace.as_str();
+    let name = account_name(pod);
     if let Some(account) = stored(request, name) {
         return Ok(account);
     }

@@ -74,7 +74,9 @@ fn digest(token: &str) -> [u8; 32] {
 /// Returns `None` if a quote stays open, which means that the file was truncated. `csv` would
 /// accept that.
 fn join_record<'a>(first: &'a str, mut rest: impl Iterator<Item = &'a str>) -> Option<String> {
-    let (mut record, mut line, mut is_quoted) = (String::new(), first, false);
+    let mut record = String::new();
+    let mut line = first;
+    let mut is_quoted = false;
     loop {
         for c in line.chars() {
             is_quoted ^= c == '"';

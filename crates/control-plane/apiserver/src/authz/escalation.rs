@@ -69,7 +69,8 @@ fn check_binding(
     new: &Value,
 ) -> Result<(), Status> {
     let text = |field: &str| new["roleRef"][field].as_str().unwrap_or_default();
-    let (kind, name) = (text("kind"), text("name"));
+    let kind = text("kind");
+    let name = text("name");
     let plural = if kind == "Role" { "roles" } else { "clusterroles" };
     let mut bind = Attributes::new(&context.user, "bind", target);
     bind.ask.resource = plural;

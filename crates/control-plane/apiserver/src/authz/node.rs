@@ -184,7 +184,8 @@ impl NodeAttributes<'_> {
     }
 
     fn node_object(&self) -> Decision {
-        let (node, name) = (self.node, self.ask.name);
+        let node = self.node;
+        let name = self.ask.name;
         match (self.ask.subresource, self.ask.verb) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => ALLOW,
             ("", "get" | "list" | "watch") if name == node => ALLOW,

@@ -269,7 +269,8 @@ impl NodeWrite<'_> {
                 "node {node:?} is not allowed to update configSource to a new non-nil configSource"
             ));
         }
-        let (old, new) = (labels(old), labels(new));
+        let old = labels(old);
+        let new = labels(new);
         let changed = old.symmetric_difference(&new).map(|(key, _)| *key);
         match forbidden_labels(changed.collect()).as_slice() {
             [] => Ok(()),
@@ -312,7 +313,8 @@ impl NodeWrite<'_> {
         };
         let bound = &request["spec"]["boundObjectRef"];
         let text = |field: &str| bound[field].as_str().unwrap_or_default();
-        let (name, uid) = (text("name"), text("uid"));
+        let name = text("name");
+        let uid = text("uid");
         if text("apiVersion") != "v1" || text("kind") != "Pod" || name.is_empty() {
             return self.deny("node requested token not bound to a pod");
         }

@@ -49,8 +49,9 @@ pub(super) fn check(
             field,
         })
     };
-    let (name, account, signer) =
-        (stated("podName"), stated("serviceAccountName"), stated("signerName"));
+    let name = stated("podName");
+    let account = stated("serviceAccountName");
+    let signer = stated("signerName");
     find(NODES, "node", "", node, "nodeUID")?;
     let pod = find(PODS, "pod", namespace, name, "podUID")?.value();
     if text(&pod, "/spec/nodeName") != node {

@@ -35,7 +35,8 @@ pub(crate) fn rules_for(
     user: &User,
     namespace: &str,
 ) -> (Vec<PolicyRule>, Vec<String>) {
-    let (mut rules, mut errors) = (Vec::new(), Vec::new());
+    let mut rules = Vec::new();
+    let mut errors = Vec::new();
     for (grant, _) in index.grants(user, namespace) {
         match grant.rules() {
             Ok(granted) => rules.extend_from_slice(granted),

@@ -133,7 +133,8 @@ fn check(
     }
     let converted = items(&response["convertedObjects"]).to_vec();
     if converted.len() != objects.len() {
-        let (expected, given) = (objects.len(), converted.len());
+        let expected = objects.len();
+        let given = converted.len();
         return Err(format!("webhook returned {given} objects, expected {expected}"));
     }
     for (idx, (after, before)) in converted.iter().zip(objects).enumerate() {

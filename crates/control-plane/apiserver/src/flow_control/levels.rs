@@ -96,7 +96,8 @@ impl<T> Levels<T> {
         let limits =
             |level: &Level<T>| !level.is_removed && level.config.limit != LimitResponse::Exempt;
         let shares = self.iter().map(|level| u64::from(level.config.shares)).sum::<u64>().max(1);
-        let (total, mut pool) = (self.total, 0);
+        let total = self.total;
+        let mut pool = 0;
         for level in &mut self.levels {
             if !limits(level) {
                 // Remaining requests of a removed level are executed one at a time.

@@ -243,7 +243,8 @@ mod tests {
     fn queues_alternate_under_flood_of_slow_requests() {
         const SEATS: usize = 200;
         let mut queues = Queues::new(SHAPE);
-        let (mut executing, mut longest) = (VecDeque::new(), 0);
+        let mut executing = VecDeque::new();
+        let mut longest = 0;
         for turn in 0..4000 {
             while queues.push(1, turn, 1, turn).is_ok() {}
             let next = queues.pop().unwrap();

@@ -68,7 +68,8 @@ impl ApiServer {
         // which changes the response contains.
         self.authorize_path(context, "get", "/api").await?;
         self.read_barrier(context).await?;
-        let (snapshot, kinds) = (self.store().snapshot(), self.kinds());
+        let snapshot = self.store().snapshot();
+        let kinds = self.kinds();
         let lists_contents = namespace.is_some() || options.revision.is_some();
         let mut rights = Rights::new(self, &context.user, &snapshot, "");
         let selected = entries(&snapshot, &kinds).filter(|entry| {

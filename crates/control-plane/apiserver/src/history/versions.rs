@@ -68,7 +68,8 @@ impl ApiServer {
         changes.retain(|change| after.is_none_or(|after| position(change) > after));
         changes.sort_by(|a, b| position(a).cmp(&position(b)));
 
-        let (mut items, mut size_bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut size_bytes = 0;
         for change in &changes {
             let (before, after) = change.objects();
             let before = self.version(&target.kind, Arc::new(before)).await?;
@@ -107,7 +108,8 @@ impl ApiServer {
         name: Option<&str>,
         options: &HistoryOptions,
     ) -> Vec<Arc<Change>> {
-        let (resource, namespace) = (target.kind.resource(), target.namespace.as_str());
+        let resource = target.kind.resource();
+        let namespace = target.namespace.as_str();
         let is_in_all_namespaces = target.kind.namespaced() && namespace.is_empty();
         let candidates: Box<dyn Iterator<Item = &Arc<Change>>> = match name {
             Some(name) if !is_in_all_namespaces => {
@@ -133,7 +135,8 @@ impl ApiServer {
     }
 
     async fn version(&self, kind: &Kind, stored: Arc<Object>) -> Result<Version, Status> {
-        let (created, creator) = (stored.created, stored.creator.clone());
+        let created = stored.created;
+        let creator = stored.creator.clone();
         let json = self.to_version(kind, stored).await?.json();
         Ok(Version { object: serde_json::from_slice(&json).map_err(not_json)?, created, creator })
     }

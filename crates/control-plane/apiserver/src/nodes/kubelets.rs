@@ -131,7 +131,8 @@ impl NodeTunnel for Kubelets {
             return self.agents.open(node, user, request);
         };
         let permit = self.admit(node, user, request.pod_uid());
-        let (store, node) = (self.store.clone(), node.to_owned());
+        let store = self.store.clone();
+        let node = node.to_owned();
         Box::pin(async move {
             let permit = permit?;
             let Tunnel { to_node, from_node } = open(&kubelet?, &store, &node, request).await?;
@@ -153,7 +154,8 @@ impl NodeTunnel for Kubelets {
         };
         let permit = self.admit(node, user, Some(&request.pod_uid));
         Box::pin(async move {
-            let (permit, kubelet) = (permit?, kubelet?);
+            let permit = permit?;
+            let kubelet = kubelet?;
             let log = kubelet.get(&paths::logs(&request)).await?.inspect(move |_| {
                 let _held = &permit;
             });

@@ -61,7 +61,8 @@ type Leases = BTreeMap<Arc<str>, Lease>;
 
 impl Lease {
     fn render(&self, revision: Revision) -> Arc<Object> {
-        let (name, uid) = (&*self.node.key.name, &self.node.header.uid);
+        let name = &*self.node.key.name;
+        let uid = &self.node.header.uid;
         let mut spec = json!({"holderIdentity": name, "leaseDurationSeconds": LEASE_SECONDS});
         if let Some(renewed_ms) = self.renewed_ms {
             spec["renewTime"] = time::rfc3339_micro(renewed_ms).into();
@@ -183,7 +184,8 @@ impl LeaseWatch {
             let then = then.unwrap_or_else(|| View::now(snapshot.clone()));
             for node in then.list(NODES, None, None) {
                 if name.as_deref().is_none_or(|name| *name == *node.key.name) {
-                    let (key, renewed_ms) = (Arc::clone(&node.key.name), None);
+                    let key = Arc::clone(&node.key.name);
+                    let renewed_ms = None;
                     seen.insert(key, Lease { node, renewed_ms });
                 }
             }

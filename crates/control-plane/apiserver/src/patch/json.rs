@@ -147,7 +147,9 @@ impl<'a> Patcher<'a> {
 
     fn apply(&mut self, op: &Value) -> Result<(), Error> {
         let text = |field: &'static str| op[field].as_str().ok_or(Error::MissingField(field));
-        let (name, path, value) = (text("op")?, text("path")?, &op["value"]);
+        let name = text("op")?;
+        let path = text("path")?;
+        let value = &op["value"];
         match name {
             "add" => {
                 check_depth(path, Size::measure(value))?;

@@ -13,9 +13,10 @@ pub(crate) fn normalize(
     before: &[Value],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
-    let (patch_order, before) =
-        (Positions::new(patch_order, merge_key), Positions::new(before, merge_key));
-    let (mut from_patch, mut server) = (Vec::new(), Vec::new());
+    let patch_order = Positions::new(patch_order, merge_key);
+    let before = Positions::new(before, merge_key);
+    let mut from_patch = Vec::new();
+    let mut server = Vec::new();
     for item in merged {
         let old = before.find(&item);
         match patch_order.find(&item) {
@@ -26,8 +27,8 @@ pub(crate) fn normalize(
     from_patch.sort_by_key(|(position, ..)| *position);
     server.sort_by_key(|(old, _)| *old);
     let mut out = Vec::with_capacity(from_patch.len() + server.len());
-    let (mut from_patch, mut server) =
-        (from_patch.into_iter().peekable(), server.into_iter().peekable());
+    let mut from_patch = from_patch.into_iter().peekable();
+    let mut server = server.into_iter().peekable();
     loop {
         let takes_server = match (server.peek(), from_patch.peek()) {
             (Some((Some(left), _)), Some((_, Some(right), _))) => left < right,

@@ -112,7 +112,8 @@ fn merge_field(
         (Some(Value::Array(current)), Value::Array(patch)) if field.patch_merges() => {
             // New items are inserted at their position in the patch, before the items that follow
             // them there. So a patch with a single new container inserts it as the first one.
-            let (before, patch_order) = (current.clone(), patch.clone());
+            let before = current.clone();
+            let patch_order = patch.clone();
             let merged = merge_items(field, std::mem::take(current), patch, repeats)?;
             *current = order::normalize(merged, &patch_order, &before, field.patch_merge_key());
         }

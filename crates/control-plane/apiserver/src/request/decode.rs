@@ -114,7 +114,8 @@ pub(crate) fn report(
 }
 
 fn cannot_be_handled(kind: &Kind, detail: &str) -> Status {
-    let (name, version) = (kind.kind(), kind.version());
+    let name = kind.kind();
+    let version = kind.version();
     let message = format!("{name} in version \"{version}\" {CANNOT_BE_HANDLED_AS}{name}: {detail}");
     Status::bad_request(message)
 }
@@ -129,7 +130,8 @@ pub(crate) fn check_type(kind: &Kind, object: &mut Value) -> Result<(), Status> 
         )));
     }
     let text = |field: &str| object[field].as_str().unwrap_or_default();
-    let (api_version, name) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let name = text("kind");
     if !name.is_empty() && name != kind.kind() {
         let version = api_version.rsplit('/').next().unwrap_or_default();
         return Err(Status::bad_request(format!(

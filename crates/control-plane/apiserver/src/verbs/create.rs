@@ -74,7 +74,8 @@ impl ApiServer {
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
         target.kind.try_default(&mut object)?;
-        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
+        let manager = field_manager(context, options);
+        let now = self.now_rfc3339();
         let mut object = LazyObject::created(self.writer(target, &manager, &now), object);
         target.kind.to_stored(&mut object);
         let unknown = warnings.clone();
@@ -130,12 +131,14 @@ impl ApiServer {
         mut object: LazyObject,
         warnings: &mut Vec<String>,
     ) -> Result<ResponseObject, Status> {
-        let (context, target) = (request.context, request.target);
+        let context = request.context;
+        let target = request.target;
         let meta = Meta::new(&object);
         let generates = meta.name().is_empty() && !meta.generate_name().is_empty();
         let has_revision = !meta.resource_version().is_empty();
         let may_choose_again = generates || is_service(&target.kind);
-        let (mut n_taken, n_warnings) = (0, warnings.len());
+        let mut n_taken = 0;
+        let n_warnings = warnings.len();
         for _ in 0..MAX_CONFLICT_RETRIES {
             // Drop the warnings of the previous attempt, which this one repeats.
             warnings.truncate(n_warnings);

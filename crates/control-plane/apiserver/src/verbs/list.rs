@@ -79,7 +79,8 @@ impl ApiServer {
             Some(token) => self.view_of_token(context, target, token).await?,
             None => self.view_of_options(context, target, options).await?,
         };
-        let (history, resource) = (&self.0.history, target.kind.resource());
+        let history = &self.0.history;
+        let resource = target.kind.resource();
         let owner = namespace(target).unwrap_or_else(|| limit_key(&context.user.name));
         if token.is_some() {
             // Treat this as the last page. If another page follows, the view is kept again below.
@@ -226,7 +227,9 @@ fn take_page(
         page.items = items.into();
         return page;
     }
-    let (mut n_seen, mut n_bytes, mut more) = (0u64, 0, false);
+    let mut n_seen = 0u64;
+    let mut n_bytes = 0;
+    let mut more = false;
     for object in candidates(view, target, selection, token) {
         if selection.matches(&object) {
             if options.is_full(items.len(), n_bytes) {
@@ -267,11 +270,13 @@ fn candidates<'a>(
     token: Option<&'a PageToken>,
 ) -> Box<dyn Iterator<Item = Arc<Object>> + 'a> {
     let resource = target.kind.resource();
-    let (namespace, after) = (namespace(target), token.map(position));
+    let namespace = namespace(target);
+    let after = token.map(position);
     let indexed = selection.indexed_field().and_then(|field| view.by_index(resource, &field));
     match indexed {
         Some(objects) => Box::new(objects.into_iter().filter(move |object| {
-            let (object_namespace, name) = (&*object.key.namespace, &*object.key.name);
+            let object_namespace = &*object.key.namespace;
+            let name = &*object.key.name;
             namespace.is_none_or(|requested| object_namespace == requested)
                 && after.is_none_or(|after| (object_namespace, name) > after)
         })),

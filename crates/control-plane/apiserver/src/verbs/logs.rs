@@ -178,7 +178,8 @@ mod tests {
     fn container_name_is_required_for_several_containers() {
         let one = json!({"spec": {"containers": [{"name": "app"}]}});
         let two = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]}});
-        let (one, two) = (typed(&one), typed(&two));
+        let one = typed(&one);
+        let two = typed(&two);
         assert_eq!(container_of(&one, None, "x").unwrap(), "app");
         assert_eq!(container_of(&two, Some("i"), "x").unwrap(), "i");
         let cases = [

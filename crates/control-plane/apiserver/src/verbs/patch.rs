@@ -54,7 +54,8 @@ impl ApiServer {
         if let PatchType::Apply { force } = patch {
             return self.apply(context, target, force, body, options).await;
         }
-        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
+        let manager = field_manager(context, options);
+        let now = self.now_rfc3339();
         if let Some(revision) =
             body.value.pointer("/metadata/resourceVersion").and_then(Value::as_str)
         {
@@ -133,7 +134,8 @@ impl ApiServer {
         options: &WriteOptions,
     ) -> Result<WriteResponse, Status> {
         let mut warnings = Vec::new();
-        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
+        let manager = field_manager(context, options);
+        let now = self.now_rfc3339();
         let config = self.decode_config(target, body, options, &mut warnings)?;
         let answers = Conversions::default();
         loop {

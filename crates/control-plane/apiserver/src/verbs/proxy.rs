@@ -148,7 +148,8 @@ impl ApiServer {
             None => named.port,
             Some(number) => service_port_name(service, name, number).map_err(unavailable)?,
         };
-        let (snapshot, random) = (self.store().snapshot(), &*self.options().random);
+        let snapshot = self.store().snapshot();
+        let random = &*self.options().random;
         let Address { ip, port, node, pod_uid } =
             choose_endpoint(&snapshot, random, &target.namespace, name, port_name)
                 .map_err(unavailable)?;
@@ -177,7 +178,8 @@ impl ApiServer {
                 let dialed = tokio::time::timeout(OUTBOUND_CONNECT_TIMEOUT, dialing).await;
                 let dialed = dialed.map_err(|_| failed("i/o timeout".into()))?;
                 dialed.map_err(|error| {
-                    let (ip, port) = (address.ip, address.port);
+                    let ip = address.ip;
+                    let port = address.port;
                     failed(format!("dial tcp {ip}:{port}: connect: {error}"))
                 })?
             }

@@ -38,7 +38,8 @@ impl ApiServer {
             metadata_mut(&mut object).remove(field);
         }
         target.kind.complete(&mut object);
-        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
+        let manager = field_manager(context, options);
+        let now = self.now_rfc3339();
         self.writer(target, &manager, &now).update(None, &mut object);
         let status = match review {
             Review::Token => self.token_review(&object).await?,

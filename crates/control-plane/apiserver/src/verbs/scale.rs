@@ -118,7 +118,8 @@ impl ApiServer {
         options: &WriteOptions,
         change: impl for<'w> Fn(&Value, FieldManager<'w>) -> Result<Change<'w>, Status>,
     ) -> Result<WriteResponse, Status> {
-        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
+        let manager = field_manager(context, options);
+        let now = self.now_rfc3339();
         let Modified { response: answer, warnings } = self
             .modify(context, target, options, |old, _| {
                 change(old, self.writer(target, &manager, &now))
@@ -139,7 +140,8 @@ impl ApiServer {
         writer: Option<FieldManager<'_>>,
         managed_fields: Option<Value>,
     ) -> Result<Admitted, Status> {
-        let (target, kind) = (request.target, &request.target.kind);
+        let target = request.target;
+        let kind = &request.target.kind;
         let old_scale = scale_to_change(kind, old)?;
         let request = Request { old: Some(&old_scale), ..*request };
         let mut effects = Effects::for_request(&request);

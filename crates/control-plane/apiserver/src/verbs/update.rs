@@ -41,7 +41,8 @@ impl ApiServer {
         match_namespace(target, &mut object)?;
         match_name(target, &mut object)?;
         self.apply_defaults(target, &target.kind, &mut object)?;
-        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
+        let manager = field_manager(context, options);
+        let now = self.now_rfc3339();
         self.catch_up(Meta::new(&object).resource_version()).await;
         if target.subresource.is_none()
             && target.kind.create_on_update()
@@ -121,7 +122,8 @@ impl ApiServer {
         change: Change<'_>,
     ) -> Result<Admitted, Status> {
         let kind = &target.kind;
-        let (mut new, mut warnings) = (change.value, change.warnings);
+        let mut new = change.value;
+        let mut warnings = change.warnings;
         if change.skips_admission {
             let validated =
                 self.registry().validate_component_update(kind, target.subresource, new, old)?;
@@ -195,7 +197,8 @@ pub(crate) fn unconditional(kind: &Kind, name: &str) -> Status {
 
 /// If the body contains a uid, it must match.
 fn check_identity(target: &Target, old: &Value, new: &Value) -> Result<(), Status> {
-    let (sent, stored) = (Meta::new(new).uid(), Meta::new(old).uid());
+    let sent = Meta::new(new).uid();
+    let stored = Meta::new(old).uid();
     if sent.is_empty() || sent == stored {
         return Ok(());
     }

@@ -140,9 +140,11 @@ impl ApiServer {
         if kind.is_stored() && kind.definition().is_none() {
             return Box::pin(events);
         }
-        let (server, kind) = (self.clone(), kind.clone());
+        let server = self.clone();
+        let kind = kind.clone();
         let converted = events.then(move |event| {
-            let (server, kind) = (server.clone(), kind.clone());
+            let server = server.clone();
+            let kind = kind.clone();
             async move {
                 let kind = server.current_kind(&kind)?;
                 server.convert_event(&kind, event?).await

@@ -81,10 +81,12 @@ impl ApiServer {
             }
         };
         let hold = self.store().hold(&resource, floor);
-        let (server, kind) = (self.clone(), kind.clone());
+        let server = self.clone();
+        let kind = kind.clone();
         let pieces = async_stream::try_stream! {
             let _held = (permit, subscription);
-            let (mut cursor, mut hold) = (floor, Some(hold));
+            let mut cursor = floor;
+            let mut hold = Some(hold);
             for chunk in chunk_by_size(present.unwrap_or_default(), |object| converted_size(&kind, object)) {
                 yield FeedChunk { objects: server.convert_feed_objects(&kind, chunk).await?, ..FeedChunk::default() };
             }
@@ -157,7 +159,8 @@ fn event_bytes(event: &Event) -> usize {
 
 /// Splits items into chunks. Each chunk ends with the item that makes it reach `FEED_BYTES`.
 pub(crate) fn chunk_by_size<T>(items: Vec<T>, size_bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    let (mut pieces, mut n_bytes) = (Vec::new(), FEED_BYTES);
+    let mut pieces = Vec::new();
+    let mut n_bytes = FEED_BYTES;
     for item in items {
         if n_bytes >= FEED_BYTES {
             pieces.push(Vec::new());

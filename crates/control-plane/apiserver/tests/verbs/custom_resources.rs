@@ -312,7 +312,8 @@ async fn terminating_definition_rejects_creates() {
     assert_contains(&error, "create not allowed while custom resource definition is terminating");
     let dry_run =
         WriteOptions { dry_run: true, field_manager: Some("me".into()), ..WriteOptions::default() };
-    let (new, body) = (target(&server, "v1", "b"), Body::from(crontab("b", json!({"cron": "b"}))));
+    let new = target(&server, "v1", "b");
+    let body = Body::from(crontab("b", json!({"cron": "b"})));
     let applied =
         server.patch(&admin(), &new, PatchType::Apply { force: false }, body, &dry_run).await;
     assert_eq!(applied.unwrap_err().reason, Reason::Forbidden);
@@ -358,7 +359,8 @@ async fn write_is_stored_whichever_default_it_equals() {
         let server = server().await;
         create_crontab(&server, "a", json!({"cron": "a"})).await.unwrap();
         set_default_color(&server, version, "red").await;
-        let (crontab, change) = (target(&server, version, "a"), json!({"spec": {"color": "red"}}));
+        let crontab = target(&server, version, "a");
+        let change = json!({"spec": {"color": "red"}});
         assert_eq!(get(&server, &crontab).await.unwrap()["spec"]["color"], shown, "{version}");
         let written = merge(&server, &crontab, change.clone()).await;
         assert_eq!(written["metadata"]["generation"], generation, "{version}");

@@ -40,7 +40,8 @@ async fn job_deletion_without_propagation_policy_warns() {
     };
     assert!(warnings(None).await[0].starts_with("child pods are preserved by default"));
     assert_eq!(warnings(Some(Propagation::Background)).await, [""; 0]);
-    let (all, select) = (collection("jobs.batch", "default"), ListOptions::default());
+    let all = collection("jobs.batch", "default");
+    let select = ListOptions::default();
     let options = DeleteOptions::default();
     let deleted = server.delete_collection(&admin(), &all, &options, &select).await;
     let warnings = deleted.unwrap().warnings;

@@ -42,7 +42,8 @@ async fn create_and_delete(server: &ApiServer, resource: &str, namespace: &str, 
 /// Grants jane a rule in a namespace, or everywhere.
 async fn grant(server: &ApiServer, namespace: &str, name: &str, rule: Value) {
     let kind = if namespace.is_empty() { "ClusterRole" } else { "Role" };
-    let (group, metadata) = ("rbac.authorization.k8s.io", json!({"name": name}));
+    let group = "rbac.authorization.k8s.io";
+    let metadata = json!({"name": name});
     let resource = |suffix: &str| format!("{}{suffix}.{group}", kind.to_lowercase());
     let role = json!({"metadata": metadata, "rules": [rule]});
     create(server, &resource("s"), namespace, role).await;
@@ -65,13 +66,14 @@ async fn statuses_leases_and_components_are_not_recorded() {
     let mut web = create(&server, "deployments.apps", "default", deployment("web", 1)).await;
     web["status"]["replicas"] = json!(1);
     let target = object("deployments.apps", "default", "web");
-    let (status, options) = (target.clone().with(Subresource::Status), WriteOptions::default());
+    let status = target.clone().with(Subresource::Status);
+    let options = WriteOptions::default();
     server.update(&admin(), &status, web.into(), &options).await.unwrap();
     create_and_delete(&server, "leases.coordination.k8s.io", "default", "lock").await;
     let mut scheduler = admin();
     scheduler.user.name = "system:kube-scheduler".into();
-    let (settings, body) =
-        (collection("configmaps", "default"), json!({"metadata": {"name": "own"}}));
+    let settings = collection("configmaps", "default");
+    let body = json!({"metadata": {"name": "own"}});
     create_as(&server, &scheduler, &settings, body).await.unwrap();
 
     let batch = vec![

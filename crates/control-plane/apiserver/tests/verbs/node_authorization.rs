@@ -43,7 +43,8 @@ fn reason<T>(outcome: Result<T, Status>) -> Option<Reason> {
 
 async fn patch(server: &ApiServer, target: &Target, value: Value) -> Result<(), Status> {
     let options = WriteOptions::default();
-    let (n1, body) = (node("n1"), Body::from(value));
+    let n1 = node("n1");
+    let body = Body::from(value);
     let patched = server.patch(&n1, target, PatchType::Merge, body, &options).await;
     patched.map(|_| ())
 }
@@ -184,7 +185,8 @@ async fn node_gets_tokens_only_for_its_own_pods() {
         reason(create_as(&server, context, &target, body).await)
     };
     let pod = |name: &str, uid: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid});
-    let (n1, forbidden) = (node("n1"), Some(Reason::Forbidden));
+    let n1 = node("n1");
+    let forbidden = Some(Reason::Forbidden);
     assert_eq!(request_token(&n1, "a1", pod("p1", &p1)).await, None);
     assert_eq!(request_token(&n1, "a1", Value::Null).await, forbidden);
     assert_eq!(request_token(&n1, "a1", pod("p1", "")).await, forbidden);
@@ -196,7 +198,8 @@ async fn node_gets_tokens_only_for_its_own_pods() {
 #[tokio::test]
 async fn kubelet_finds_no_lease_until_it_has_created_one() {
     const LEASES: &str = "leases.coordination.k8s.io";
-    let (server, n1) = (setup().await, node("n1"));
+    let server = setup().await;
+    let n1 = node("n1");
     let target = object(LEASES, "kube-node-lease", "n1");
     assert_eq!(reason(get_as(&server, &admin(), &target).await), None);
     assert_eq!(reason(get_as(&server, &n1, &target).await), Some(Reason::NotFound));
@@ -207,7 +210,8 @@ async fn kubelet_finds_no_lease_until_it_has_created_one() {
 
 #[tokio::test]
 async fn node_reads_only_its_own_resource_claims_and_slices() {
-    let (server, n1) = (setup().await, node("n1"));
+    let server = setup().await;
+    let n1 = node("n1");
     let mut pod = pod("gpu");
     pod["spec"]["nodeName"] = "n1".into();
     pod["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "own"}]);

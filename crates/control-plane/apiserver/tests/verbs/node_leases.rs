@@ -35,10 +35,12 @@ async fn next(events: &mut WatchStream) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn watch_shows_renewals_that_cost_no_write() {
-    let (memory, heartbeat) = (MemoryStore::default(), Arc::new(Heartbeat(10_000.into())));
+    let memory = MemoryStore::default();
+    let heartbeat = Arc::new(Heartbeat(10_000.into()));
     let server = server_with(memory.clone(), heartbeat.clone()).await;
     create_empty(&server, "nodes", "", "a").await;
-    let (user, target) = (admin(), collection(LEASES, ""));
+    let user = admin();
+    let target = collection(LEASES, "");
     let options = WatchOptions::default();
     let mut events = server.watch(&user, &target, &options).await.unwrap();
     assert_eq!(next(&mut events).await, "+a 10");
@@ -61,7 +63,8 @@ async fn watch_shows_renewals_that_cost_no_write() {
 async fn watch_after_a_list_shows_a_node_that_went_in_between() {
     let server = server_with(MemoryStore::default(), Arc::new(Heartbeat(10_000.into()))).await;
     create_empty(&server, "nodes", "", "a").await;
-    let (user, target) = (admin(), collection(LEASES, "kube-node-lease"));
+    let user = admin();
+    let target = collection(LEASES, "kube-node-lease");
     let page = list_as(&server, &user, &target).await.unwrap();
     remove(&server, "nodes", "", "a").await;
     let options = WatchOptions {

@@ -113,7 +113,8 @@ async fn patched_metadata_is_validated() {
 
 #[tokio::test]
 async fn strategic_patch_replaces_the_selector_of_a_budget() {
-    let (server, budgets) = (testing::server().await, "poddisruptionbudgets.policy");
+    let server = testing::server().await;
+    let budgets = "poddisruptionbudgets.policy";
     let budget = |label: &str| json!({"metadata": {"name": "b"}, "spec": {"selector": {"matchLabels": {label: "x"}}}});
     create(&server, budgets, "default", budget("old")).await;
     let target = object(budgets, "default", "b");
@@ -144,7 +145,8 @@ async fn patch_warns_about_the_beta_fields_that_it_drops() {
     }});
     create(&server, SLICES, "", slice).await;
     let body = Body::from(json!({"spec": {"devices": [{"name": "a", "allNodes": true}]}}));
-    let (target, options) = (object(SLICES, "", "a"), WriteOptions::default());
+    let target = object(SLICES, "", "a");
+    let options = WriteOptions::default();
     let written = (server.patch(&admin(), &target, Merge, body, &options).await).unwrap();
     assert_eq!(
         written.warnings,

@@ -31,7 +31,8 @@ async fn refusal(
     namespace: &str,
     value: &Value,
 ) -> String {
-    let (target, body) = (collection(resource, namespace), Body::from(value.clone()));
+    let target = collection(resource, namespace);
+    let body = Body::from(value.clone());
     let created = server.create(context, &target, body, &WriteOptions::default()).await;
     created.err().map(|status| status.message).unwrap_or_default()
 }

@@ -93,7 +93,8 @@ async fn bindings_apply_immediately_until_role_is_deleted() {
 #[tokio::test]
 async fn delete_collection_ignores_resource_name_grants() {
     let server = testing::server().await;
-    let (secrets, options) = (collection("secrets", "default"), DeleteOptions::default());
+    let secrets = collection("secrets", "default");
+    let options = DeleteOptions::default();
     let select = ListOptions {
         field_selector: Some("metadata.name=a".to_owned()),
         ..ListOptions::default()
@@ -126,7 +127,8 @@ async fn binds_groups_service_accounts_and_cluster_roles() {
         let mut context = jane();
         context.user.name = name.to_owned();
         context.user.groups.push(group.to_owned());
-        let (pods, options) = (collection("pods", namespace), ListOptions::default());
+        let pods = collection("pods", namespace);
+        let options = ListOptions::default();
         server.list(&context, &pods, &options).await.is_ok()
     };
     assert!(may("jane", "ops", "").await && may("jane", "ops", "default").await);

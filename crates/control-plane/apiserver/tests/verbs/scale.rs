@@ -49,7 +49,8 @@ async fn misspelled_and_oversized_replicas_are_reported() {
     let oversized = json!({"spec": {"replicas": 1_u64 << 31}});
     let error = patch(&server, &target, PatchType::Merge, oversized).await;
     assert_eq!(error.unwrap_err().reason, Reason::Invalid);
-    let (body, options) = (Body::from(scale(json!({"replica": 3}))), WriteOptions::default());
+    let body = Body::from(scale(json!({"replica": 3})));
+    let options = WriteOptions::default();
     let written = server.update(&admin(), &target, body, &options).await;
     assert_eq!(written.unwrap().warnings, ["unknown field \"spec.replica\""]);
 }

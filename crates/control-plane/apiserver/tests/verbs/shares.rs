@@ -65,7 +65,8 @@ async fn administrator_restores_services_beyond_the_share_and_they_can_be_update
     let port =
         |number: u16| json!({"name": format!("p{number}"), "port": number, "nodePort": number});
     let spec = json!({"type": "NodePort", "ports": Vec::from_iter((30000..=30030).map(port))});
-    let (services, restored) = (collection("services", "red"), service("all", &spec));
+    let services = collection("services", "red");
+    let restored = service("all", &spec);
     let refusal = create_as(&server, &jane(), &services, restored.clone()).await.unwrap_err();
     assert_contains(&refusal, "share of the NodePorts");
     create(&server, "services", "red", restored).await;

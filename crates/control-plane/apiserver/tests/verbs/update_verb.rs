@@ -162,7 +162,8 @@ async fn scale_patch_retries_after_conflict() {
     let stored = create(&server, "deployments.apps", "default", deployment("web", 1)).await;
     testing::overtake(&memory, &web, &stored, "controller");
     let target = web.clone().with(Subresource::Scale);
-    let (body, options) = (Body::from(json!({"spec": {"replicas": 5}})), WriteOptions::default());
+    let body = Body::from(json!({"spec": {"replicas": 5}}));
+    let options = WriteOptions::default();
     let patched = server.patch(&admin(), &target, PatchType::Merge, body, &options).await;
     assert_eq!(patched.unwrap().object.value()["spec"]["replicas"], 5);
     let web = get(&server, &web).await.unwrap();

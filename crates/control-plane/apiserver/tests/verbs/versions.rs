@@ -64,7 +64,8 @@ async fn objects_are_read_in_each_version() {
 #[tokio::test]
 async fn writes_in_old_version_preserve_newer_fields() {
     let server = server_with_autoscaler().await;
-    let (old, new) = (autoscaler("v1", "web"), autoscaler("v2", "web"));
+    let old = autoscaler("v1", "web");
+    let new = autoscaler("v2", "web");
     let mut tree = get(&server, &new).await.unwrap();
     tree["spec"]["behavior"] = json!({"scaleDown": {"stabilizationWindowSeconds": 60}});
     tree["spec"]["metrics"].as_array_mut().unwrap().push(json!(

@@ -79,7 +79,8 @@ async fn expect_expired(server: &ApiServer, from: Revision) {
 async fn slow_list_is_followed_by_a_watch_without_a_relist() {
     let (server, clock) = server().await;
     let page = list(&server, 0, None).await;
-    let (revision, items) = (page.revision, page.items.iter_lazy());
+    let revision = page.revision;
+    let items = page.items.iter_lazy();
     drop(page);
     make_large_changes(&server).await;
     pass(&server, &clock, 4 * WATCH_HISTORY);

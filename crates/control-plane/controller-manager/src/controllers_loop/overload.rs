@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn busy_queues_slow_new_rollouts_but_never_stop_them() {
-        let (mut rollouts, mut plan) = (Rollouts::new(), Plan::default());
+        let mut rollouts = Rollouts::new();
+        let mut plan = Plan::default();
         let item = |idx: usize| (0, WorkKey::new("red", idx.to_string()));
         assert!(!rollouts.defers(&item(0), &plan), "other plans do not wait");
         plan.begins_rollout = true;

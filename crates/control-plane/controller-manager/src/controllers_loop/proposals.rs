@@ -33,7 +33,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         bundles: &mut [Bundle; 2],
         now: Duration,
     ) {
-        let (item, mut committed) = (prepared.item, prepared.committed);
+        let item = prepared.item;
+        let mut committed = prepared.committed;
         let component = CONTROLLERS[item.0].name();
         // Rejected creates are reported by events. Other rejections would go unnoticed.
         if let Some(status) = committed.rejections.first()
@@ -75,7 +76,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let proposal =
             if atomic { Proposal::transaction(bundle.ops) } else { Proposal::batch(bundle.ops) };
         let proposal = proposal.fenced(self.leader_term.term);
-        let (backend, lane) = (self.backend.clone(), bundle.lane);
+        let backend = self.backend.clone();
+        let lane = bundle.lane;
         let members = bundle.members;
         self.pipelines[priority].in_flight.push(Box::pin(async move {
             Outcome { members, ops, results: backend.propose(proposal, lane).await }

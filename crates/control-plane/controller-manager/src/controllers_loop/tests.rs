@@ -319,7 +319,8 @@ async fn crd_established_during_a_refresh_is_not_missed() {
     const CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
     const ROUTES: &str = "httproutes.gateway.networking.k8s.io";
     let backend = LocalStore::default();
-    let (shared, is_due) = (backend.clone(), Arc::new(AtomicUsize::new(0)));
+    let shared = backend.clone();
+    let is_due = Arc::new(AtomicUsize::new(0));
     let due = is_due.clone();
     // The loop reads the settings in the middle of its work, so this establishes the CRD at that
     // point.
@@ -362,7 +363,8 @@ fn csi_calls_for_one_object_are_serialized() {
         body: Some("{}".to_owned()),
     };
     let mut api_requests = RequestCache::default();
-    let (attach, detach) = (call("attach", "one"), call("detach", "one"));
+    let attach = call("attach", "one");
+    let detach = call("detach", "one");
     let [first, second] = ["first", "second"].map(|name| (0, WorkKey::new("", name)));
     assert!(api_requests.send(&ask, attach.clone(), &first));
     assert!(api_requests.send(&ask, detach.clone(), &second));

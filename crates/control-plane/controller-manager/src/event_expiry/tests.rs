@@ -105,7 +105,8 @@ fn options_with(clock: &Arc<ManualClock>) -> Options {
 
 #[tokio::test(start_paused = true)]
 async fn events_expire_in_batches_after_their_ttl() {
-    let (backend, clock) = (LocalStore::default(), ManualClock::new(START_MS));
+    let backend = LocalStore::default();
+    let clock = ManualClock::new(START_MS);
     backend.record(0..2 * BATCH_SIZE + 1, START_MS);
     let scenario = async {
         advance(&clock, TTL - Duration::from_secs(1)).await;
@@ -126,7 +127,8 @@ async fn events_expire_in_batches_after_their_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_deletion_is_retried_and_a_repeated_event_stays() {
-    let (backend, clock) = (LocalStore::default(), ManualClock::new(START_MS));
+    let backend = LocalStore::default();
+    let clock = ManualClock::new(START_MS);
     backend.record([0, 1], START_MS);
     let stored = backend.store.snapshot().find(EVENTS, "default", "0");
     let again = event_at(0, START_MS + TTL.as_millis() as u64);
@@ -149,7 +151,8 @@ async fn refused_deletion_is_retried_and_a_repeated_event_stays() {
 
 #[tokio::test(start_paused = true)]
 async fn former_leader_deletes_nothing() {
-    let (backend, clock) = (LocalStore::default(), ManualClock::new(START_MS));
+    let backend = LocalStore::default();
+    let clock = ManualClock::new(START_MS);
     backend.record([0], 0);
     let former = LeaderTerm { term: TERM - 1, ..LEADER_TERM };
     let ended = run(backend.clone(), options_with(&clock), former).await;

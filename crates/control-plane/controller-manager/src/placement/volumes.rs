@@ -27,7 +27,8 @@ pub(super) async fn select_node(
     let Ok(typed) = pod.typed::<PartialPod>() else {
         return Ok(None);
     };
-    let (mut waits, mut ops) = (false, Vec::new());
+    let mut waits = false;
+    let mut ops = Vec::new();
     for name in pod_claim_names(&typed) {
         let claim = scheduler.snapshot().find(PERSISTENT_VOLUME_CLAIMS, &pod.key.namespace, &name);
         // The scheduler's data may be outdated. If a claim has been deleted since, the pod waits

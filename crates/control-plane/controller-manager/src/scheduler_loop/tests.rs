@@ -123,7 +123,8 @@ impl ReplicatedStore for DelayingStore {
             if !binds {
                 // The pending pod has its condition; now there are free resources.
                 let results = this.apply(proposal);
-                let (key, pre) = (Key::new(PODS, "default", "old"), Precondition::NONE);
+                let key = Key::new(PODS, "default", "old");
+                let pre = Precondition::NONE;
                 this.apply(Proposal::batch(vec![Op::Delete { key, pre }]));
                 return Ok(results);
             }

@@ -62,7 +62,8 @@ impl Controller for CaPublisher {
 }
 
 fn if_published(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let (namespace, name) = (&*object.key.namespace, &*object.key.name);
+    let namespace = &*object.key.namespace;
+    let name = &*object.key.name;
     if name == ROOT_CA || (name == EXTENSIONS && namespace == EXTENSIONS_NAMESPACE) {
         namespace_key(view, object)
     } else {

@@ -154,8 +154,8 @@ fn repair(found: &Object, plan: &mut Plan, change: impl FnOnce(&mut Value)) {
         return;
     }
     plan.edit(found, |object| {
-        let (label, annotation) =
-            (json!({BOOTSTRAPPING: "rbac-defaults"}), json!({AUTOUPDATE: "true"}));
+        let label = json!({BOOTSTRAPPING: "rbac-defaults"});
+        let annotation = json!({AUTOUPDATE: "true"});
         merge(&mut object["metadata"]["labels"], &label);
         merge(&mut object["metadata"]["annotations"], &annotation);
         change(object);

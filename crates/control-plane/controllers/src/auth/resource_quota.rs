@@ -105,7 +105,8 @@ fn recount(plan: &mut Plan, view: &View<'_>, quota: &Stored<ResourceQuota>) -> R
 /// Whether the status has the spec's hard limits, and a usage for each of them.
 fn is_settled(quota: &ResourceQuota) -> bool {
     let desired = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
-    let (hard, used) = (quota::hard(quota), quota::used(quota));
+    let hard = quota::hard(quota);
+    let used = quota::used(quota);
     let is_known = quota.status.as_ref().is_some_and(|it| it.hard.is_some());
     is_known && parse_list(desired) == hard && hard.keys().eq(used.keys())
 }
@@ -132,7 +133,8 @@ fn may_free_quota(previous: &Object, object: &Object) -> bool {
 
 /// Maps an object to the quotas of its namespace if its change may have reduced their usage.
 fn affected_quotas(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let (resource, namespace) = (&object.key.resource, &*object.key.namespace);
+    let resource = &object.key.resource;
+    let namespace = &*object.key.namespace;
     // Events are skipped: admission does not charge them, and each expiry would cause a recount of
     // all pods.
     if namespace.is_empty() || resource == EVENTS || view.snapshot.count(RESOURCE_QUOTAS) == 0 {

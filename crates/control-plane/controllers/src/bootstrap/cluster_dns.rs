@@ -57,7 +57,8 @@ impl Controller for ClusterDns {
 /// Adds or removes the label. A user's own value stays.
 fn set_proxy_name(metadata: &mut serde_json::Value, is_wanted: bool) {
     let current = metadata.get("labels").and_then(|labels| labels.get(PROXY_NAME_LABEL));
-    let (is_absent, is_ours) = (current.is_none(), current.is_some_and(|it| it == PROXY_NAME));
+    let is_absent = current.is_none();
+    let is_ours = current.is_some_and(|it| it == PROXY_NAME);
     if is_wanted && is_absent {
         metadata["labels"][PROXY_NAME_LABEL] = PROXY_NAME.into();
     } else if !is_wanted

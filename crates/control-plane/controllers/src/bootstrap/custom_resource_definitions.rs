@@ -95,7 +95,8 @@ fn all_names(names: &Value) -> Vec<String> {
 
 /// Returns whether the status has changed.
 fn update_status(definition: &mut Value, others: &[&Value], now: &str) -> bool {
-    let (new, old) = (compute_status(definition, others, now), definition["status"].clone());
+    let new = compute_status(definition, others, now);
+    let old = definition["status"].clone();
     definition["status"]["acceptedNames"] = new.accepted_names;
     definition["status"]["conditions"] = new.conditions.into();
     definition["status"] != old

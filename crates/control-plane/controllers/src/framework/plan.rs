@@ -72,7 +72,8 @@ pub struct EventRecord {
 
 impl EventRecord {
     pub fn new(involved: &Object, warning: bool, reason: &str, message: String) -> Self {
-        let (key, uid) = (involved.key.clone(), involved.header.uid.clone());
+        let key = involved.key.clone();
+        let uid = involved.header.uid.clone();
         Self { involved: key, uid, warning, reason: reason.into(), message }
     }
 }

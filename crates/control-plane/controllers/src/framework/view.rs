@@ -199,7 +199,8 @@ impl View<'_> {
     where
         T: Resource + DeserializeOwned + Send + Sync + 'static,
     {
-        let (mut found, mut undecodable) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut undecodable = Vec::new();
         for object in self.snapshot.list(&resource_of::<T>(), namespace, None) {
             match self.try_decode(object.clone()) {
                 Some(list_decodable) => found.push(list_decodable),

@@ -172,7 +172,9 @@ fn collect(
     meta: &ObjectMeta,
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let (mut num_solid, mut num_waiting, mut stale_uids) = (0, 0, Vec::new());
+    let mut num_solid = 0;
+    let mut num_waiting = 0;
+    let mut stale_uids = Vec::new();
     for reference in meta.owner_references.iter().flatten() {
         match look_up(view, object, reference) {
             Owner::Solid => num_solid += 1,

@@ -44,7 +44,8 @@ impl Controller for CertificateProblems {
             };
             let mut problems = Vec::new();
             for reference in certificates::references(view.snapshot, &object) {
-                let (namespace, name) = (&reference.secret.namespace, &reference.secret.name);
+                let namespace = &reference.secret.namespace;
+                let name = &reference.secret.name;
                 let Some(parsed) = certificates::served(view.snapshot, namespace, name) else {
                     continue;
                 };

@@ -129,7 +129,8 @@ fn changes_requested_addresses(previous: &Object, gateway: &Object) -> bool {
 /// The shared addresses of the pool, or else the sorted addresses of the ready nodes that run a
 /// proxy, except those that Gateways own. There are none while no proxy is ready.
 pub(crate) fn shared_addresses(view: &View<'_>, gateways: &Gateways) -> Vec<String> {
-    let (record, settings) = (Record::read(view.snapshot), cluster_settings(view.snapshot));
+    let record = Record::read(view.snapshot);
+    let settings = cluster_settings(view.snapshot);
     let in_pool = record.shared.iter().filter(|address| settings.address_pool.contains(**address));
     let of_pool: Vec<String> = in_pool.map(ToString::to_string).collect();
     if !of_pool.is_empty() && has_ready_proxy(view) {
@@ -191,7 +192,8 @@ mod tests {
 
     #[test]
     fn new_node_reconciles_ingresses_only_if_their_addresses_change() {
-        let (store, indexes) = (TestStore::default(), Indexes::default());
+        let store = TestStore::default();
+        let indexes = Indexes::default();
         let create = |resource, object| {
             let mut plan = Plan::default();
             plan.create_value(resource, object);

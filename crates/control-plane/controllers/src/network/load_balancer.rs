@@ -84,7 +84,8 @@ impl Controller for LoadBalancer {
             }
             return Ok(plan);
         }
-        let (settings, old) = (cluster_settings(view.snapshot), Record::read(view.snapshot));
+        let settings = cluster_settings(view.snapshot);
+        let old = Record::read(view.snapshot);
         let services = Services::read(view, &mut plan);
         let mut allocations = Allocations::read(view.snapshot);
         if services.ours.is_empty() && settings.address_pool.is_empty() {
@@ -94,7 +95,8 @@ impl Controller for LoadBalancer {
             Record::default().write(view.snapshot, &mut plan);
             return Ok(plan);
         }
-        let (nodes, directory) = (view.list_decodable::<Node>(None), Directory::read(view));
+        let nodes = view.list_decodable::<Node>(None);
+        let directory = Directory::read(view);
         let mut allocator = Allocator::for_cluster(view, &settings.address_pool, &nodes);
         let mut proxies = Proxies::read(view, &allocator, &old, directory.virtual_ip());
         let mut balancers: Vec<Balancer> =
@@ -113,7 +115,8 @@ impl Controller for LoadBalancer {
         let mut arbiter = PortArbiter::new(view, &directory, &proxies, &services.undecodable);
         let holdings: Vec<_> =
             balancers.iter().map(|it| arbiter.hold(it, &allocator, &old.own)).collect();
-        let (nodes, mut users) = (NodeAddresses::new(&nodes), BTreeMap::<IpAddr, Vec<_>>::new());
+        let nodes = NodeAddresses::new(&nodes);
+        let mut users = BTreeMap::<IpAddr, Vec<_>>::new();
         let refusals = &mut allocations.refusals;
         for (balancer, holding) in balancers.iter().zip(&holdings) {
             for address in

@@ -70,8 +70,8 @@ impl Controller for RouteProblems {
             let mut hosts = view.indexes.hosts.borrow_mut();
             // The rival is told from here, because nothing else reconciles it.
             for conflict in hosts.conflicts(view.snapshot, index.gateways(), &object) {
-                let (rival, problem) =
-                    (typed::<WithMetadata>(conflict.rival)?, conflict.rival_problem);
+                let rival = typed::<WithMetadata>(conflict.rival)?;
+                let problem = conflict.rival_problem;
                 plan.warn(&rival, problem.kind.reason(), problem.message);
                 problems.push(conflict.problem);
             }

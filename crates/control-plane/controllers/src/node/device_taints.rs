@@ -182,7 +182,8 @@ impl Controller for DeviceTaintRuleStatus {
         let Some(rule) = view.get::<DeviceTaintRule>("", &key.name)? else {
             return Ok(plan);
         };
-        let (n_pods, generation) = (affected_pods(view, &rule), rule.metadata.generation);
+        let n_pods = affected_pods(view, &rule);
+        let generation = rule.metadata.generation;
         let pods = if n_pods == 1 { "1 pod".to_owned() } else { format!("{n_pods} pods") };
         let (status, reason, message) = match (rule.spec.taint.effect.as_str(), n_pods) {
             (NO_EXECUTE, 0) => ("False", "Completed", "No pod is left to evict.".to_owned()),

@@ -111,7 +111,8 @@ fn migrate(
     let wanted = format!("{}/{storage}", text(&value, "/spec/group"));
     let is_outdated =
         |object: &Object| !object.typed::<TypeOnly>().is_ok_and(|it| it.api_version == wanted);
-    let (mut is_done, mut failure) = (true, None);
+    let mut is_done = true;
+    let mut failure = None;
     for object in view.snapshot.list(resource, None, None).filter(|object| is_outdated(object)) {
         is_done = false;
         let request = rewrite(&object, served, text(&value, "/spec/names/plural"));

@@ -115,7 +115,8 @@ impl Controller for DeploymentController {
         let claimed =
             claim::<Deployment, ReplicaSet>(view, &deployment, &spec.selector, &mut plan)?;
         let rolling = spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.clone());
-        let (rolling, quarter) = (rolling.unwrap_or_default(), IntOrPercent::Percent(25));
+        let rolling = rolling.unwrap_or_default();
+        let quarter = IntOrPercent::Percent(25);
         let mut work = Reconciler {
             view,
             surge: IntOrPercent::parse(rolling.max_surge.as_ref(), quarter)?,

@@ -145,7 +145,8 @@ fn disrupted(
         };
         let until_ms = unix_ms(since) + DELETION_TIMEOUT_MS;
         if until_ms < view.now_ms {
-            let (namespace, name) = (budget.namespace(), budget.name());
+            let namespace = budget.namespace();
+            let name = budget.name();
             let message =
                 format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't");
             plan.warn(pod, "NotDeleted", message);

@@ -114,7 +114,8 @@ fn recommend(
     plan: &mut Plan,
 ) -> Result<Recommendation, Error> {
     let current = target.replicas;
-    let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+    let min = spec.min_replicas.unwrap_or(1);
+    let max = spec.max_replicas;
     outcome.history.begin(current, view.now_ms);
     let metrics = std::mem::take(&mut outcome.metrics);
     if current == 0 && min != 0 {

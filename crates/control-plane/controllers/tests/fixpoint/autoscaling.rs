@@ -48,7 +48,8 @@ fn loaded(hpa: Value) -> (World, Rc<Load>) {
     world.create_and_settle("deployments.apps", web);
     let load = Rc::new(Load::default());
     load.set(250, &world);
-    let (shared, now_ms) = (load.clone(), world.now_ms);
+    let shared = load.clone();
+    let now_ms = world.now_ms;
     world.api = Some(Box::new(move |api_request| {
         let value = format!("{}m", shared.used.get());
         let at = kontiki_apimachinery::time::rfc3339(now_ms + 3_600_000);

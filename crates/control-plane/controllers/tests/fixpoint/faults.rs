@@ -60,7 +60,8 @@ fn final_state(world: &World, start: Revision) -> Vec<String> {
         }
     }
     let line = |object: &Value| {
-        let (observed, now) = (&object["status"]["observedGeneration"], &object["metadata"]);
+        let observed = &object["status"]["observedGeneration"];
+        let now = &object["metadata"];
         assert!(observed.is_null() || *observed == now["generation"], "{object}");
         let text = strip_history(object.clone()).to_string();
         let generated = generated.iter();

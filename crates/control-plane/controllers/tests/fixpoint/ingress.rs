@@ -50,7 +50,9 @@ fn summary(conditions: &Value) -> String {
     let text = |it: &Value| it.as_str().unwrap().to_owned();
     let conditions = conditions.as_array().unwrap().iter();
     let summary = conditions.map(|it| {
-        let (kind, status, reason) = (text(&it["type"]), text(&it["status"]), text(&it["reason"]));
+        let kind = text(&it["type"]);
+        let status = text(&it["status"]);
+        let reason = text(&it["reason"]);
         format!("{kind}={status}({reason})")
     });
     summary.collect::<Vec<_>>().join(" ")

@@ -105,7 +105,8 @@ fn set_ready(world: &mut World, status: &str) {
 }
 
 fn moved_to_n2(name: &str) -> Choice {
-    let (current, old) = (Location::new("n2", "new"), Location::new("n1", name));
+    let current = Location::new("n2", "new");
+    let old = Location::new("n1", name);
     Choice { claim: "default/data".into(), generation: 1, current, superseded: vec![old] }
 }
 

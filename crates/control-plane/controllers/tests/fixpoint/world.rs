@@ -236,7 +236,8 @@ impl World {
         let stored = self.snapshot().find(&ResourceId::new(resource), namespace, name).unwrap();
         let mut object = stored.value();
         edit(&mut object);
-        let (key, revision) = (stored.key.clone(), stored.revision);
+        let key = stored.key.clone();
+        let revision = stored.revision;
         self.commit(vec![Write::Update { key, revision, object, subresource: None }], false);
     }
 
@@ -248,7 +249,8 @@ impl World {
         propagation: Propagation,
     ) {
         let stored = self.snapshot().find(&ResourceId::new(resource), namespace, name).unwrap();
-        let (key, uid) = (stored.key.clone(), stored.header.uid.clone());
+        let key = stored.key.clone();
+        let uid = stored.header.uid.clone();
         let write = Write::Delete {
             key,
             uid,

@@ -138,7 +138,8 @@ impl Follower {
     /// The tables follow the store between rounds too, so that they never fall behind the store's
     /// history of events.
     async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
-        let (mut is_due, mut pause_end) = (false, Instant::now());
+        let mut is_due = false;
+        let mut pause_end = Instant::now();
         loop {
             tokio::select! {
                 biased;

@@ -38,7 +38,8 @@ mod tests {
                 "volumeAttributes": {"node": "n1"}});
             let volume = json!({"metadata": {"annotations": {CHECKED_EPOCH: checked}},
                 "spec": {"csi": source}});
-            let (key, json) = (Key::new(PERSISTENT_VOLUMES, "", "d"), volume.to_string().into());
+            let key = Key::new(PERSISTENT_VOLUMES, "", "d");
+            let json = volume.to_string().into();
             let object = Object::new(key, revision, created, Header::default(), json);
             String::from_utf8_lossy(&marked_json(&object, &state.snapshot())).contains(UNCHECKED)
         };

@@ -105,8 +105,9 @@ mod tests {
 
     #[test]
     fn node_rebuilds_each_version_of_a_policy() {
-        let (cache, mut patcher, mut node) =
-            (PatchCache::default(), Patcher::default(), FeedCache::default());
+        let cache = PatchCache::default();
+        let mut patcher = Patcher::default();
+        let mut node = FeedCache::default();
         for (peers, is_patch) in [
             (0..1000, false),
             (1..1001, true),

@@ -81,7 +81,8 @@ impl References {
         if metadata.and_then(|it| it.annotations?.mirror).is_some() {
             return Self(Box::default());
         }
-        let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
+        let spec = spec.unwrap_or_default();
+        let status = status.unwrap_or_default();
         let mut collector =
             Collector { namespace: Arc::clone(&key.namespace), keys: BTreeSet::new() };
         let lists = [spec.containers, spec.init_containers, spec.ephemeral_containers];

@@ -43,14 +43,16 @@ mod tests {
     #[tokio::test]
     async fn each_renewal_counts_once_whatever_its_time() {
         const RESOURCE: &str = "leases.coordination.k8s.io";
-        let (api, mut seen) = (server().await, SeenLeases::default());
+        let api = server().await;
+        let mut seen = SeenLeases::default();
         create(&api, "namespaces", "", json!({"metadata": {"name": NAMESPACE}})).await;
         create(&api, RESOURCE, "default", json!({"metadata": {"name": "election"}})).await;
         let mut lease = create(&api, RESOURCE, NAMESPACE, json!({"metadata": {"name": "n"}})).await;
         let mut n_renewed = || seen.renewed(&api.store().snapshot()).len();
         assert_eq!([n_renewed(), n_renewed()], [1, 0]);
         lease["spec"]["renewTime"] = "1999-01-01T00:00:00.000000Z".into();
-        let (target, options) = (object(RESOURCE, NAMESPACE, "n"), WriteOptions::default());
+        let target = object(RESOURCE, NAMESPACE, "n");
+        let options = WriteOptions::default();
         api.update(&admin(), &target, Body::from(lease), &options).await.unwrap();
         assert_eq!([n_renewed(), n_renewed()], [1, 0]);
     }

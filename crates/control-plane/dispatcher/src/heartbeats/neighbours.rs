@@ -229,7 +229,8 @@ mod tests {
 
     fn report_on_x(answers: bool) -> NeighbourReport {
         let names = |is_listed: bool| Vec::from_iter(is_listed.then(|| "x".to_owned()));
-        let (answering, silent) = (names(answers), names(!answers));
+        let answering = names(answers);
+        let silent = names(!answers);
         NeighbourReport { answering, silent, heartbeat_period_ms: 2_000 }
     }
 
@@ -280,7 +281,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn report_in_a_session_with_a_follower_reaches_the_leader() {
         let cluster = TestCluster::new();
-        let (leader, follower) = (cluster.replica(1), cluster.replica(2));
+        let leader = cluster.replica(1);
+        let follower = cluster.replica(2);
         let (mut agent, _) = Agent::start(&follower, "w").await;
         agent.send(Message::Neighbours(report_on_x(false))).await;
         let latest = &leader.replica.heartbeats.neighbours.latest;
@@ -300,7 +302,8 @@ mod tests {
 
     #[test]
     fn newest_report_reaches_the_leader_once_and_expires() {
-        let (follower, leader) = (NeighbourReports::default(), NeighbourReports::default());
+        let follower = NeighbourReports::default();
+        let leader = NeighbourReports::default();
         let watcher: Arc<str> = "w".into();
         follower.record(&watcher, report_on_x(true), 1_000);
         let outdated = follower.take_unreported(3_000);

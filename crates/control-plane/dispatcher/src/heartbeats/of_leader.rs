@@ -58,7 +58,8 @@ pub(crate) async fn read(replica: &ReplicaState) -> Times {
 
 async fn fetch(replica: &ReplicaState, leader: ReplicaId) -> Result<Times, CallError> {
     let mut chunks = replica.peers.call(leader, METHOD, Bytes::new()).await?;
-    let (mut times, now_ms) = (HashMap::new(), replica.now_unix_ms());
+    let mut times = HashMap::new();
+    let now_ms = replica.now_unix_ms();
     while let Some(chunk) = chunks.try_next().await? {
         let ages: Vec<(Arc<str>, u64)> = serde_json::from_slice(&chunk)
             .map_err(|error| CallError::Refused(format!("malformed heartbeats: {error}")))?;

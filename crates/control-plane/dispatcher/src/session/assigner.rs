@@ -88,8 +88,10 @@ pub(super) enum Trigger {
 impl Assigner {
     /// Begins with a complete assignment.
     pub(super) fn new(writer: NodeWriter, hello: &Hello) -> Self {
-        let (replica, node) = (Arc::clone(&writer.replica), Arc::clone(&writer.node));
-        let (pods_changed, others_changed) = (Arc::default(), Arc::default());
+        let replica = Arc::clone(&writer.replica);
+        let node = Arc::clone(&writer.node);
+        let pods_changed = Arc::default();
+        let others_changed = Arc::default();
         let subscribe = |resource: &ResourceId, changed: &Arc<Notify>| {
             let interest = Interest {
                 field: Some((Arc::from("spec.nodeName"), Arc::clone(&node))),
@@ -227,7 +229,8 @@ impl Assigner {
     }
 
     fn next_part(&mut self) -> Result<Assignment, Outdated> {
-        let (mut message, mut n_bytes) = (Assignment::default(), 0);
+        let mut message = Assignment::default();
+        let mut n_bytes = 0;
         while let Some(change) = self.next_of_complete()? {
             n_bytes += change.encoded_len();
             if n_bytes > PART_BYTES && !message.changes.is_empty() {

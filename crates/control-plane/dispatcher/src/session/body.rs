@@ -151,7 +151,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ready_messages_share_a_frame_up_to_its_size() {
-        let (activity, start) = (SessionActivity::default(), Instant::now());
+        let activity = SessionActivity::default();
+        let start = Instant::now();
         let messages = stream::iter([FRAME_BYTES, 1, 2].map(|n_bytes| Ok(message(n_bytes))));
         let mut body = body(messages.chain(stream::pending()).boxed(), &activity);
         advance(Duration::from_secs(1)).await;

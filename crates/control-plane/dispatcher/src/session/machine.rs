@@ -106,7 +106,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn cloned_machine_is_rejected_while_the_original_responds() {
         let cluster = TestCluster::new();
-        let (local, remote) = (cluster.replica(1), cluster.replica(2));
+        let local = cluster.replica(1);
+        let remote = cluster.replica(2);
         let mut first = boot(&remote, "boot-1").await;
         assert!(matches!(first.next().await, Ok(ToAgent::Welcome(_))));
         first.assignment().await;

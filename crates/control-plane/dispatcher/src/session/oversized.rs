@@ -31,7 +31,8 @@ pub(super) fn set_aside(writer: &NodeWriter, changes: &mut Vec<AssignmentChange>
 
 fn report(writer: &NodeWriter, change: &AssignmentChange) {
     let AssignmentChange { resource, namespace, name, .. } = change;
-    let (node, n_bytes) = (&*writer.node, change.encoded_len());
+    let node = &*writer.node;
+    let n_bytes = change.encoded_len();
     tracing::warn!(
         node,
         resource,

@@ -60,7 +60,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn queue_limits_concurrency_and_isolates_failures() {
-        let (queue, start) = (SessionAdmissionQueue::new(), Instant::now());
+        let queue = SessionAdmissionQueue::new();
+        let start = Instant::now();
         let step = OPEN_TIMEOUT / 2;
         let opening = |idx: usize| async move {
             sleep(step).await;
@@ -78,7 +79,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn whole_queue_is_rejected_after_one_timeout() {
-        let (queue, start) = (SessionAdmissionQueue::new(), Instant::now());
+        let queue = SessionAdmissionQueue::new();
+        let start = Instant::now();
         let openings = (0..4 * MAX_CONCURRENT_OPENS).map(|_| queue.run(pending::<Result<(), _>>()));
         for opened in join_all(openings).await {
             assert_eq!(opened.unwrap_err().code(), Code::Unavailable);

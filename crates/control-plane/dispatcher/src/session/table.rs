@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn new_session_replaces_the_old_one_within_the_limit() {
         let sessions = SessionTable::new(1);
-        let (n1, n2): (Arc<str>, Arc<str>) = ("n1".into(), "n2".into());
+        let n1: Arc<str> = "n1".into();
+        let n2: Arc<str> = "n2".into();
         let (outgoing, _incoming) = mpsc::channel(1);
         let mut first = sessions.register(&n1, outgoing.clone()).unwrap();
         assert!(sessions.register(&n2, outgoing.clone()).is_none());

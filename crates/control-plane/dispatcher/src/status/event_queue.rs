@@ -99,7 +99,8 @@ impl EventQueue {
 
     /// Takes the oldest events. If there are none, the writer has to end.
     pub(crate) fn take(&mut self) -> Option<Vec<NodeEvents>> {
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
         while batch_bytes < BATCH_BYTES
             && let Some(report) = self.reports.pop_front()
         {
@@ -177,7 +178,8 @@ mod tests {
 
     #[test]
     fn normal_events_are_dropped_before_warnings_and_both_are_counted() {
-        let (mut queue, shed_before) = (EventQueue::default(), METRICS.events_shed_total.get());
+        let mut queue = EventQueue::default();
+        let shed_before = METRICS.events_shed_total.get();
         for node in 0..40 {
             let _ = queue.push(report(node, NORMAL, 1000));
         }

@@ -55,7 +55,8 @@ pub(crate) fn warn(writer: &NodeWriter, involved: Value, reason: &str, message: 
 
 /// Queues events, which are then written in the background.
 pub(crate) fn submit(writer: &NodeWriter, mut events: Vec<Bytes>) {
-    let (throttle, n_reported) = (&writer.replica.event_throttle, events.len());
+    let throttle = &writer.replica.event_throttle;
+    let n_reported = events.len();
     if throttle.is_active() {
         events.retain(|it| is_warning(it) || throttle.admits(namespace_of(it).unwrap_or_default()));
         METRICS.events_shed_total.add((n_reported - events.len()) as u64);
@@ -114,7 +115,8 @@ fn latest_per_event(mut ops: Vec<Op>) -> Vec<Op> {
 
 /// Takes as many operations as fit into one log entry.
 fn next_proposal(ops: &mut impl Iterator<Item = Op>) -> Option<Vec<Op>> {
-    let (mut proposal, mut size_bytes) = (Vec::new(), 0);
+    let mut proposal = Vec::new();
+    let mut size_bytes = 0;
     while size_bytes < limits::ENTRY_SOFT_BYTES
         && proposal.len() < limits::PROPOSAL_OPS
         && let Some(op) = ops.next()
@@ -128,7 +130,8 @@ fn next_proposal(ops: &mut impl Iterator<Item = Op>) -> Option<Vec<Op>> {
 /// The operations for the events of a report. Events that are malformed or rejected are dropped.
 async fn ops(replica: Arc<ReplicaState>, report: NodeEvents) -> Vec<Op> {
     let writer = NodeWriter { replica, node: report.node, admission: report.admission };
-    let (mut agent, node) = (writer.component(), &*writer.node);
+    let mut agent = writer.component();
+    let node = &*writer.node;
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let mut ops = Vec::new();
     for json in report.events {
@@ -279,7 +282,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn follower_drops_a_flood_of_normal_events_while_the_leader_is_behind() {
         let cluster = TestCluster::new();
-        let (leader, follower) = (cluster.replica(1), cluster.replica(2));
+        let leader = cluster.replica(1);
+        let follower = cluster.replica(2);
         let replica = Arc::clone(&follower.replica);
         let writer = NodeWriter { replica, node: "n1".into(), admission: Arc::new(AdmitAll) };
         let rounds = [(true, "Normal", 50), (true, "Warning", 80), (false, "Normal", 80)];

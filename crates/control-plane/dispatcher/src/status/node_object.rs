@@ -35,7 +35,8 @@ pub(crate) async fn register(
     hello: &Hello,
     machine: Option<&str>,
 ) -> Result<(), Status> {
-    let (replica, node) = (&writer.replica, &*writer.node);
+    let replica = &writer.replica;
+    let node = &*writer.node;
     let sent: Node = kontiki_base::json::from_slice(&hello.node_json).map_err(|error| {
         Status::invalid_argument(format!("node_json is not a valid v1.Node: {error}"))
     })?;
@@ -351,7 +352,8 @@ mod tests {
             let mut status = dongles(capacity, allocatable);
             status["conditions"] = json!([{"type": "Ready", "status": "True"}]);
             let bytes = json!({"metadata": {"name": "n1"}, "status": status}).to_string();
-            let (key, header) = (Key::new(NODES, "", "n1"), Header::default());
+            let key = Key::new(NODES, "", "n1");
+            let header = Header::default();
             Object::new(key, 1, 1, header, bytes.into())
         };
         assert!(!reported.differs_from(&stored("4", "4")));

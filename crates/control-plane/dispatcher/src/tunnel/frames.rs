@@ -93,8 +93,8 @@ mod tests {
 
     #[tokio::test]
     async fn abandoned_tunnel_takes_output_and_counts_until_the_agent_closes_it() {
-        let ((agent, incoming), (mut released, permit)) =
-            (mpsc::channel(1), oneshot::channel::<()>());
+        let (agent, incoming) = mpsc::channel(1);
+        let (mut released, permit) = oneshot::channel::<()>();
         drop(Frames::new(ReceiverStream::new(incoming).boxed(), permit));
         for _ in 0..3 {
             agent.send(Ok(TunnelRequest::default())).await.unwrap();

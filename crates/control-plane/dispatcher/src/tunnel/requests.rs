@@ -37,7 +37,8 @@ impl NodeTunnel for Dispatcher {
         request: NodeRequest,
     ) -> BoxFuture<'static, Result<Tunnel, Status>> {
         let permit = self.admit_tunnel(node, user, request.pod_uid());
-        let (replica, node) = (Arc::clone(&self.replica), node.to_owned());
+        let replica = Arc::clone(&self.replica);
+        let node = node.to_owned();
         let request = request_to_wire(request);
         Box::pin(
             async move { tunnel::open(&replica, &node, permit?, request, RECONNECT_TIMEOUT).await },
@@ -51,7 +52,8 @@ impl NodeTunnel for Dispatcher {
         request: LogRequest,
     ) -> BoxFuture<'static, Result<LogStream, Status>> {
         let permit = self.admit_tunnel(node, user, Some(&request.pod_uid));
-        let (replica, node) = (Arc::clone(&self.replica), node.to_owned());
+        let replica = Arc::clone(&self.replica);
+        let node = node.to_owned();
         Box::pin(async move {
             let request = Open::Log(log_to_wire(&request, replica.now_unix_ms())?);
             let tunnel = tunnel::open(&replica, &node, permit?, request, RECONNECT_TIMEOUT).await?;

@@ -99,8 +99,8 @@ impl Local {
     }
 
     async fn call(&self, call: CallProcessRequest) -> Result<ProcessResponse, CallError> {
-        let (process, request) =
-            (call.process.unwrap_or_default(), call.request.unwrap_or_default());
+        let process = call.process.unwrap_or_default();
+        let request = call.request.unwrap_or_default();
         if process.role() != ProcessRole::Replica {
             let response = self.streams.call((process.role(), process.name), request).await;
             return response.ok_or_else(|| CallError::Refused("it is not connected".into()));
@@ -305,7 +305,8 @@ impl UpgradeService for Service {
             let message = "this call requires the certificate of a node or a gateway";
             return Err(to_tonic(&Status::new(Reason::Forbidden, message)));
         };
-        let (mut contact, mut is_stopping) = (self.contact.clone(), self.is_stopping.clone());
+        let mut contact = self.contact.clone();
+        let mut is_stopping = self.is_stopping.clone();
         if *is_stopping.borrow() {
             return Err(tonic::Status::unavailable("this replica is stopping"));
         }

@@ -89,7 +89,8 @@ mod tests {
     fn repeated_failures_throttle_only_that_address() {
         let clock = ManualClock::new(1_000_000);
         let failures = FailureLimiter::new(clock.clone());
-        let (one, other) = (peer("10.0.0.1:1"), peer("10.0.0.2:1"));
+        let one = peer("10.0.0.1:1");
+        let other = peer("10.0.0.2:1");
         for _ in 0..MAX_FAILURES {
             assert_eq!(failures.retry_after(one), None);
             failures.record(one);

@@ -110,7 +110,8 @@ async fn joins_are_recorded_without_their_tokens() {
         let code = event["responseStatus"]["code"].as_u64()?;
         Some((event["user"]["username"].to_string(), event["requestURI"].to_string(), code))
     });
-    let (user, uri) = ("\"system:anonymous\"", "\"/kontiki.cluster.v1.JoinService/JoinNode\"");
+    let user = "\"system:anonymous\"";
+    let uri = "\"/kontiki.cluster.v1.JoinService/JoinNode\"";
     assert_eq!(
         summaries.collect::<Vec<_>>(),
         [(user.into(), uri.into(), 401), (user.into(), uri.into(), 200)]

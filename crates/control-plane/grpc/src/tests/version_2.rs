@@ -96,7 +96,8 @@ async fn kinds_are_listed_and_only_compressed_on_request() {
 #[tokio::test]
 async fn logs_and_exec_need_the_rights_of_their_subresources() {
     let mut client = PodServiceClient::new(guarded_routes(testing::server().await));
-    let (namespace, pod) = ("default".to_owned(), "a".to_owned());
+    let namespace = "default".to_owned();
+    let pod = "a".to_owned();
     let logs =
         v2::LogsRequest { namespace: namespace.clone(), pod: pod.clone(), ..Default::default() };
     let error = client.logs(request_as(PLAIN_TOKEN, logs)).await.unwrap_err();
@@ -113,7 +114,8 @@ struct FullReport;
 
 impl FindingsSource for FullReport {
     fn report(&self, _: Freshness) -> BoxFuture<'_, Result<Arc<Report>, Status>> {
-        let (object, text) = (ObjectRef::node(&"n".repeat(253)), "x".repeat(2048));
+        let object = ObjectRef::node(&"n".repeat(253));
+        let text = "x".repeat(2048);
         let finding = Finding::new(Check::NODES, object, Severity::Error, "Down", &*text, &*text);
         let report = Report { findings: vec![finding; 1000], ..Report::default() };
         async { Ok(Arc::new(report)) }.boxed()

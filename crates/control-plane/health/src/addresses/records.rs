@@ -77,7 +77,8 @@ impl Pool {
         let mut refusals = entry::<Vec<Refusal>>(allocations, REFUSALS_FIELD).to_vec();
         let mut gateways = BTreeMap::new();
         for object in snapshot.list(GATEWAYS, None, None) {
-            let (namespace, name) = (&object.key.namespace, &object.key.name);
+            let namespace = &object.key.namespace;
+            let name = &object.key.name;
             let reference = || ObjectRef::new(GATEWAYS.as_str(), "Gateway", namespace, name);
             let status = project(&object, GatewayStatus::read);
             gateways.extend(status.addresses.iter().map(|address| (*address, reference())));

@@ -38,7 +38,8 @@ fn node(name: &str, ready: &str, message: &str) -> Value {
 fn run(objects: impl IntoIterator<Item = Value>) -> Report {
     let dead = Finding::new(Check::NODES, ObjectRef::node("dead"), Severity::Error, "", "", "");
     let mut report = Report { findings: vec![dead], ..Report::default() };
-    let (snapshot, facts) = (snapshot(objects), Facts::default());
+    let snapshot = snapshot(objects);
+    let facts = Facts::default();
     check(&Input { snapshot: &snapshot, facts: &facts, now_ms: NOW_MS }, &mut report);
     report.findings.remove(0);
     report
@@ -87,7 +88,8 @@ fn address_without_a_holder_is_an_effect_if_its_last_holder_is_dead() {
 
 #[test]
 fn holders_are_unchecked_while_an_older_or_starting_agent_may_be_one() {
-    let (mut older, mut starting) = (node("a", "True", ""), node("a", "True", ""));
+    let mut older = node("a", "True", "");
+    let mut starting = node("a", "True", "");
     older["status"]["conditions"].as_array_mut().unwrap().pop();
     starting["status"]["conditions"][0]["lastTransitionTime"] = ago(5).into();
     for node in [older, starting] {

@@ -19,7 +19,8 @@ struct Problem {
 }
 
 pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report) {
-    let (mut settings, mut unchecked) = (Settings { replicas: Vec::new() }, Vec::new());
+    let mut settings = Settings { replicas: Vec::new() };
+    let mut unchecked = Vec::new();
     for replica in &facts.replicas {
         match replica.answer.as_ref().map(|it| &it.settings) {
             Ok(Some(reported)) => settings.replicas.push(reported.clone()),
@@ -27,7 +28,8 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
             Err(_) => {}
         }
     }
-    let (n_reported, n_all) = (settings.names(ReplicaState::Reported).len(), facts.replicas.len());
+    let n_reported = settings.names(ReplicaState::Reported).len();
+    let n_all = facts.replicas.len();
     let summary = format!("the same on {n_reported} of {n_all} replicas");
     report.add_check(Check::SETTINGS, summary).extend(summarize_unchecked(&unchecked));
     report.findings.extend(machines.unchecked_replicas(&Check::SETTINGS, "settings"));
@@ -44,7 +46,8 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
 
 /// The most important problem comes first.
 fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
-    let (keys, mut problems) = (settings.by_key(), Vec::new());
+    let keys = settings.by_key();
+    let mut problems = Vec::new();
     let is_stored = |rows: &[Row<'_>]| rows.iter().any(|it| it.setting.source == Source::Store);
     let stored = keys.iter().filter(|(key, rows)| is_replica_key(key) && is_stored(rows));
     let stored = stored.map(|(key, _)| *key).collect::<Vec<_>>().join(", ");
@@ -60,7 +63,8 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
     let backups_fail = facts.backups.problem.is_some() || facts.backups.failure.is_some();
     for (key, rows) in keys.iter().filter(|(key, _)| **key != BACKUP_TO || !backups_fail) {
         problems.extend(rows.iter().filter_map(|row| {
-            let (problem, replicas) = (row.setting.problem.as_ref()?, row.replicas.join(", "));
+            let problem = row.setting.problem.as_ref()?;
+            let replicas = row.replicas.join(", ");
             Some(Problem {
                 severity: Severity::Warning,
                 reason: "SettingNotInEffect",

@@ -122,7 +122,8 @@ fn severity_of_settings(quotas: [Option<(&str, Source)>; 2]) -> Option<Severity>
 
 #[test]
 fn replicas_disagree_unless_all_values_are_equal_or_defaults() {
-    let (file, default) = (Source::File, Source::Default);
+    let file = Source::File;
+    let default = Source::Default;
     let differing = severity_of_settings([Some(("64", file)), Some(("99", default))]);
     assert_eq!(differing, Some(Severity::Warning));
     assert_eq!(severity_of_settings([Some(("64", file)), Some(("64", default))]), None);

@@ -24,7 +24,8 @@ pub(crate) struct Cluster {
 }
 
 pub(crate) fn setting(key: &str, value: Option<&str>, source: Source) -> Setting {
-    let (key, value) = (key.to_owned(), value.map(str::to_owned));
+    let key = key.to_owned();
+    let value = value.map(str::to_owned);
     Setting { key, value, source, overrides_file: false, problem: None }
 }
 
@@ -53,7 +54,8 @@ impl Cluster {
                 first_expiry: Some((2 * NOW_MS.cast_signed() / 1000, "api".into())),
                 settings: Some(settings),
             };
-            let (peer_endpoint, answer) = (format!("10.0.0.{id}:6444"), Ok(Arc::new(status)));
+            let peer_endpoint = format!("10.0.0.{id}:6444");
+            let answer = Ok(Arc::new(status));
             let replica = Replica { id, name, peer_endpoint, is_voter: true, lag: Some(0), answer };
             this.facts.replicas.push(replica);
             this.set_node(id, "True", "containerd://2");
@@ -68,7 +70,8 @@ impl Cluster {
     pub(crate) fn put(&self, resource: &ResourceId, name: &str, mut value: Value) {
         let (namespace, name) = name.split_once('/').unwrap_or(("", name));
         value["metadata"]["name"] = name.into();
-        let (key, bytes) = (Key::new(resource, namespace, name), value.to_string().into());
+        let key = Key::new(resource, namespace, name);
+        let bytes = value.to_string().into();
         let header = Header { uid: name.into(), ..Header::default() };
         let snapshot = self.store.snapshot();
         let op = match snapshot.get(&key) {

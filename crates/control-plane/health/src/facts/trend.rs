@@ -47,7 +47,8 @@ impl Trend {
 
     /// `None` unless the free space has shrunk in every segment.
     fn rate(&self, window: &Window, newest: (u64, u64)) -> Option<u64> {
-        let (mut end, mut slowest) = (newest, u64::MAX);
+        let mut end = newest;
+        let mut slowest = u64::MAX;
         for n in 1..=SEGMENTS {
             let start_ms = newest.0.checked_sub(n * window.segment_ms)?;
             let n_earlier = self.0.partition_point(|(at_ms, _)| *at_ms <= start_ms);

@@ -9,7 +9,8 @@ use crate::{Facts, Input};
 const NETWORK: &str = "kontiki.io/PodNetworkReachable";
 
 fn report(objects: impl IntoIterator<Item = Value>) -> Report {
-    let (snapshot, mut report) = (snapshot(objects), Report::default());
+    let snapshot = snapshot(objects);
+    let mut report = Report::default();
     super::check(
         &Input { snapshot: &snapshot, facts: &Facts::default(), now_ms: NOW_MS },
         &mut report,
@@ -48,7 +49,8 @@ fn each_fault_is_shown_at_once_and_sent_after_its_hold() {
         (|age_s| cordoned(node("a", "Unknown", age_s), 9000), "NodeNotReady", Error, 1800),
     ];
     for (make, reason, severity, hold_s) in cases {
-        let (early, late) = (only([make(hold_s - 1)]), only([make(hold_s)]));
+        let early = only([make(hold_s - 1)]);
+        let late = only([make(hold_s)]);
         assert_eq!((&*early.reason, early.severity), (reason, severity));
         assert!(!is_sent(&early, 9000) && is_sent(&late, 0), "{early:?}\n{late:?}");
     }

@@ -118,7 +118,8 @@ impl<'a> Endpoints<'a> {
         port: &ServicePort,
         labels: &BTreeMap<String, String>,
     ) -> Option<Fault> {
-        let (snapshot, selector) = (self.snapshot, LabelSelector::from_map(labels));
+        let snapshot = self.snapshot;
+        let selector = LabelSelector::from_map(labels);
         let mut pods = select(snapshot, PODS, &key.namespace, &selector);
         pods.retain(|it| !matches!(it.header.field("status.phase"), Some("Succeeded" | "Failed")));
         pods.sort_by_key(|pod| pod.header.deleting);

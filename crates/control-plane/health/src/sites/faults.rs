@@ -92,10 +92,13 @@ impl Findings {
         }
         let hosts = Vec::from_iter(hosts.into_iter().filter(|host| **host != Host::Any));
         let hosts = (!hosts.is_empty()).then(|| format!(" for {}", certificate::list(hosts)));
-        let (namespace, name) = (&object.key.namespace, &object.key.name);
-        let (hosts, causes) = (hosts.unwrap_or_default(), causes.join(". Also: "));
+        let namespace = &object.key.namespace;
+        let name = &object.key.name;
+        let hosts = hosts.unwrap_or_default();
+        let causes = causes.join(". Also: ");
         let cause = format!("{kind} {namespace}/{name}{hosts}: {causes}.");
-        let (check, subject) = (self.check.clone(), reference(object, kind));
+        let check = self.check.clone();
+        let subject = reference(object, kind);
         let mut finding = Finding::new(check, subject, first.severity, first.reason, cause, "");
         (finding.remedy, finding.caused_by) = (first.remedy, first.caused_by);
         if let Some(hold) = first.hold {

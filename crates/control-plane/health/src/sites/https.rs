@@ -37,9 +37,11 @@ struct Use<'a> {
 pub(super) fn check(input: &Input<'_>, sites: &Sites, report: &mut Report) {
     let snapshot = input.snapshot;
     let has_issuer = certificates::has_issuer(snapshot);
-    let (mut findings, mut secrets) = (Findings::new(Check::HTTPS), BTreeSet::new());
+    let mut findings = Findings::new(Check::HTTPS);
+    let mut secrets = BTreeSet::new();
     let mut add = |owner: &Object, kind: &str, uses: Vec<Use<'_>>| {
-        let (mut faults, mut hosts) = (Vec::new(), BTreeSet::new());
+        let mut faults = Vec::new();
+        let mut hosts = BTreeSet::new();
         for used in uses {
             if let Some(fault) = used.fault(input) {
                 faults.push(fault.shared(used.secret.to_string()));
@@ -121,7 +123,8 @@ impl Use<'_> {
     }
 
     fn judge(&self, input: &Input<'_>) -> Option<Fault> {
-        let (namespace, name) = (&*self.secret.namespace, &*self.secret.name);
+        let namespace = &*self.secret.namespace;
+        let name = &*self.secret.name;
         let Some(secret) = certificates::served_secret(input.snapshot, namespace, name) else {
             let cause = format!("the TLS Secret {name} does not exist");
             return Some(if self.is_requested {
@@ -160,7 +163,8 @@ impl Use<'_> {
 
     /// The remedy for a certificate that somebody else has written.
     fn replacement(&self) -> String {
-        let (namespace, name) = (&self.secret.namespace, &self.secret.name);
+        let namespace = &self.secret.namespace;
+        let name = &self.secret.name;
         format!(
             "Put a new certificate into the Secret {namespace}/{name}, or check whatever renews it. \
              To let Kontiki renew it, annotate it with {TAKE_OVER_ANNOTATION}=true; see \
@@ -171,7 +175,8 @@ impl Use<'_> {
     /// The text of the issuer's newest warning about the Secret.
     fn last_issuer_error(&self, snapshot: &Snapshot) -> Option<String> {
         // The name of an event begins with that of its object.
-        let (namespace, prefix) = (&*self.owner.key.namespace, format!("{}.", self.owner.key.name));
+        let namespace = &*self.owner.key.namespace;
+        let prefix = format!("{}.", self.owner.key.name);
         let near = snapshot.list(EVENTS, Some(namespace), Some((namespace, &prefix)));
         let near = near.take_while(|it| it.key.name.starts_with(&prefix));
         let mut warnings = Vec::from_iter(near.take(MAX_SEARCHED_EVENTS).filter(|event| {
@@ -181,7 +186,8 @@ impl Use<'_> {
         warnings.sort_by_key(|event| event.revision);
         warnings.iter().rev().find_map(|event| {
             let event: Event = json::from_slice(&event.bytes()).ok()?;
-            let (reason, message) = (event.reason?, event.message?);
+            let reason = event.reason?;
+            let message = event.message?;
             issuance::event_text(&self.secret.name, &reason, &message).map(str::to_owned)
         })
     }

@@ -54,7 +54,8 @@ fn not_serving(node: &Node, is_served: bool) -> Option<Finding> {
         "ProxyNotRunning" => "See the log of its agent.",
         _ => return None,
     };
-    let (name, why) = (name_of(node), condition.message.or_empty());
+    let name = name_of(node);
+    let why = condition.message.or_empty();
     let cause = format!("Node {name} does not serve Ingresses and Gateways: {why}.");
     let severity = if is_served { Severity::Warning } else { Severity::Error };
     let object = ObjectRef::node(name);
@@ -64,7 +65,8 @@ fn not_serving(node: &Node, is_served: bool) -> Option<Finding> {
 fn bad_certificate(node: &Node) -> Option<Finding> {
     let condition =
         node_condition(node, DEFAULT_CERTIFICATE_CONDITION).filter(|it| !is_true(it))?;
-    let (name, reason) = (name_of(node), condition.reason.or_empty());
+    let name = name_of(node);
+    let reason = condition.reason.or_empty();
     let severity =
         if reason == "CertificateExpiring" { Severity::Warning } else { Severity::Error };
     let cause = format!("On node {name}, {}.", condition.message.or_empty());

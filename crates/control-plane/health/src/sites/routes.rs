@@ -114,7 +114,8 @@ impl Checker<'_> {
         let own = Vec::from_iter(view.status.parents.iter().filter(|it| it.is_own()));
         for status in &own {
             if let Some(rejection) = status.rejection() {
-                let (name, message) = (&status.parent_ref.name, &rejection.message);
+                let name = &status.parent_ref.name;
+                let message = &rejection.message;
                 let cause = format!("Gateway {name} does not accept it: {message}");
                 let remedy = "Correct the route's `parentRefs` and `hostnames`, or the listeners' \
                               `hostname` and `allowedRoutes`.";
@@ -193,7 +194,9 @@ fn refusal(object: &Object, problem: Problem) -> Option<Fault> {
     use ProblemKind::{Closed, HostReserved, NotServed, TooLarge};
     let key = &object.key;
     matches!(problem.kind, TooLarge | Closed | NotServed | HostReserved).then(|| {
-        let (resource, namespace, name) = (key.resource.as_str(), &key.namespace, &key.name);
+        let resource = key.resource.as_str();
+        let namespace = &key.namespace;
+        let name = &key.name;
         let remedy = format!("Correct it with `kubectl edit -n {namespace} {resource}/{name}`.");
         Fault::new(NOT_ACCEPTED, problem.message, remedy)
     })
@@ -204,7 +207,8 @@ fn parent_reference(ParentKey { kind, name }: &ParentKey) -> ObjectRef {
 }
 
 fn contested_hosts(snapshot: &Snapshot, sites: &Sites) -> HashSet<String> {
-    let (mut first_users, mut contested) = (HashMap::new(), HashSet::new());
+    let mut first_users = HashMap::new();
+    let mut contested = HashSet::new();
     let mut add = |object: &Object, host: &Host| {
         let namespace = &object.key.namespace;
         let first = first_users.entry(host.text()).or_insert_with(|| namespace.clone());

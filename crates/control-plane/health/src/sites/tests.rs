@@ -15,7 +15,8 @@ const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 
 /// The findings of one check. `earlier` are those of the checks that run before it.
 fn run(check: Check, objects: Vec<Value>, earlier: Vec<Finding>) -> Vec<Finding> {
-    let (snapshot, facts) = (snapshot(objects), Facts::default());
+    let snapshot = snapshot(objects);
+    let facts = Facts::default();
     let mut report = Report { findings: earlier, ..Report::default() };
     super::check(&Input { snapshot: &snapshot, facts: &facts, now_ms: NOW_MS }, &mut report);
     assert!(report.checks.iter().any(|it| it.check == check && it.unchecked.is_empty()));

@@ -20,7 +20,8 @@ const CHECK_SETTINGS: &str =
     "Check the keys of backups in `kontiki config list`, and their destination.";
 
 pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Report) {
-    let (facts, backups) = (input.facts, &input.facts.backups);
+    let facts = input.facts;
+    let backups = &input.facts.backups;
     let is_off = is_off(facts);
     if facts.replicas.is_empty() || (is_off && facts.is_local) {
         return;
@@ -109,7 +110,8 @@ fn failed(backups: &Backups, age: impl Fn(u64) -> String) -> Option<Finding> {
         }
         (None, VolumeBackups::On(claims)) => {
             let failed = claims.iter().find(|it| fails_at_destination(it, backups))?;
-            let (claim, error) = (&failed.claim, failed.error.as_ref()?);
+            let claim = &failed.claim;
+            let error = failed.error.as_ref()?;
             format!("The destination of backups has failed for the claim {claim}: {error}")
         }
         _ => return None,

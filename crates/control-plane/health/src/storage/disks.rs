@@ -32,7 +32,9 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
             *worst = shortage;
         }
     };
-    let (mut free, mut unchecked, mut down) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut free = Vec::new();
+    let mut unchecked = Vec::new();
+    let mut down = BTreeSet::new();
     for replica in &facts.replicas {
         let name = replica.name.as_str();
         let node = machines.node_of(replica).map(ObjectRef::node);

@@ -42,7 +42,8 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
         let subject = subject(image, images.backup_failures.len());
         let cause = format!("The backup of {subject} failed: {error}");
         let remedy = "Correct the cause. The cluster tries again every minute.";
-        let (object, reason) = (ObjectRef::cluster(), "ImageBackupFailed");
+        let object = ObjectRef::cluster();
+        let reason = "ImageBackupFailed";
         let finding = Finding::new(Check::IMAGES, object, Severity::Error, reason, cause, remedy);
         report.findings.push(finding.with_hold(LOST_HOLD));
     }
@@ -72,7 +73,8 @@ fn namespace_of(image: &ClusterImage) -> ObjectRef {
 
 fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'_>) -> Finding {
     let UnavailableImage { image, holders, is_backed_up } = group[0];
-    let (object, subject) = (namespace_of(image), subject(image, group.len()));
+    let object = namespace_of(image);
+    let subject = subject(image, group.len());
     let finding = if *is_backed_up {
         let cause = format!("Only the backups have {subject}.");
         let remedy = match &facts.backups.resume_command {
@@ -116,7 +118,8 @@ mod tests {
     }
 
     fn findings(cluster: &Cluster) -> Vec<String> {
-        let (snapshot, mut report) = (cluster.store.snapshot(), Report::default());
+        let snapshot = cluster.store.snapshot();
+        let mut report = Report::default();
         let input = Input { snapshot: &snapshot, facts: &cluster.facts, now_ms: NOW_MS };
         check(&cluster.facts, &Machines::new(&input, &report), &mut report);
         report.findings.iter().map(|it| format!("{} {}", it.object, it.reason)).collect()

@@ -25,7 +25,9 @@ fn volume(node: &str) -> Value {
 }
 
 fn failing(claim: &str, error: &str) -> ClaimBackups {
-    let (claim, node, error) = (claim.into(), "m1".into(), Some(error.into()));
+    let claim = claim.into();
+    let node = "m1".into();
+    let error = Some(error.into());
     ClaimBackups { claim, node, error, ..ClaimBackups::default() }
 }
 
@@ -61,7 +63,8 @@ fn disk_pressure_is_an_effect_for_as_long_as_it_lasts() {
 
 #[test]
 fn disk_with_room_is_reported_by_its_trend() {
-    let (mut cluster, mut trend) = (Cluster::new(), Trend::default());
+    let mut cluster = Cluster::new();
+    let mut trend = Trend::default();
     for minute in 0..=5 {
         let free = (35 - minute) * GIB;
         cluster.replica(1).disk = Some((free, trend.record(minute * 60_000, free)));
@@ -94,7 +97,8 @@ fn directory_is_missing_only_if_the_listing_is_newer_than_its_volume() {
 
 #[test]
 fn outdated_copy_is_one_finding_that_names_the_current_one() {
-    let (mut cluster, mut volume) = (Cluster::new(), volume("m1"));
+    let mut cluster = Cluster::new();
+    let mut volume = volume("m1");
     let choice = json!({"claim": "shop/db", "generation": 1, "current": {"node": "m2", "name": "a b"},
         "superseded": [{"node": "m1", "name": "d"}]});
     volume["metadata"]["annotations"][CHOICE] = choice.to_string().into();

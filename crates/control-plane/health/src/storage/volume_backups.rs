@@ -55,7 +55,8 @@ fn unprotected(claims: &[String]) -> Finding {
 }
 
 fn check_claim(backups: &ClaimBackups) -> Option<Finding> {
-    let (claim, claim_arg) = (&backups.claim, quote(&backups.claim));
+    let claim = &backups.claim;
+    let claim_arg = quote(&backups.claim);
     let finding = |severity, reason, cause: String, remedy: String| {
         Finding::new(Check::VOLUME_BACKUPS, claim_ref(claim), severity, reason, cause, remedy)
     };

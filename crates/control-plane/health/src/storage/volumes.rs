@@ -36,7 +36,8 @@ fn view(volume: &Object) -> Option<Arc<VolumeView>> {
 }
 
 pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Report) {
-    let (mut listings, mut unchecked) = (Vec::new(), Vec::new());
+    let mut listings = Vec::new();
+    let mut unchecked = Vec::new();
     for (name, _) in machines.nodes.iter().filter(|(_, node)| !node.runs_kubelet) {
         match machines.storage(name) {
             Storage::Listed(storage) => listings.push((&**name, &storage.listing)),
@@ -110,7 +111,9 @@ fn check_volume(
     revision: u64,
     machines: &Machines<'_>,
 ) -> Option<Finding> {
-    let (name, location, node) = (&volume.name, &volume.location, directory.node.as_str());
+    let name = &volume.name;
+    let location = &volume.location;
+    let node = directory.node.as_str();
     let claim = directory.claim.as_deref().unwrap_or("unknown");
     let error = |reason, cause, remedy| about(volume, Severity::Error, reason, cause, remedy);
     let unavailable = |state: &str| {
@@ -123,8 +126,8 @@ fn check_volume(
     };
     match (directory.status, &directory.superseded_by, machines.storage(node)) {
         (Status::Superseded, Some(current), _) => {
-            let (claim_arg, [name, node]) =
-                (quote(claim), [&current.name, &current.node].map(|it| quote(it)));
+            let claim_arg = quote(claim);
+            let [name, node] = [&current.name, &current.node].map(|it| quote(it));
             let command = Location::new(&node, &name).adopt_command(&claim_arg);
             let cause = format!(
                 "The volume of {claim} refers to {location}, an outdated copy that pods cannot mount."
@@ -208,7 +211,8 @@ fn orphan(orphan: &Directory, all: &[Directory]) -> Finding {
         let times = orphan.modified_unix_seconds.zip(successor.modified_unix_seconds);
         successor.status == Status::Present && times.is_some_and(|(old, new)| old <= new)
     };
-    let (name, node) = (quote(&orphan.name), quote(&orphan.node));
+    let name = quote(&orphan.name);
+    let node = quote(&orphan.node);
     let remedy = match successor.filter(is_newer) {
         Some(successor) => format!(
             "The claim now uses {}. If that has all the data you need, `kontiki volume delete {name} --node {node}` deletes the old copy.",
@@ -218,7 +222,8 @@ fn orphan(orphan: &Directory, all: &[Directory]) -> Finding {
             "It may have the newest files. `kontiki volume list` shows when each copy was modified, and `kontiki volume adopt {name} --node {node}` gives it to a claim."
         ),
     };
-    let (location, claim) = (orphan.location(), orphan.claim.as_deref().unwrap_or("unknown"));
+    let location = orphan.location();
+    let claim = orphan.claim.as_deref().unwrap_or("unknown");
     let cause = format!("No volume refers to the directory {location} (last claim: {claim}).");
     let object = ObjectRef::new("", "Directory", "", &format!("{}/{}", orphan.node, orphan.name));
     // A move or a restore leaves the old copy for its user to delete.

@@ -34,8 +34,10 @@ pub(super) fn examine(
     object: &Object,
     earlier: &[Finding],
 ) -> Result<Option<Finding>> {
-    let (snapshot, namespace) = (round.snapshot, &*object.key.namespace);
-    let (summary, autoscaler) = (Summary::of(object)?, decode::<HorizontalPodAutoscaler>(object)?);
+    let snapshot = round.snapshot;
+    let namespace = &*object.key.namespace;
+    let summary = Summary::of(object)?;
+    let autoscaler = decode::<HorizontalPodAutoscaler>(object)?;
     let wanted = &autoscaler.spec.scale_target_ref;
     let kind = kontiki_kinds::by_gvk(wanted.api_version.or_empty(), &wanted.kind);
     let target = kind.and_then(|it| snapshot.find(it.resource(), namespace, &wanted.name));

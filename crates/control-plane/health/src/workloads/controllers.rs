@@ -38,7 +38,9 @@ pub(super) fn examine(round: &Round<'_>, workload: &Object) -> Result<Option<Fin
     let Some(trouble) = Trouble::worst(troubles) else {
         return Ok(None);
     };
-    let (kind, key, n_serving) = (reference(workload).kind, &workload.key, pods.n_serving);
+    let kind = reference(workload).kind;
+    let key = &workload.key;
+    let n_serving = pods.n_serving;
     let lead =
         format!("{kind} {}/{} has {n_serving} of {n_desired} pods ready.", key.namespace, key.name);
     let is_down = n_serving == 0 && n_desired > 0;
@@ -48,7 +50,8 @@ pub(super) fn examine(round: &Round<'_>, workload: &Object) -> Result<Option<Fin
 
 fn stuck_rollout(workload: &Object, summary: &Summary) -> Option<Trouble> {
     let condition = summary.condition("Progressing", "False")?;
-    let (namespace, name) = (&workload.key.namespace, &workload.key.name);
+    let namespace = &workload.key.namespace;
+    let name = &workload.key.name;
     let cause = Cause::of(
         Reason::RolloutStuck,
         "Its rollout has exceeded `progressDeadlineSeconds`.",

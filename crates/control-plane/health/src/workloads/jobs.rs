@@ -25,7 +25,8 @@ const MAX_BLOCKED_MS: u64 = 3_600_000;
 
 pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<Finding>> {
     let job = decode::<Job>(object)?;
-    let (namespace, name) = (&*object.key.namespace, &*object.key.name);
+    let namespace = &*object.key.namespace;
+    let name = &*object.key.name;
     let trouble = match cron_job::failed_job(&job, "It").filter(|_| !object.header.deleting) {
         Some(cause) => {
             let delete = ["kubectl", "delete", "job", "-n", namespace, name];
@@ -63,7 +64,8 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
     let failed_object = objects.iter().find(|it| Some(&*it.key.name) == failed_name);
     let trouble = match (failed, failed_object) {
         (Some((_, cause)), Some(job)) => {
-            let (namespace, name) = (&object.key.namespace, &object.key.name);
+            let namespace = &object.key.namespace;
+            let name = &object.key.name;
             let cause = cause.remedy(format!(
                 "Fix the cause. Then wait for the next run, or start one with `kubectl create job -n {namespace} --from cronjob/{name} NAME`."
             ));
@@ -104,7 +106,8 @@ fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<
 
 /// What keeps the pods of a Job from running, or from going away.
 fn pod_troubles(round: &Round<'_>, object: &Object, job: &Job) -> Result<Vec<Trouble>> {
-    let (summary, pods) = (Summary::of(object)?, Pods::new(round, pods_of(round.snapshot, object)));
+    let summary = Summary::of(object)?;
+    let pods = Pods::new(round, pods_of(round.snapshot, object));
     let mut troubles = pods.troubles(round)?;
     for trouble in &mut troubles {
         let is_expected = match trouble.cause.reason {

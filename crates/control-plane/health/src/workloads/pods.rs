@@ -103,7 +103,8 @@ impl Pods {
 
     /// `None` if the pod is healthy, is starting as usual, or was stopped on request.
     pub fn trouble(&self, round: &Round<'_>, object: &Object) -> Result<Option<Trouble>> {
-        let (now_ms, pod) = (round.now_ms, decode::<Pod>(object)?);
+        let now_ms = round.now_ms;
+        let pod = decode::<Pod>(object)?;
         let node = round.snapshot.find(NODES, "", node_of(object));
         let node = node.map(|it| decode::<Node>(&it)).transpose()?;
         let (claims, claim_nodes) = claim_causes(round, object, &pod)?;
@@ -225,7 +226,8 @@ fn claim_causes(
     object: &Object,
     pod: &Pod,
 ) -> Result<(Vec<Cause>, Vec<String>)> {
-    let (mut causes, mut nodes) = (Vec::new(), Vec::new());
+    let mut causes = Vec::new();
+    let mut nodes = Vec::new();
     for name in pod::awaited_claims(pod) {
         let found = round.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &object.key.namespace, name);
         let Some(found) = found else {

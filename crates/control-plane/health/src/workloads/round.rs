@@ -23,7 +23,8 @@ pub(super) struct Round<'a> {
 
 impl<'a> Round<'a> {
     pub fn new(snapshot: &'a Snapshot, now_ms: u64) -> Self {
-        let (mut failing_nodes, mut cordon) = (BTreeMap::new(), None);
+        let mut failing_nodes = BTreeMap::new();
+        let mut cordon = None;
         for object in snapshot.list(NODES, None, None) {
             // The check of nodes reports one that cannot be decoded.
             let Ok(node) = object.typed::<Node>() else {
@@ -61,7 +62,8 @@ impl<'a> Round<'a> {
     /// The events of an object, without any that cannot be decoded. Events have no index, but
     /// Kontiki's and Kubernetes' components name them after their object.
     pub fn events(&self, object: &Object) -> Vec<Event> {
-        let (namespace, prefix) = (&*object.key.namespace, format!("{}.", object.key.name));
+        let namespace = &*object.key.namespace;
+        let prefix = format!("{}.", object.key.name);
         self.snapshot
             .list(EVENTS, Some(namespace), Some((namespace, prefix.as_str())))
             .take_while(|event| event.key.name.starts_with(&prefix))

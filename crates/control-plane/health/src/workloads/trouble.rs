@@ -72,8 +72,11 @@ impl Trouble {
         lead: &str,
         round: &Round<'_>,
     ) -> Finding {
-        let (object, cause) = (owner_of(round.snapshot, object), self.cause);
-        let (kind, namespace, name) = (object.kind.to_lowercase(), &object.namespace, &object.name);
+        let object = owner_of(round.snapshot, object);
+        let cause = self.cause;
+        let kind = object.kind.to_lowercase();
+        let namespace = &object.namespace;
+        let name = &object.name;
         let explain = format!("`kontiki explain {kind}/{name} -n {namespace}` shows more.");
         let remedy = match cause.remedy.as_deref().or(general_remedy(cause.reason)) {
             Some(remedy) => format!("{remedy} {explain}"),

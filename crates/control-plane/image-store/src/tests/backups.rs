@@ -11,7 +11,8 @@ use crate::record::hex_of;
 impl Fixture {
     /// Two images that share their first layer are in the backups of the series `s`.
     async fn with_backups() -> (Self, Uploader) {
-        let (it, mut uploader) = (Self::new(&["a", "b"]), Uploader::default());
+        let it = Self::new(&["a", "b"]);
+        let mut uploader = Uploader::default();
         it.fake.state.lock().has_backups = true;
         it.take_snapshot("s", 1, Some(1));
         it.push(1, &[1, 2]).await.unwrap();

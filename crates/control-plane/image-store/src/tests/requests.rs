@@ -13,7 +13,8 @@ async fn upload_reaches_two_machines_and_the_next_sends_only_new_layers() {
     it.push(2, &[1, 3]).await.unwrap();
     assert_eq!(it.fake.holders(2), it.fake.holders(1));
     assert_eq!(it.push(1, &[1, 2]).await.unwrap(), stored);
-    let (whole, edit) = (vec![layer(1), layer(2)], vec![layer(3)]);
+    let whole = vec![layer(1), layer(2)];
+    let edit = vec![layer(3)];
     assert_eq!(it.fake.state.lock().received, [whole.clone(), whole, edit.clone(), edit]);
     let list = it.store.list("shop").await.unwrap();
     assert_eq!((list.items.len(), list.capable_nodes, list.machines), (2, 6, 6));

@@ -130,7 +130,8 @@ async fn get<T: DeserializeOwned>(transport: &Transport, url: &str) -> Result<(P
 impl Window {
     /// A time in the window, which is the same whenever a certificate gets the same window.
     fn choose(&self, id: &str) -> Option<u64> {
-        let (start_ms, end_ms) = (time::parse(&self.start)?, time::parse(&self.end)?);
+        let start_ms = time::parse(&self.start)?;
+        let end_ms = time::parse(&self.end)?;
         let length_ms = end_ms.checked_sub(start_ms).filter(|ms| *ms > 0)?;
         Some(start_ms + length_ms / 1000 * thousandths(&digest([id])))
     }
@@ -144,7 +145,8 @@ mod tests {
 
     #[test]
     fn renewals_are_spread_over_a_valid_window() {
-        let (early, late) = ("1970-01-01T01:00:00Z", "1970-01-01T02:00:00Z");
+        let early = "1970-01-01T01:00:00Z";
+        let late = "1970-01-01T02:00:00Z";
         let window = |start: &str, end: &str| Window { start: start.into(), end: end.into() };
         let chosen = (0..20).map(|idx| window(early, late).choose(&idx.to_string()).unwrap());
         let chosen = BTreeSet::from_iter(chosen);
@@ -161,7 +163,8 @@ mod tests {
         params.serial_number = Some(vec![0x87, 0x65, 0x43, 0x21].into());
         params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![0xff; 3]);
         params.use_authority_key_identifier_extension = true;
-        let (pem, key_pem) = (params.self_signed(&key).unwrap().pem(), key.serialize_pem());
+        let pem = params.self_signed(&key).unwrap().pem();
+        let key_pem = key.serialize_pem();
         let parsed = TlsCertificate::from_pem(pem.as_bytes(), key_pem.as_bytes()).unwrap();
         assert_eq!(certificate_id(&parsed).unwrap().to_string(), "____.AIdlQyE");
     }

@@ -59,7 +59,8 @@ impl Transport {
         let url = Url::parse(&head.uri.to_string()).ok().filter(|url| url.scheme() == "https");
         let url = url.ok_or_else(|| Error::Unreachable("expected an https:// URL".to_owned()))?;
         let Ok(body) = body.collect().await;
-        let (trust, proxies) = (&self.trust, &self.proxies);
+        let trust = &self.trust;
+        let proxies = &self.proxies;
         let sending =
             direct::send(head.method, &url, trust, proxies, head.headers, body.to_bytes());
         let (parts, body) = sending.await?.into_parts();

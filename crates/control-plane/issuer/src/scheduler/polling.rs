@@ -40,7 +40,8 @@ impl Scheduler {
             return;
         }
         self.is_asking = true;
-        let (context, settings) = (Arc::clone(&self.context), Arc::clone(&pass.settings));
+        let context = Arc::clone(&self.context);
+        let settings = Arc::clone(&pass.settings);
         let directory = directory.to_owned();
         self.jobs.push(Box::pin(async move {
             renewal_info::refresh(&context, &settings, &directory, &mut all).await;
@@ -67,7 +68,8 @@ impl Scheduler {
             }
             if self.has_room_for(request) {
                 self.running.insert(request.secret.clone(), hosts.clone());
-                let (context, request) = (Arc::clone(&self.context), request.clone());
+                let context = Arc::clone(&self.context);
+                let request = request.clone();
                 self.jobs.push(Box::pin(async move {
                     let unreached = self_check::unreached(&context, &hosts, &request.owners).await;
                     Outcome::Checked(request.secret, &hosts - &unreached)

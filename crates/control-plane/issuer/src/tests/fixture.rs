@@ -62,7 +62,8 @@ impl Fixture {
 
     /// The issuer resolves all hosts to 127.0.0.1, except those that begin with `split`.
     pub fn context(self: &Arc<Self>, http_port: u16) -> Context {
-        let (for_writes, for_events) = (Arc::clone(self), Arc::clone(self));
+        let for_writes = Arc::clone(self);
+        let for_events = Arc::clone(self);
         let actor = Actor::Controller { name: "issuer", field_manager: "issuer" };
         let cluster = Cluster {
             backend: self.clone(),
@@ -98,7 +99,8 @@ impl Fixture {
         object["metadata"]["namespace"] = namespace.into();
         object["metadata"]["name"] = name.into();
         let key = Key::new(resource, namespace, name);
-        let (header, bytes) = (header_of(&secret::KIND, &object), object.to_string().into());
+        let header = header_of(&secret::KIND, &object);
+        let bytes = object.to_string().into();
         let op = match self.store.snapshot().get(&key) {
             Some(old) => {
                 Op::Update { key, pre: Precondition::revision(old.revision), header, bytes }

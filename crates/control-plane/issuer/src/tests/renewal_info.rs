@@ -62,7 +62,8 @@ impl Proxy {
         let serving = Arc::clone(&proxy);
         spawn(TaskKind::Listener, async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (proxy, accepting) = (Arc::clone(&serving), acceptor.accept(stream));
+                let proxy = Arc::clone(&serving);
+                let accepting = acceptor.accept(stream);
                 spawn(TaskKind::Connection, async move {
                     let service = hyper::service::service_fn(|it| Arc::clone(&proxy).answer(it));
                     let stream = TokioIo::new(accepting.await.unwrap());
@@ -81,7 +82,8 @@ impl Proxy {
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, Infallible> {
         let (head, body) = request.into_parts();
-        let (path, sent) = (head.uri.path(), body.collect().await.unwrap().to_bytes());
+        let path = head.uri.path();
+        let sent = body.collect().await.unwrap().to_bytes();
         if let Some(id) = path.strip_prefix("/ari/") {
             let start_ms = if *self.revoked.lock() == id { 0 } else { 100 * 365 * 86_400_000 };
             let window = json!({"start": rfc3339(start_ms), "end": rfc3339(start_ms + 60_000)});
@@ -90,7 +92,8 @@ impl Proxy {
             return Ok(Response::builder().header(RETRY_AFTER, "600").body(body).unwrap());
         }
         // Pebble builds its URLs from the header `Host`, which stays the proxy's.
-        let (url, none) = (self.pebble.join(path).unwrap(), Proxies::default());
+        let url = self.pebble.join(path).unwrap();
+        let none = Proxies::default();
         let sending =
             direct::send(head.method, &url, &Trust::Insecure, &none, head.headers, sent.clone());
         let (mut response, body) = sending.await.unwrap().into_parts();
@@ -134,7 +137,8 @@ async fn certificate_is_renewed_when_the_server_suggests_it_and_names_its_predec
     assert_eq!(*proxy.replaced.lock(), [Value::Null, json!(first)]);
 
     // The issuer only asks again once it has the first answer, whose window is after the end.
-    let (second, certificate) = (id(), fixture.certificate("a", "web"));
+    let second = id();
+    let certificate = fixture.certificate("a", "web");
     let n_asked = || proxy.asked.lock().iter().filter(|it| **it == second).count();
     fixture.until(|| (n_asked() >= 1).then_some(())).await;
     fixture.advance(DAY);

@@ -177,7 +177,8 @@ async fn refused_message_does_not_hold_up_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn message_goes_out_once_without_the_store_and_is_recorded_later() {
-    let (world, config) = (World::new(), config("http://a.test"));
+    let world = World::new();
+    let config = config("http://a.test");
     world.state.lock().is_store_full = true;
     let steps = async {
         pass(600).await;

@@ -297,7 +297,8 @@ fn record_stays_small_with_long_texts_and_many_effects() {
 #[test]
 fn finding_that_a_full_list_may_have_left_out_is_not_over() {
     let omitting = |namespace: &str| {
-        let (check, namespace) = (Check::WORKLOADS, namespace.to_owned());
+        let check = Check::WORKLOADS;
+        let namespace = namespace.to_owned();
         let omitted = vec![kontiki_findings::Omission { check, namespace, count: 1 }];
         Report { omitted, ..report(&[]) }
     };
@@ -311,7 +312,8 @@ fn finding_that_a_full_list_may_have_left_out_is_not_over() {
 
 #[test]
 fn message_does_not_list_the_checks_that_its_cause_prevents() {
-    let (mut leader, down) = (Leader::new(), node("a", 0));
+    let mut leader = Leader::new();
+    let down = node("a", 0);
     let unchecked = Finding { check: Check::DISK, reason: "NotChecked".into(), ..down.clone() };
     let effects = [unchecked, workload("shop", "web", 0)].map(|it| effect_of(&down, it));
     leader.observe(70, &report(&[&[down], &effects[..]].concat()));
@@ -322,7 +324,8 @@ fn message_does_not_list_the_checks_that_its_cause_prevents() {
 #[test]
 fn finding_is_over_when_its_check_has_nothing_left_to_look_at() {
     for check in [Check::IMAGES, Check::STANDBYS, Check::VOLUME_BACKUPS] {
-        let (mut leader, mut empty) = (Leader::new(), Report::default());
+        let mut leader = Leader::new();
+        let mut empty = Report::default();
         leader.observe(70, &report(&[Finding { check, ..workload("shop", "web", 0) }]));
         leader.observe(600, &empty);
         assert_eq!(leader.tracker.open_messages().len(), 1);

@@ -41,7 +41,8 @@ impl Server {
         let listeners = [(); 2].map(|()| TcpListener::bind((ip, 0)).unwrap());
         let [address, tls_address] = listeners.map(|it| it.local_addr().unwrap());
         let generated = rcgen::generate_simple_self_signed([ip.to_string()]).unwrap();
-        let (dir, ca_bundle) = (tempfile::tempdir().unwrap(), generated.cert.pem());
+        let dir = tempfile::tempdir().unwrap();
+        let ca_bundle = generated.cert.pem();
         std::fs::write(dir.path().join("cert.pem"), &ca_bundle).unwrap();
         std::fs::write(dir.path().join("key.pem"), generated.signing_key.serialize_pem()).unwrap();
         Self { dir, address, tls_address, ca_bundle, process: None }
@@ -82,7 +83,8 @@ impl Server {
 
     async fn get(&self, path: &str) -> Value {
         let url: Url = format!("http://{}{path}", self.address).parse().unwrap();
-        let (proxies, headers) = (Proxies::default(), HeaderMap::new());
+        let proxies = Proxies::default();
+        let headers = HeaderMap::new();
         let sent = direct::send(Method::GET, &url, &Trust::System, &proxies, headers, "".into());
         let body = kontiki_outbound::read_body(sent.await.unwrap().into_body(), 1 << 20).await;
         serde_json::from_slice(&body.unwrap()).unwrap()
@@ -114,7 +116,8 @@ async fn send(config: &Config, url: &str, message: &Message) -> Result<(), Deliv
 #[tokio::test]
 async fn ntfy_takes_a_long_message_as_text_over_tls_with_a_private_authority() {
     let mut server = Server::prepare();
-    let (address, tls_address) = (server.address, server.tls_address);
+    let address = server.address;
+    let tls_address = server.tls_address;
     let settings = json!({
         "listen-http": address, "listen-https": tls_address,
         "cert-file": "cert.pem", "key-file": "key.pem",
@@ -123,7 +126,8 @@ async fn ntfy_takes_a_long_message_as_text_over_tls_with_a_private_authority() {
     let mut command = program("KONTIKI_NTFY", "ntfy");
     server.start(command.args(["serve", "--config", "server.yml"]), &[address, tls_address]).await;
 
-    let (url, message) = (format!("ntfy+https://{tls_address}/canary"), hostile_message(now_ms()));
+    let url = format!("ntfy+https://{tls_address}/canary");
+    let message = hostile_message(now_ms());
     assert!(message.text().len() > 4096);
     let error = send(&untrusting(), &url, &message).await.unwrap_err().to_string();
     assert!(!error.contains("canary") && !error.contains(&address.ip().to_string()), "{error}");
@@ -149,7 +153,8 @@ async fn alertmanager_has_one_alert_from_the_start_to_the_end() {
     command.args(["--config.file=config.yml", "--storage.path=data", "--cluster.listen-address="]);
     server.start(command.arg(format!("--web.listen-address={address}")), &[address]).await;
 
-    let (config, url) = (untrusting(), format!("alertmanager+http://{address}"));
+    let config = untrusting();
+    let url = format!("alertmanager+http://{address}");
     let message = hostile_message(now_ms() - 600_000);
     for _ in 0..2 {
         send(&config, &url, &message).await.unwrap();
@@ -195,7 +200,8 @@ async fn mail_fails_without_the_required_encryption_or_with_a_wrong_password() {
     let message = Message::test(now_ms());
     let url =
         |server: &Server| format!("smtp://bot:canary@{}?to=a@c.test&starttls=true", server.address);
-    let (plain, secure) = (Server::mail("plain").await, Server::mail("starttls").await);
+    let plain = Server::mail("plain").await;
+    let secure = Server::mail("starttls").await;
     for (server, config, expected) in [
         (&plain, plain.config(), "STARTTLS"),
         (&secure, untrusting(), "certificate"),

@@ -114,7 +114,8 @@ fn stored_invalid_pod_can_be_updated_and_deleted() {
 fn object_that_does_not_decode_can_be_deleted_but_not_updated() {
     let cluster = Cluster::with_pod(valid_pod());
     let pod = cluster.pod();
-    let (key, header) = (pod.key.clone(), pod.header.clone());
+    let key = pod.key.clone();
+    let header = pod.header.clone();
     let broken = Object::new(key, pod.revision, pod.created, header, "{".into());
     let updated = ready(cluster.agent().update(&pod::KIND, &broken, valid_pod(), None));
     assert_eq!(updated.unwrap_err().reason, Reason::InternalError);
@@ -163,7 +164,8 @@ fn partial_status_updates_change_managed_fields_like_full_ones() {
             json!({"phase": "Running", "message": "b"}),
             json!({"phase": "Failed"}),
         ] {
-            let (mut agent, stored) = (cluster.agent(), cluster.pod());
+            let mut agent = cluster.agent();
+            let stored = cluster.pod();
             let mut new = stored.value();
             new["status"] = status.clone();
             let full = ready(agent.update(&pod::KIND, &stored, new, Some(Subresource::Status)));
@@ -190,7 +192,8 @@ fn update_has_the_same_result_without_decoding_the_stored_managed_fields() {
     for (edit, n_ops) in edits {
         let mut new = cluster.pod().value();
         edit(&mut new);
-        let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());
+        let mut with_text = cluster.agent();
+        let mut with_tree = cluster.agent();
         with_tree.admission = Arc::new(ExpectsManagedFields);
         let [text, tree] = [&mut with_text, &mut with_tree].map(|writer| {
             ready(writer.update(&pod::KIND, &cluster.pod(), new.clone(), None))
@@ -204,7 +207,8 @@ fn update_has_the_same_result_without_decoding_the_stored_managed_fields() {
 #[test]
 fn delete_has_the_same_bytes_with_managed_fields_as_text() {
     let cluster = Cluster::with_pod(valid_pod());
-    let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());
+    let mut with_text = cluster.agent();
+    let mut with_tree = cluster.agent();
     with_tree.admission = Arc::new(ExpectsManagedFields);
     let [text, tree] = [&mut with_text, &mut with_tree]
         .map(|writer| ready(writer.delete(&pod::KIND, &cluster.pod(), None, None, |_| Ok(()))));
@@ -267,7 +271,8 @@ impl Admission for ExpectsManagedFields {
 /// accepted.
 fn assert_same_creates(kind: &Kind, objects: impl IntoIterator<Item = Value>) -> usize {
     let cluster = Cluster::with_pod(valid_pod());
-    let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());
+    let mut with_text = cluster.agent();
+    let mut with_tree = cluster.agent();
     with_tree.admission = Arc::new(ExpectsManagedFields);
     let mut n_accepted = 0;
     for object in objects {

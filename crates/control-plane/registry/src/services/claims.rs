@@ -89,7 +89,8 @@ impl<'a> Allocator<'a> {
 
     fn is_balanced(&self, port: &str) -> bool {
         let balanced = self.balanced.get_or_init(|| {
-            let (own, mut ports) = (Meta::new(&self.service).uid(), BTreeSet::new());
+            let own = Meta::new(&self.service).uid();
+            let mut ports = BTreeSet::new();
             for service in self.snapshot.by_field(SERVICES, "spec.type", "LoadBalancer") {
                 if *service.header.uid != *own {
                     ports.extend(balanced_ports(&service).0.iter().copied());
@@ -128,7 +129,8 @@ impl<'a> Allocator<'a> {
     /// A free NodePort.
     pub(super) fn free_port(&mut self) -> Result<u16, Status> {
         let range = self.registry.service_ranges.node_ports.clone();
-        let (start, end) = (u32::from(*range.start()), u32::from(*range.end()));
+        let start = u32::from(*range.start());
+        let end = u32::from(*range.end());
         let low = 86.min((end - start) / 32);
         let port = self
             .pick(NODE_PORT_CLAIMS, low, end - start + 1, |offset| (start + offset).to_string());
@@ -216,13 +218,15 @@ impl<'a> Allocator<'a> {
     /// only in `before`.
     pub(super) fn into_claims(self, before: &Allocations, after: &Allocations) -> Vec<Op> {
         let meta = Meta::new(&self.service);
-        let (uid, owner) = (meta.uid(), format!("{}/{}", meta.namespace(), meta.name()));
+        let uid = meta.uid();
+        let owner = format!("{}/{}", meta.namespace(), meta.name());
         let named = |allocations: &Allocations| -> BTreeSet<(&'static ResourceId, String)> {
             let ips = allocations.ips.iter().map(|ip| (CLUSTER_IP_CLAIMS, ip.clone()));
             ips.chain(allocations.ports.iter().map(|port| (NODE_PORT_CLAIMS, port.to_string())))
                 .collect()
         };
-        let (before, after) = (named(before), named(after));
+        let before = named(before);
+        let after = named(after);
         let mut ops = Vec::new();
         for (resource, name) in after.difference(&before) {
             let header = Header { uid: Arc::from(uid), ..Header::default() };

@@ -290,7 +290,8 @@ fn fill_ports(new: &mut Value, allocator: &mut Allocator<'_>) -> Result<(), Stat
     let mut given: HashMap<Option<i64>, Vec<(String, u16)>> = HashMap::new();
     for port in list.iter_mut() {
         let (number, protocol) = port_key(port);
-        let (given, protocol) = (given.entry(number).or_default(), protocol.to_owned());
+        let given = given.entry(number).or_default();
+        let protocol = protocol.to_owned();
         let shared =
             given.iter().find(|(other, _)| *other != protocol).map(|(_, node_port)| *node_port);
         let chosen = match node_port(&port["nodePort"]).or(shared) {

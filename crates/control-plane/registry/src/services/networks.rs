@@ -80,7 +80,8 @@ fn is_ready(object: &Object, value: &Value) -> bool {
 
 impl Network {
     fn new(net: IpNet) -> Self {
-        let (address, prefix) = (net.addr(), net.prefix_len());
+        let address = net.addr();
+        let prefix = net.prefix_len();
         let size = 1_u32.checked_shl(u32::from(net.max_prefix_len() - prefix));
         Self { address, prefix, last: size.unwrap_or(u32::MAX).saturating_sub(1) }
     }

@@ -95,7 +95,9 @@ impl Claimant<'_> {
         contains: impl Fn(&str) -> bool,
         is_exempt: impl Fn(&str) -> bool,
     ) -> bool {
-        let (mut n_taken, mut n_released, mut are_exempt) = (0_u64, 0, true);
+        let mut n_taken = 0_u64;
+        let mut n_released = 0;
+        let mut are_exempt = true;
         for op in self.claims {
             match op {
                 _ if op.key().resource != *resource || !contains(&op.key().name) => {}
@@ -117,7 +119,8 @@ impl Claimant<'_> {
         if growth == 0 || are_exempt || !exceeds(n_claims, n_claims) {
             return false;
         }
-        let (mut n_held, mut n_used) = (0, 0);
+        let mut n_held = 0;
+        let mut n_used = 0;
         for claim in snapshot.list(resource, None, None).filter(|it| contains(&it.key.name)) {
             n_used += 1;
             n_held += u64::from(*holder(&claim).0 == *self.namespace);

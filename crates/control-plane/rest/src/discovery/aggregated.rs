@@ -92,8 +92,8 @@ fn resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
     let all = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
     let kind_of = |resource: &Value| {
         let field = |name: &str| resource[name].as_str().filter(|value| !value.is_empty());
-        let (group, version) =
-            (field("group").unwrap_or(group), field("version").unwrap_or(version));
+        let group = field("group").unwrap_or(group);
+        let version = field("version").unwrap_or(version);
         json!({"group": group, "version": version, "kind": resource["kind"]})
     };
     let scope_of = |resource: &Value| {

@@ -137,7 +137,8 @@ fn operation(source: &Value) -> Value {
     if !parameters.is_empty() {
         operation.insert("parameters".into(), parameters.into());
     }
-    let (mut responses, mut produces) = (Map::new(), Vec::new());
+    let mut responses = Map::new();
+    let mut produces = Vec::new();
     for (code, source) in fields(&source["responses"]) {
         let mut response = json!({"description": source["description"]});
         if let Some(schema) = content_schema(source) {

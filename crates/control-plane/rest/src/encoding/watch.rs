@@ -111,7 +111,8 @@ impl Stream for Frames {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Self { events, encoder } = self.get_mut();
-        let (mut frames, mut n_bytes) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut n_bytes = 0;
         while n_bytes < FLUSH_BYTES {
             let frame = match events.poll_next_unpin(context) {
                 Poll::Ready(Some(event)) => encoder.frame(&event),

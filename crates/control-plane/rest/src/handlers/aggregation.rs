@@ -42,7 +42,8 @@ pub async fn serve(
 /// Finds the aggregated API server for a path below `/apis/GROUP/VERSION`.
 fn delegation(state: &AppState, path: &str) -> Option<Delegation> {
     let mut segments = path.strip_prefix("/apis/")?.split('/');
-    let (group, version) = (segments.next()?, segments.next()?);
+    let group = segments.next()?;
+    let version = segments.next()?;
     // Group versions that this server implements take precedence.
     if state.api.kinds().has_version(group, version) {
         return None;
@@ -64,7 +65,8 @@ pub async fn forward_request(
     query: &Query,
     mut request: Request,
 ) -> Result<Response, Status> {
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
     request_info::authorize(state, context, query, &method, &path).await?;
     if !delegation.is_available {
         return Ok(unavailable());

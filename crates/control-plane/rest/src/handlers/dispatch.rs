@@ -98,7 +98,8 @@ async fn serve_non_resource(
         _ => {}
     }
     if !parsed.is_health() {
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         request_info::authorize(state, &context, &parsed.query, &method, &path).await?;
     }
     match &parsed.route {
@@ -165,7 +166,8 @@ fn aggregated_document(
     parsed: &ParsedRequest,
     request: &Request,
 ) -> Result<Response, Status> {
-    let (path, headers) = (request.uri().path(), request.headers());
+    let path = request.uri().path();
+    let headers = request.headers();
     if let Some(document) = aggregated::openapi_spec(&state.api, path) {
         return Ok(openapi::serve_aggregated(&document, headers, &parsed.query));
     }

@@ -24,7 +24,8 @@ pub async fn overview(
     if method != Method::GET {
         return Err(path::method_not_allowed());
     }
-    let (namespace, options) = (query.text("namespace"), options(query)?);
+    let namespace = query.text("namespace");
+    let options = options(query)?;
     let body = state.api.recent_changes(context, namespace.as_deref(), &options).await?.to_string();
     Ok(respond::with_body(StatusCode::OK, JSON, body.into()))
 }
@@ -35,8 +36,11 @@ pub async fn of_collection(
     target: &Target,
     query: &Query,
 ) -> Result<Response, Status> {
-    let (selector, token) = (query.text("fieldSelector"), query.text("continue"));
-    let (selector, token, options) = (selector.as_deref(), token.as_deref(), options(query)?);
+    let selector = query.text("fieldSelector");
+    let token = query.text("continue");
+    let selector = selector.as_deref();
+    let token = token.as_deref();
+    let options = options(query)?;
     let page = state.api.history(context, target, selector, token, &options);
     Ok(respond::with_body(StatusCode::OK, JSON, page.await?.into()))
 }

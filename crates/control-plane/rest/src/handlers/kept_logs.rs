@@ -30,7 +30,8 @@ pub async fn serve(
         return Ok(respond::with_body(StatusCode::OK, "application/json", body.into()));
     };
     if !has_logs && let Some(pod) = list.items.drain(..).max_by_key(|pod| pod.ended_unix_ms) {
-        let (uid, node) = (Some(pod.uid), Some(pod.node));
+        let uid = Some(pod.uid);
+        let node = Some(pod.node);
         let options = KeptLogOptions { uid, node, workloads: Vec::new() };
         list = api.kept_logs(context, target, options).await?;
     }

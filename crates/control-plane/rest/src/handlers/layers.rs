@@ -93,7 +93,8 @@ async fn trace_and_recover(
     line: &RequestLine,
     response_future: impl Future<Output = Response>,
 ) -> Response {
-    let (method, path) = (&line.method, line.uri.path());
+    let method = &line.method;
+    let path = line.uri.path();
     let parent = line.parent.as_ref().and_then(|it| it.to_str().ok());
     let description = || format!("{method} {path}");
     let response_future =
@@ -136,7 +137,8 @@ async fn run_chain(
     }
     // Before any step that can reject an authenticated request, so that rejections are audited too.
     let trail = audit::begin(state, id, &parts, &parsed, &mut context);
-    let (verb, is_long_running) = (parsed.verb(&parts.method), parsed.is_long_running);
+    let verb = parsed.verb(&parts.method);
+    let is_long_running = parsed.is_long_running;
     let labels = metrics::labels(&parsed, &parts);
     // After the audit record has begun, because it contains both users.
     let response = match impersonate(state, &parts.headers, &mut context) {
@@ -213,7 +215,8 @@ async fn with_flow_control(
     }
     let verb = parsed.verb(&parts.method);
     let page_size = parsed.query.get("limit").and_then(|limit| limit.parse().ok());
-    let (path, target) = (parts.uri.path(), parsed.target());
+    let path = parts.uri.path();
+    let target = parsed.target();
     let (classification, seat) =
         state.api.acquire_seat(&context, verb, path, target, page_size).await;
     let mut response = match seat {

@@ -57,7 +57,8 @@ pub async fn serve(
     // Authorize first, as upstream does: an unauthorized user learns nothing else, and the body is
     // not read.
     let verb = parsed.verb(request.method());
-    let (target, selector) = (&resource.target, parsed.field_selector(verb));
+    let target = &resource.target;
+    let selector = parsed.field_selector(verb);
     if let Err(status) = state.api.preauthorize(&mut context, verb, target, selector).await {
         // After an upgrade request, the client's next bytes are not HTTP, so the connection has to
         // be closed.
@@ -251,7 +252,9 @@ impl<'a> ResourceRequest<'a> {
             let endpoint = EndpointType::for_kind(&self.transformer.kind);
             return Err(accept::stream_not_acceptable(endpoint));
         }
-        let (api, context, target) = (&self.state.api, &self.context, self.target());
+        let api = &self.state.api;
+        let context = &self.context;
+        let target = self.target();
         let encoder = watch::EventEncoder {
             transformer: self.transformer.clone(),
             format: self.encoding.format,
@@ -282,7 +285,8 @@ impl<'a> ResourceRequest<'a> {
     async fn update(&self, request_body: axum::body::Body) -> Result<Response, Status> {
         let options = query::write_options(self.query, "UpdateOptions")?;
         let body = self.decode(request_body).await?;
-        let (api, target) = (&self.state.api, self.target());
+        let api = &self.state.api;
+        let target = self.target();
         // `update` does not require a name in the body, because gRPC clients send it beside the
         // object.
         if body.value.is_object() && Meta::new(&body.value).name().is_empty() {

@@ -188,7 +188,8 @@ async fn gateway_responses_match_replica_responses() {
     let gateway = Gateway::new().await;
     testing::create(&gateway.replicas.api, "pods", "default", testing::pod("a")).await;
     let patch = r#"{"metadata":{"labels":{"x":"y"}}}"#;
-    let (pod, absent) = (&*format!("{PODS}/a"), &*format!("{PODS}/absent"));
+    let pod = &*format!("{PODS}/a");
+    let absent = &*format!("{PODS}/absent");
     let page = "/api/v1/pods?limit=1&resourceVersion=0";
     let watch = "/api/v1/pods?watch=1";
     let bad_revision = &*format!("{watch}&resourceVersion=x");
@@ -290,7 +291,8 @@ async fn replica_span_is_a_child_of_the_gateway_span() {
     let headers = traced.headers_mut();
     headers.insert(trace::HEADER, client.parse().unwrap());
     assert_eq!(gateway.send(traced).await.status(), StatusCode::OK);
-    let (replica, outer) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
+    let replica = spans.recv().await.unwrap();
+    let outer = spans.recv().await.unwrap();
     assert_eq!(outer.parent_span_id.to_string(), "b7ad6b7169203331");
     assert_eq!(replica.parent_span_id, outer.span_context.span_id());
     assert_eq!(replica.span_context.trace_id(), outer.span_context.trace_id());

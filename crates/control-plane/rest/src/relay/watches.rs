@@ -63,7 +63,8 @@ pub fn prepare(
     let negotiated = accept::negotiate(headers, endpoint).ok()?;
     negotiated.format.stream_type()?;
     let now_unix_ms = SystemClock::shared().unix_ms();
-    let (kind, query) = (target.kind.clone(), &parsed.query);
+    let kind = target.kind.clone();
+    let query = &parsed.query;
     let transformer = Transformer::new(kind, negotiated, query, now_unix_ms);
     Some(PreparedWatch {
         transformer: transformer.ok()?,

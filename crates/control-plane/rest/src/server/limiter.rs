@@ -88,7 +88,8 @@ impl ConnectionLimiter {
             pool.evict();
         }
         pool.last_id += 1;
-        let (id, evicted) = (pool.last_id, CancellationToken::new());
+        let id = pool.last_id;
+        let evicted = CancellationToken::new();
         pool.insert(id, Holder::Address(client_key(peer.to_canonical())), evicted.clone());
         let member = Member { pool: Arc::clone(&self.uncertified), id, has_user: false.into() };
         let connection = UncertifiedConnection(Arc::new(member));
@@ -116,7 +117,8 @@ impl UncertifiedConnection {
         if user.is_empty() || has_user.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (holder, mut pool) = (Holder::User(limit_key(user).into()), lock(pool));
+        let holder = Holder::User(limit_key(user).into());
+        let mut pool = lock(pool);
         if let Some(evicted) = pool.remove(*id) {
             pool.insert(*id, holder, evicted);
         }
@@ -164,9 +166,12 @@ impl Pool {
     /// addresses displaces nobody who has fewer. An address loses its oldest connection, which has
     /// had the most time to authenticate. A user loses the newest, so that its watches go on.
     fn next_to_evict(&self) -> Option<u64> {
-        let (mut n_unauthenticated, mut of_address, mut of_user) = (0, None, None);
+        let mut n_unauthenticated = 0;
+        let mut of_address = None;
+        let mut of_user = None;
         for (holder, connections) in &self.by_holder {
-            let (count, mut ids) = (connections.len(), connections.keys().copied());
+            let count = connections.len();
+            let mut ids = connections.keys().copied();
             match holder {
                 Holder::Address(_) => {
                     n_unauthenticated += count;

@@ -291,7 +291,8 @@ async fn idle_connections_keep_out_no_client_and_displace_no_authenticated_one()
     let test_server = start_server_with_files(router, 64).await;
     let anonymous = test_server.pki.connector(None);
     let certified = test_server.pki.connector(Some(test_server.pki.issue("client")));
-    let (mut clients, mut idle) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut idle = Vec::new();
     for connector in [&anonymous, &certified, &anonymous, &certified] {
         let stream = TokioIo::new(connect(&test_server, connector).await.unwrap());
         let (client, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();

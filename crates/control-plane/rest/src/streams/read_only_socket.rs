@@ -31,7 +31,8 @@ pub struct ReadOnlySocket {
 impl ReadOnlySocket {
     /// Returns `None` if the request does not ask for a WebSocket.
     pub fn from_request(request: &mut Request) -> Option<Result<Self, Rejection>> {
-        let (method, headers) = (request.method(), request.headers());
+        let method = request.method();
+        let headers = request.headers();
         // Without the header, `parse` would render a rejection that nobody reads.
         if *method != Method::GET || !headers.contains_key(UPGRADE) {
             return None;

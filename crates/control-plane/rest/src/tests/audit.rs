@@ -109,7 +109,9 @@ async fn bodies_are_recorded_according_to_the_policy() {
     assert!(!json!(events).to_string().contains("hidden"));
     let complete: Vec<&Value> =
         events.iter().filter(|event| event["stage"] == "ResponseComplete").collect();
-    let (created, listed, deleted) = (complete[0], complete[1], complete[5]);
+    let created = complete[0];
+    let listed = complete[1];
+    let deleted = complete[5];
     assert_eq!(created["requestObject"]["metadata"]["name"], "a");
     assert_eq!(created["responseObject"]["kind"], "Pod");
     assert_eq!(listed["responseObject"]["kind"], "PodList");

@@ -96,7 +96,8 @@ async fn lists_and_metadata_in_protobuf() {
     assert!(page["metadata"]["continue"].is_string());
     let accept = format!("{PROTOBUF};g=meta.k8s.io;v=v1;as=PartialObjectMetadata");
     let partial = client.get(CONFIG_MAPS, &format!("{accept}List")).await;
-    let (partial, items) = (partial.protobuf(), &list["items"]);
+    let partial = partial.protobuf();
+    let items = &list["items"];
     assert_eq!(partial["kind"], "PartialObjectMetadataList");
     assert_eq!(partial["items"][1]["metadata"], items[1]["metadata"]);
     let partial = client.get(&format!("{CONFIG_MAPS}/a"), &accept).await;
@@ -133,7 +134,8 @@ async fn long_lists_are_measured_streamed_and_compressed() {
     let accept = format!("{PROTOBUF};g=meta.k8s.io;v=v1;as=PartialObjectMetadataList");
     let partial = client.get(CONFIG_MAPS, &accept).await.protobuf();
     assert_eq!(partial["items"][29]["metadata"], list["items"][29]["metadata"]);
-    let (path, patch) = (format!("{CONFIG_MAPS}/c29"), r#"{"data":{"text":"y"}}"#);
+    let path = format!("{CONFIG_MAPS}/c29");
+    let patch = r#"{"data":{"text":"y"}}"#;
     assert_eq!(client.write("PATCH", &path, MERGE_PATCH, patch).await.code, 200);
     let list = client.get_json(CONFIG_MAPS).await;
     assert_eq!(client.get(CONFIG_MAPS, PROTOBUF).await.protobuf(), list);
@@ -236,7 +238,8 @@ async fn watch_frames_are_length_prefixed() {
     let response = client.response(request.body(Body::empty()).unwrap()).await;
     assert_eq!(response.headers()["content-type"], accept);
     let mut chunks = response.into_body().into_data_stream();
-    let (mut bytes, mut seen) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut seen = Vec::new();
     while seen.len() < 2 {
         bytes.extend_from_slice(&chunks.next().await.unwrap().unwrap());
         seen.extend(frames(&mut bytes));

@@ -50,7 +50,8 @@ fn read(runtime: &Runtime, router: &Router, suffix: &str, accept: &str) -> (u64,
     };
     // Warm up the caches.
     runtime.block_on(fetch(request()));
-    let (request, mut n_bytes) = (request(), 0);
+    let request = request();
+    let mut n_bytes = 0;
     let info = measure(|| n_bytes = runtime.block_on(fetch(request)));
     (n_bytes, info)
 }

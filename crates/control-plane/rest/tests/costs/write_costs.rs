@@ -81,7 +81,8 @@ impl Server {
             .header("content-type", format!("application/{format}"))
             .body(Body::from(body))
             .expect("a valid request");
-        let (mut code, mut text) = (0, String::new());
+        let mut code = 0;
+        let mut text = String::new();
         let allocated = measure(|| {
             self.runtime.block_on(async {
                 let response = self.router.clone().oneshot(request).await;
@@ -137,7 +138,8 @@ fn list_of(field: Value) -> Value {
 #[track_caller]
 fn assert_linear(requests: impl Fn(usize) -> Vec<TestResponse>) {
     for (idx, (small, large)) in requests(200).iter().zip(requests(2_000)).enumerate() {
-        let (small, large) = (small.allocated.bytes_total, large.allocated.bytes_total);
+        let small = small.allocated.bytes_total;
+        let large = large.allocated.bytes_total;
         assert!(large < 15 * small, "request {idx}: {small} bytes, then {large}");
     }
 }
@@ -169,7 +171,8 @@ fn writes_of_built_in_kinds_are_linear() {
             let container = json!({"name": "c", "image": "i", "env": many(n, variable)});
             json!({"metadata": {"name": "a"}, "template": {"spec": {"containers": [container]}}})
         };
-        let (server, path) = (Server::new(), "/api/v1/namespaces/default/podtemplates");
+        let server = Server::new();
+        let path = "/api/v1/namespaces/default/podtemplates";
         let mut responses = all_verbs(&server, path, template);
         let patched = server.patch(&format!("{path}/a"), STRATEGIC, &template(2));
         responses.push(patched.expect(200, ""));
@@ -316,11 +319,15 @@ fn yaml_aliases_multiply_neither_size_nor_depth() {
     let server = Server::new();
     let create = |yaml: String| server.send("POST", CONFIG_MAPS, "yaml", yaml);
     let ten = |name: &str| vec![format!("*{name}"); 10].join(",");
-    let (text, a, b, c) = ("x".repeat(500_000), ten("a"), ten("b"), ten("c"));
+    let text = "x".repeat(500_000);
+    let a = ten("a");
+    let b = ten("b");
+    let c = ten("c");
     let yaml = format!("a: &a {text}\nb: &b [{a}]\nc: &c [{b}]\nd: [{c}]\n");
     create(yaml).expect_cheap(400, "YAML");
 
-    let (open, close) = ("[".repeat(90), "]".repeat(90));
+    let open = "[".repeat(90);
+    let close = "]".repeat(90);
     let levels: String =
         (1..12).map(|n| format!("a{n}: &a{n} {open}*a{}{close}\n", n - 1)).collect();
     create(format!("a0: &a0 1\n{levels}")).expect_cheap(400, "YAML");

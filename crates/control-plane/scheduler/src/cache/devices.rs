@@ -174,7 +174,8 @@ impl Devices {
         self.slices_by_node.get_or_init(|| {
             let mut pools: BTreeMap<(&str, &str), Vec<&Arc<ResourceSlice>>> = BTreeMap::new();
             for slice in self.slices.values() {
-                let (driver, slice_pool) = (&slice.spec.driver, &slice.spec.pool);
+                let driver = &slice.spec.driver;
+                let slice_pool = &slice.spec.pool;
                 let pool = pools.entry((driver, &slice_pool.name)).or_default();
                 let latest = pool.first().map_or(i64::MIN, |it| it.spec.pool.generation);
                 if slice_pool.generation > latest {
@@ -306,7 +307,8 @@ impl Devices {
             }
             for alternative in claim.requests.iter().flatten() {
                 if !self.classes.contains_key(&alternative.class) {
-                    let (request, class) = (&alternative.name, &alternative.class);
+                    let request = &alternative.name;
+                    let class = &alternative.class;
                     return Err(format!("request {request}: device class {class} does not exist"));
                 }
             }
@@ -362,7 +364,8 @@ impl Devices {
                 continue;
             };
             let key = (pod.namespace().to_owned(), update.claim.clone());
-            let (pod_uid, devices) = (pod.uid.clone(), exclusive_devices(allocation).collect());
+            let pod_uid = pod.uid.clone();
+            let devices = exclusive_devices(allocation).collect();
             self.assumed.insert(key, AssumedAllocation { pod_uid, devices });
         }
     }

@@ -170,7 +170,8 @@ impl PodCounters {
     fn term(&mut self, kind: TermKind, term: &AffinityTerm) -> &mut TopologyCounts {
         let known = self.term_ids.get(&(kind, term.clone())).copied();
         let id = known.unwrap_or_else(|| {
-            let (term, pods) = (term.clone(), TopologyCounts::default());
+            let term = term.clone();
+            let pods = TopologyCounts::default();
             self.push_term(ExistingTerm { kind, term, pods })
         });
         &mut self.terms[id as usize].pods
@@ -284,7 +285,8 @@ mod tests {
 
     #[test]
     fn rollouts_leave_no_groups_or_terms_behind() {
-        let (mut interner, mut counters) = (PodInterner::default(), PodCounters::default());
+        let mut interner = PodInterner::default();
+        let mut counters = PodCounters::default();
         let mut pod = |version: usize| {
             let labels = json!({"version": version.to_string()});
             let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": labels}});

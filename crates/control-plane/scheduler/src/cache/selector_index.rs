@@ -97,7 +97,8 @@ mod tests {
             namespace: "default".into(),
             labels: labels(owner).map(|(key, value)| (key.into(), value.into())).into(),
         };
-        let (mut groups, mut selectors) = (AnchorIndex::default(), AnchorIndex::default());
+        let mut groups = AnchorIndex::default();
+        let mut selectors = AnchorIndex::default();
         for owner in 0..1000 {
             groups.insert(owner, Anchor::of_group(&group(owner)));
         }

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn sparse_and_dense_forms_match_a_reference_map() {
-        let (mut counts, mut reference) = (SparseCounts::default(), BTreeMap::<usize, i64>::new());
+        let mut counts = SparseCounts::default();
+        let mut reference = BTreeMap::<usize, i64>::new();
         let mut was_table = false;
         for step in 0..4_000_usize {
             // 199 indexes are filled and then emptied again, with an occasional distant one.

@@ -91,7 +91,8 @@ mod tests {
     #[test]
     fn ids_are_reused_and_moving_pods_bumps_the_version() {
         let mut column = TopologyColumn::new("zone".into());
-        let (a, b) = ("a".to_owned(), "b".to_owned());
+        let a = "a".to_owned();
+        let b = "b".to_owned();
         column.set(0, Some(&a), false);
         column.set(1, Some(&a), false);
         assert_eq!((&*column.sizes, column.version), (&[2][..], 0));

@@ -180,7 +180,8 @@ impl Volumes {
             return Some((source.driver.clone(), source.volume_handle.clone()));
         }
         let class = self.classes.get(claim_class_name(claim))?;
-        let (namespace, name) = (&claim.metadata.namespace, &claim.metadata.name);
+        let namespace = &claim.metadata.namespace;
+        let name = &claim.metadata.name;
         let placeholder = format!("{}/{}", namespace.as_deref()?, name.as_deref()?);
         Some((class.provisioner.clone(), placeholder))
     }

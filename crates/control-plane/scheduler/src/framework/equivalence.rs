@@ -118,7 +118,8 @@ impl EquivalenceClass {
     /// Rejects all nodes, and returns the slots of those that the pod names, which the caller
     /// evaluates. `None` if the pod names none, or has constraints that may depend on other nodes.
     fn reject_unnamed(&mut self, cycle: &CycleState<'_>) -> Option<Vec<usize>> {
-        let (pod, table) = (cycle.pod, &cycle.cache.table);
+        let pod = cycle.pod;
+        let table = &cycle.cache.table;
         let names = pod.node_names.as_ref()?;
         if !(pod.hard_spread.is_empty() && pod.soft_spread.is_empty()) {
             return None;

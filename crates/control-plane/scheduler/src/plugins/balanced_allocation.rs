@@ -25,7 +25,8 @@ impl Plugin for BalancedAllocation {
             return 0; // upstream skips best-effort pods
         }
         let table = &cycle.cache.table;
-        let (allocatable, requested) = (&table.allocatable[slot], &table.requested[slot]);
+        let allocatable = &table.allocatable[slot];
+        let requested = &table.requested[slot];
         let before = balance(allocatable, requested.cpu_milli, requested.memory);
         let after = balance(
             allocatable,

@@ -27,7 +27,8 @@ impl Plugin for DynamicResources {
     }
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
-        let (table, pod_claims) = (&cycle.cache.table, &cycle.devices);
+        let table = &cycle.cache.table;
+        let pod_claims = &cycle.devices;
         let node = table.node_ref(slot);
         let mut nodes = pod_claims.allocated.iter().filter_map(|it| it.nodes());
         if !nodes.all(|it| node_terms_match(&it.node_selector_terms, node.labels, node.name)) {

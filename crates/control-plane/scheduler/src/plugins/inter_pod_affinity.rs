@@ -136,7 +136,8 @@ impl Plugin for InterPodAffinity {
     }
 
     fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
-        let (cache, pod) = (cycle.cache, cycle.pod);
+        let cache = cycle.cache;
+        let pod = cycle.pod;
         let mut state = State::default();
         let lookups = cycle.lookups;
         for term in &lookups.existing_terms {
@@ -186,7 +187,8 @@ impl Plugin for InterPodAffinity {
         for domains in &state.affinity.0 {
             domains.retain(slots, |has_pods| has_pods || state.is_first_of_group, false);
         }
-        let (own, existing) = (&state.anti_affinity.0, &state.existing_anti_affinity.0);
+        let own = &state.anti_affinity.0;
+        let existing = &state.existing_anti_affinity.0;
         for domains in own.iter().chain(existing) {
             domains.retain(slots, |has_pods| !has_pods, true);
         }
@@ -226,7 +228,8 @@ impl Plugin for InterPodAffinity {
 
     /// Also computes the weights, because they do not depend on which nodes are feasible.
     fn scores_vary(&self, cycle: &mut CycleState<'_>) -> bool {
-        let (cache, lookups) = (cycle.cache, cycle.lookups);
+        let cache = cycle.cache;
+        let lookups = cycle.lookups;
         let mut weights = Vec::new();
         for (counter, (weight, _)) in lookups.preferred.iter().zip(&cycle.pod.preferred) {
             add_weight(&mut weights, cache.domain_counts(*counter), *weight);

@@ -10,7 +10,8 @@ pub struct NodePorts;
 
 /// The pod's host ports that are in use on a node.
 fn conflicts<'a>(cycle: &CycleState<'a>, slot: usize) -> impl Iterator<Item = &'a HostPort> {
-    let (ports, used) = (&cycle.pod.ports, &cycle.cache.table.ports[slot]);
+    let ports = &cycle.pod.ports;
+    let used = &cycle.cache.table.ports[slot];
     ports.iter().filter(|port| used.iter().any(|other| other.conflicts(port)))
 }
 

@@ -25,9 +25,11 @@ fn for_each_insufficient<'a>(
 ) {
     let table = &cycle.cache.table;
     let requests = &cycle.pod.requests;
-    let (allocatable, used) = (&table.allocatable[slot], &table.requested[slot]);
+    let allocatable = &table.allocatable[slot];
+    let used = &table.requested[slot];
     let mut check = |name: &'a str, amount: &dyn Fn(&Resources) -> i64| {
-        let (request, allocatable) = (amount(requests), amount(allocatable));
+        let request = amount(requests);
+        let allocatable = amount(allocatable);
         let free = allocatable - amount(used);
         if request > 0 && request > free {
             visit(InsufficientResource { name, request, free, allocatable });
@@ -37,7 +39,8 @@ fn for_each_insufficient<'a>(
     check("memory", &|it| it.memory);
     check("ephemeral-storage", &|it| it.ephemeral_storage);
     // DynamicResources checks the resources that come from a DeviceClass.
-    let (devices, node) = (&cycle.cache.devices, table.nodes[slot].as_deref());
+    let devices = &cycle.cache.devices;
+    let node = table.nodes[slot].as_deref();
     let names = requests.other.keys();
     for name in names.filter(|name| devices.class_for(name, node, allocatable).is_none()) {
         check(name, &|it| it.other.get(name).copied().unwrap_or(0));
@@ -55,7 +58,8 @@ impl Plugin for NodeResourcesFit {
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let table = &cycle.cache.table;
-        let (mut reasons, mut unresolvable) = (Vec::new(), false);
+        let mut reasons = Vec::new();
+        let mut unresolvable = false;
         if table.n_pods[slot] + 1 > table.allocatable_pods[slot] {
             reasons.push("Too many pods".into());
         }
@@ -102,14 +106,16 @@ impl Plugin for NodeResourcesFit {
 
     fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
         let table = &cycle.cache.table;
-        let (allocatable, used) = (&table.allocatable[slot], &table.non_zero_requests[slot]);
+        let allocatable = &table.allocatable[slot];
+        let used = &table.non_zero_requests[slot];
         let requests = &cycle.pod.non_zero_requests;
         let score = |allocatable: i64, used: i64| match cycle.profile.strategy {
             ScoringStrategy::LeastAllocated if used > allocatable => 0,
             ScoringStrategy::LeastAllocated => (allocatable - used) * MAX_SCORE / allocatable,
             ScoringStrategy::MostAllocated => used.min(allocatable) * MAX_SCORE / allocatable,
         };
-        let (mut sum, mut n_resources) = (0, 0);
+        let mut sum = 0;
+        let mut n_resources = 0;
         for (allocatable, used) in [
             (allocatable.cpu_milli, used.cpu_milli + requests.cpu_milli),
             (allocatable.memory, used.memory + requests.memory),

@@ -230,7 +230,8 @@ impl Plugin for PodTopologySpread {
     }
 
     fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
-        let (pod, counters) = (cycle.pod, &cycle.lookups.hard);
+        let pod = cycle.pod;
+        let counters = &cycle.lookups.hard;
         let columns = columns(cycle, counters);
         let constraints = pod.hard_spread.iter().zip(counters);
         cycle.spread.hard = constraints
@@ -316,7 +317,8 @@ impl Plugin for PodTopologySpread {
 
     fn normalize_score(&self, _: &CycleState<'_>, scores: &mut [i64]) {
         let scored = || scores.iter().copied().filter(|score| *score != IGNORED);
-        let (min, max) = (scored().min().unwrap_or(0), scored().max().unwrap_or(0));
+        let min = scored().min().unwrap_or(0);
+        let max = scored().max().unwrap_or(0);
         normalize_with(scores, |score, _, _| match (score, max) {
             (IGNORED, _) => 0,
             (_, 0) => MAX_SCORE,

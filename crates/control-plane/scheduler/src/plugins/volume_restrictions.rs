@@ -43,7 +43,8 @@ fn conflict(one: &Volume, other: &Volume) -> bool {
 
 /// Whether another pod uses one of this pod's ReadWriteOncePod claims.
 fn is_claim_in_use(cycle: &CycleState<'_>) -> bool {
-    let (cache, namespace) = (cycle.cache, cycle.pod.namespace());
+    let cache = cycle.cache;
+    let namespace = cycle.pod.namespace();
     cycle.pod.claims.iter().any(|name| {
         let claim = cache.volumes.claim(namespace, name);
         let modes = claim.and_then(|it| it.spec.as_ref()?.access_modes.as_ref());

@@ -91,7 +91,8 @@ impl Scheduler {
 
     /// Passes an object to the handler of its resource. `None` if it cannot be decoded.
     fn dispatch(&mut self, object: &impl Object, exists: bool, now_ms: u64) -> Option<()> {
-        let (namespace, name) = (object.namespace(), object.name());
+        let namespace = object.namespace();
+        let name = object.name();
         match object.resource() {
             resources::PODS if exists => self.pod_upserted(object.typed::<Pod>()?, now_ms),
             resources::PODS => self.pod_removed(object.uid(), now_ms),

@@ -74,7 +74,8 @@ impl Scheduler {
         let mut reserved = Vec::new();
         for (slot, other) in &nominees {
             if let Err((plugin, rejection)) = preemptor.fits(&mut self.cache, *slot) {
-                let (namespace, name) = (other.namespace(), other.name());
+                let namespace = other.namespace();
+                let name = other.name();
                 let remedy = format!("the resources that are reserved for {namespace}/{name}");
                 reserved.push((*slot, filter_failure(plugin, &rejection, remedy)));
             }

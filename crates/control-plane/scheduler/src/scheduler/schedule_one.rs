@@ -70,7 +70,8 @@ impl Scheduler {
     /// Makes up to `max` decisions, and stops early if many pods are unschedulable.
     pub fn schedule(&mut self, now_ms: u64, max: usize) -> Vec<Decision> {
         self.queue.flush(now_ms);
-        let (mut decisions, mut n_unschedulable) = (Vec::new(), 0);
+        let mut decisions = Vec::new();
+        let mut n_unschedulable = 0;
         while decisions.len() < max
             && n_unschedulable < MAX_UNSCHEDULABLE_PER_BATCH
             && let Some((info, attempts)) = self.queue.pop()
@@ -244,7 +245,8 @@ impl Scheduler {
             }
             self.nominated.remove(&pod.uid);
         }
-        let (cache, start) = (&mut self.cache, self.next_start);
+        let cache = &mut self.cache;
+        let start = self.next_start;
         match preemptor.preempt(cache, &self.budgets, failure, start) {
             Preemption::None(reason) => (None, Vec::new(), reason),
             Preemption::Nominated { slot, victims } => {

@@ -46,16 +46,19 @@ impl Scheduler {
     }
 
     fn binding(&self, uid: &str) -> Option<Decision> {
-        let (pod, node) = (self.cache.pod(uid)?, self.cache.node_of(uid)?);
+        let pod = self.cache.pod(uid)?;
+        let node = self.cache.node_of(uid)?;
         Some(Decision::Bind { pod: pod_ref(pod), node: node.to_owned() })
     }
 
     /// Whether all of a pod's volumes are bound. `None` if the pod cannot get them on its node.
     fn has_volumes(&self, uid: &str) -> Option<bool> {
-        let (pod, node) = (self.cache.pod(uid)?, self.cache.node_of(uid)?);
+        let pod = self.cache.pod(uid)?;
+        let node = self.cache.node_of(uid)?;
         let slot = self.cache.table.find(node)?;
         self.cache.table.nodes[slot].as_ref()?;
-        let (lookups, profile) = (CounterLookups::default(), Profile::default());
+        let lookups = CounterLookups::default();
+        let profile = Profile::default();
         let pod = DecodedPod { pod: pod.read()?, info: pod.clone() };
         let mut cycle = CycleState::new(&self.cache, &pod, &lookups, &profile);
         VolumeBinding.pre_filter(&mut cycle).ok()?;

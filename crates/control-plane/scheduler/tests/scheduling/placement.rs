@@ -283,7 +283,9 @@ fn equivalence_cache_agrees_with_a_fresh_scheduler() {
     let random = |bound: u64| generator.below(bound);
     let mut nodes = Vec::new();
     for idx in 0..12 {
-        let (zone, cpu, tainted) = (random(3), 2 + random(6), random(5) == 0);
+        let zone = random(3);
+        let cpu = 2 + random(6);
+        let tainted = random(5) == 0;
         nodes.push(node(&format!("n{idx}"), &cpu.to_string(), |node| {
             node["metadata"]["labels"][ZONE] = json!(format!("z{zone}"));
             if tainted {
@@ -294,7 +296,8 @@ fn equivalence_cache_agrees_with_a_fresh_scheduler() {
     let mut cached = cluster(&nodes);
     let mut placed: Vec<Arc<Pod>> = Vec::new();
     for idx in 0..80 {
-        let (app, kind) = (random(4), random(4));
+        let app = random(4);
+        let kind = random(4);
         let cpu = ["100m", "500m", "1"][random(3) as usize];
         let new = pod(&format!("p{idx}"), cpu, |pod| {
             pod["metadata"]["labels"]["app"] = json!(format!("a{app}"));

@@ -161,7 +161,8 @@ fn pods_of_a_service_are_spread_by_default() {
 
 #[test]
 fn most_allocated_profile_packs_pods() {
-    let (none, weights) = (BTreeSet::new(), BTreeMap::new());
+    let none = BTreeSet::new();
+    let weights = BTreeMap::new();
     let unbalanced = BTreeSet::from(["NodeResourcesBalancedAllocation".to_owned()]);
     let packing =
         Profile::new("packing", ScoringStrategy::MostAllocated, &unbalanced, &weights).unwrap();

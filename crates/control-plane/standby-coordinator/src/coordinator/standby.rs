@@ -78,7 +78,8 @@ impl Coordinator {
         // A volume that was restored from a backup counts its snapshots anew. Former standbys may
         // then have newer files, so they become orphans.
         next.replaced.retain(|it| it.last_number <= owner.last_number);
-        let (mut problem, mut order_error) = (None, None);
+        let mut problem = None;
+        let mut order_error = None;
         let mut needs_replacement = false;
         match &reports.standby {
             Some(Ok(Report { error: Some(error), .. })) => order_error = Some(error.clone()),
@@ -138,8 +139,9 @@ impl Coordinator {
         let Some(to) = self.standby.clone().filter(|_| is_due) else {
             return;
         };
-        let (cluster, from, parent) =
-            (Arc::clone(&self.cluster), situation.record.owner.clone(), standby.newest());
+        let cluster = Arc::clone(&self.cluster);
+        let from = situation.record.owner.clone();
+        let parent = standby.newest();
         let transfer = async move { cluster.transfer(&from, &to, parent).await };
         self.transfer = Some(AbortOnDropHandle::new(spawn(TaskKind::Housekeeping, transfer)));
         self.last_transfer = Some(Instant::now());

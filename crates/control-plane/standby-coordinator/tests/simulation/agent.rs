@@ -122,7 +122,8 @@ impl Host for Agent {
     }
 
     async fn request_lease(&self, lease: &Lease) -> Result<()> {
-        let (simulation, peer) = (&self.simulation, usize::from(lease.address.port()));
+        let simulation = &self.simulation;
+        let peer = usize::from(lease.address.port());
         let exchange = async {
             simulation.delay().await;
             let cuts = [Fault::Isolated, Fault::CutFromNodes, Fault::AgentFrozen];

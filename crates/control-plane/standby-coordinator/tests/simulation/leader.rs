@@ -48,8 +48,8 @@ impl Leader {
     }
 
     fn observe(&self, world: &World) -> Situation {
-        let (owner, standby) =
-            (node_of(&world.record.owner), world.record.standby.as_ref().map(node_of));
+        let owner = node_of(&world.record.owner);
+        let standby = world.record.standby.as_ref().map(node_of);
         let stranded = world.bound_to.filter(|it| *it != owner).map(|node| PodRef {
             namespace: "shop".into(),
             name: node.to_string(),
@@ -85,8 +85,9 @@ impl Leader {
         copy: &Location,
         serve: impl FnOnce(Arc<Agent>, String) -> F + Send + 'static,
     ) -> Result<T> {
-        let (simulation, node, handle) =
-            (self.simulation.clone(), node_of(copy), copy.name.clone());
+        let simulation = self.simulation.clone();
+        let node = node_of(copy);
+        let handle = copy.name.clone();
         let call = spawn(TaskKind::Request, async move {
             let travel = || async {
                 simulation.delay().await;
@@ -157,7 +158,8 @@ impl Cluster for Leader {
     }
 
     async fn order(&self, copy: &Location, order: Order) -> Result<Report> {
-        let (simulation, node) = (self.simulation.clone(), node_of(copy));
+        let simulation = self.simulation.clone();
+        let node = node_of(copy);
         ensure!(!simulation.world().has(node, &[Fault::OrdersLost]));
         self.call(copy, move |agent, handle| async move {
             if matches!(order.role, Role::Standby { .. }) && agent.copy(&handle).is_err() {
@@ -193,8 +195,9 @@ impl Cluster for Leader {
     }
 
     async fn discard(&self, copy: &ReplacedCopy) -> Result<()> {
-        let (simulation, node, last_number) =
-            (self.simulation.clone(), node_of(&copy.location), copy.last_number);
+        let simulation = self.simulation.clone();
+        let node = node_of(&copy.location);
+        let last_number = copy.last_number;
         self.call(&copy.location, move |agent, handle| async move {
             let Ok(copy) = agent.copy(&handle) else {
                 return Ok(());

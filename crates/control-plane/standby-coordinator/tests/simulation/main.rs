@@ -32,7 +32,8 @@ fn no_history_has_two_writers_or_replaces_newer_data() {
         switches.extend(simulate(seed, async |simulation| {
             simulation.world().has_late_messages = true;
             for _ in 0..12 {
-                let (owner, other) = (simulation.owner(), simulation.below(N_NODES));
+                let owner = simulation.owner();
+                let other = simulation.below(N_NODES);
                 let node = if simulation.below(2) == 0 { owner } else { other };
                 let fault = Fault::ALL[simulation.below(Fault::ALL.len())];
                 // Most faults end at about the time at which a lease does.
@@ -46,7 +47,8 @@ fn no_history_has_two_writers_or_replaces_newer_data() {
         }));
     }
     let count = |cause| switches.iter().filter(|it| **it == cause).count() as u64;
-    let (n_drains, n_failures) = (count(SwitchCause::Drain), count(SwitchCause::Failure));
+    let n_drains = count(SwitchCause::Drain);
+    let n_failures = count(SwitchCause::Failure);
     println!("{n_histories} histories had {n_drains} moves and {n_failures} promotions");
     assert!(n_drains.min(n_failures) > n_histories / 4);
 }
@@ -148,7 +150,8 @@ fn standby_that_keeps_failing_is_replaced() {
 #[test]
 fn former_standby_is_kept_if_the_volume_is_restored_from_a_backup() {
     simulate(1, async |simulation| {
-        let (owner, lost) = (simulation.owner(), simulation.standby());
+        let owner = simulation.owner();
+        let lost = simulation.standby();
         let copy = simulation.world().record.standby.clone().unwrap();
         simulation.inject(lost, Fault::PowerCut, 500);
         let third = (0..N_NODES).find(|it| ![owner, lost].contains(it)).unwrap();

@@ -251,7 +251,8 @@ impl Simulation {
 
     /// Each pod whose fence is open takes a write, since clients may be on its side of a partition.
     fn write(&self) {
-        let (world, seed) = (&mut *self.world(), self.seed);
+        let world = &mut *self.world();
+        let seed = self.seed;
         world.down_s += 1;
         for node in &mut world.nodes {
             let is_reachable = |pod: &&Pod| {

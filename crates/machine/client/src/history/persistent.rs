@@ -160,7 +160,8 @@ pub async fn items_at(
     collection: &str,
     revision: u64,
 ) -> Result<Vec<Item>> {
-    let (mut items, mut token) = (Vec::new(), Some(String::new()));
+    let mut items = Vec::new();
+    let mut token = Some(String::new());
     while let Some(next) = token {
         let next = encode_query_value(&next);
         let path = format!("{collection}?history=true&revision={revision}&continue={next}");

@@ -125,7 +125,9 @@ impl MergedKubeconfig {
     }
 
     fn server_config(&self) -> Result<ClientConfig> {
-        let (files, name, cluster) = (&self.files, self.cluster_name(), &self.cluster);
+        let files = &self.files;
+        let name = self.cluster_name();
+        let cluster = &self.cluster;
         let server = normalize_server(cluster.server.as_deref().unwrap_or_default())
             .with_context(|| format!("{files}: invalid server of cluster {name:?}"))?;
         Ok(ClientConfig {
@@ -169,7 +171,8 @@ impl MergedKubeconfig {
 
     /// The headers for `as`, `as-uid`, `as-groups` and `as-user-extra`.
     pub fn impersonation(&self) -> Result<HeaderMap> {
-        let (user, mut headers) = (&self.user, HeaderMap::new());
+        let user = &self.user;
+        let mut headers = HeaderMap::new();
         let mut append = |field: &str, suffix: &str, values: &[String]| {
             let name = HeaderName::try_from(format!("impersonate-{suffix}"))?;
             for value in values {
@@ -201,7 +204,8 @@ impl MergedKubeconfig {
         if fields.is_empty() {
             return Ok(());
         }
-        let (files, fields) = (&self.files, fields.join(", "));
+        let files = &self.files;
+        let fields = fields.join(", ");
         let name = self.context.user.as_deref().unwrap_or_default();
         let problem = format!("{files}: user {name:?} has unsupported fields ({fields})");
         ensure!(
@@ -253,7 +257,8 @@ fn normalize_server(server: &str) -> Result<String> {
     const EXPECTED: &str = "expected https://HOST[:PORT][/PATH]";
     let url = url::Url::parse(server).context(EXPECTED)?;
     ensure!(url.scheme() == "https", EXPECTED);
-    let (host, port) = (url.host_str().context(EXPECTED)?, url.port().unwrap_or(443));
+    let host = url.host_str().context(EXPECTED)?;
+    let port = url.port().unwrap_or(443);
     let path = url.path().trim_end_matches('/');
     Ok(format!("https://{host}:{port}{path}"))
 }

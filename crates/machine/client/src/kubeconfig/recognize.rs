@@ -53,7 +53,8 @@ pub(crate) fn has_own_authority(ca_pem: &str) -> bool {
 fn probe_server(config: ClientConfig) -> Result<bool> {
     let probe = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (endpoint, client) = (config.endpoint().to_owned(), Client::new(config)?);
+        let endpoint = config.endpoint().to_owned();
+        let client = Client::new(config)?;
         let request =
             async { tokio::time::timeout(PROBE_TIMEOUT, client.get("/readyz?verbose")).await };
         let response = runtime.block_on(request);

@@ -199,7 +199,8 @@ mod tests {
         fn new() -> Self {
             let _ = rustls::crypto::ring::default_provider().install_default();
             let dir = tempfile::tempdir().unwrap();
-            let (kubectl, local) = (dir.path().join("config"), dir.path().join("local"));
+            let kubectl = dir.path().join("config");
+            let local = dir.path().join("local");
             let named = dir.path().join("named");
             let files = DefaultFiles { kubectl, local, named };
             Self { files, _dir: dir }
@@ -208,7 +209,8 @@ mod tests {
         fn with_local_cluster() -> Self {
             let home = Self::new();
             let replicas = [("one".to_owned(), "127.0.0.1:3".to_owned())];
-            let (ca, pair) = (authority(API_CA_NAME), tests::pair("CERT\n"));
+            let ca = authority(API_CA_NAME);
+            let pair = tests::pair("CERT\n");
             let server = "https://127.0.0.1:2";
             write_with_replicas(&home.files.local, server, &replicas, &ca, &pair).unwrap();
             home

@@ -52,7 +52,8 @@ pub fn remove(file: &Path, own: &Path) -> Result<()> {
 /// Adds the entries of the kubeconfig `own` to `file` under the name `context`, and makes it the
 /// current context. Returns false if the name is taken.
 pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
-    let (own, keys) = (read(own)?, entries(context));
+    let own = read(own)?;
+    let keys = entries(context);
     let mut all = if file.exists() { read(file)? } else { Value::Null };
     // An empty file is a valid kubeconfig.
     if all.is_null() {
@@ -102,7 +103,8 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
     if !file.exists() || !own.exists() {
         return Ok(());
     }
-    let (own, mut all) = (read(own)?, read(file)?);
+    let own = read(own)?;
+    let mut all = read(file)?;
     if !has_own_cluster(&all, &own, context) {
         return Ok(());
     }
@@ -129,7 +131,8 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
 
 /// Whether `file` has the cluster of the kubeconfig `own` under the name `context`.
 pub fn contains(file: &Path, own: &Path, context: &str) -> Result<bool> {
-    let (own, all) = (read(own)?, read(file)?);
+    let own = read(own)?;
+    let all = read(file)?;
     let has_context = entry_of(&all, "contexts", context)["context"]["cluster"] == context;
     Ok(has_context && has_own_cluster(&all, &own, context))
 }
@@ -373,7 +376,8 @@ mod tests {
     #[test]
     fn target_of_a_link_is_emptied_and_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        let link = dir.path().join("link");
+        let target = dir.path().join("target");
         assert!(add(&target, &own(dir.path(), 1)).unwrap());
         std::os::unix::fs::symlink(&target, &link).unwrap();
         remove(&link, &own(dir.path(), 1)).unwrap();

@@ -92,7 +92,8 @@ pub fn list_folder(path: &Path) -> Result<Vec<PathBuf>> {
 
 /// Like kubectl, this does not follow symbolic links to directories, so it cannot loop.
 fn walk(root: &Path, is_recursive: bool) -> Result<Vec<PathBuf>> {
-    let (mut found, mut folders) = (Vec::new(), vec![root.to_owned()]);
+    let mut found = Vec::new();
+    let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
         let failed = || format!("cannot read {}", folder.display());
         for entry in fs::read_dir(&folder).with_context(failed)? {

@@ -27,7 +27,8 @@ fn build_with(
         };
         let messages = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
-            let (dir, messages) = (dir.display(), messages.trim());
+            let dir = dir.display();
+            let messages = messages.trim();
             bail!("`{program} {subcommand} {dir}` failed: {messages}");
         }
         warnings.extend(messages.lines().map(|it| it.trim_start_matches("# Warning: ").to_owned()));

@@ -182,7 +182,8 @@ impl Files {
         if part.data.is_empty() || part.offset != length || is_linked {
             return Ok(length);
         }
-        let (needed, free) = (part.size_bytes - length + RESERVED_BYTES, self.free_bytes()?);
+        let needed = part.size_bytes - length + RESERVED_BYTES;
+        let free = self.free_bytes()?;
         if free < needed {
             return Err(Error::NoSpace { path: self.data_dir.clone(), needed, free });
         }
@@ -194,7 +195,8 @@ impl Files {
     /// Checks a binary against its hash and this machine, and returns its path. A damaged one is
     /// removed.
     pub fn verify(&mut self, digest: &Digest) -> Result<PathBuf, Error> {
-        let (found, partial) = (self.find(digest)?, self.folder.partial(digest));
+        let found = self.find(digest)?;
+        let partial = self.folder.partial(digest);
         let path = found.clone().unwrap_or_else(|| partial.clone());
         if !path.exists() {
             return Err(Error::Missing);
@@ -231,7 +233,8 @@ impl Files {
         else {
             return Ok(String::new());
         };
-        let (path, shown) = (&recorded.path, recorded.path.display());
+        let path = &recorded.path;
+        let shown = recorded.path.display();
         let found = self.digest(path)?;
         // Another process of this machine may have replaced it already.
         if found != current {

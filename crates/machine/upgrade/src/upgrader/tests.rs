@@ -16,7 +16,8 @@ struct Process(Upgrader);
 
 impl Process {
     fn start(dir: &Path, name: &str) -> Self {
-        let (data_dir, installed) = (dir.join(name), dir.join("bin/kontiki"));
+        let data_dir = dir.join(name);
+        let installed = dir.join("bin/kontiki");
         for folder in [&data_dir, &dir.join("bin")] {
             fs::create_dir_all(folder).unwrap();
         }
@@ -111,7 +112,8 @@ fn older_binary_over_a_replaced_one_keeps_a_copy_of_the_running_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start(dir.path(), "server");
     process.upgrade();
-    let (installed, running) = (dir.path().join("bin/kontiki"), dir.path().join("running"));
+    let installed = dir.path().join("bin/kontiki");
+    let running = dir.path().join("running");
     let mut files = process.files();
     files.replaceable_tree = Some(dir.path().to_owned());
     let mut record = files.folder.read().unwrap();
@@ -179,7 +181,8 @@ fn only_one_trial_runs_at_a_time() {
 fn running_binary_is_kept_for_going_back_if_a_package_has_replaced_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start(dir.path(), "server");
-    let (installed, running) = (dir.path().join("bin/kontiki"), dir.path().join("running"));
+    let installed = dir.path().join("bin/kontiki");
+    let running = dir.path().join("running");
     fs::rename(&installed, &running).unwrap();
     fs::write(&installed, new()).unwrap();
     process.files().own_content = running;

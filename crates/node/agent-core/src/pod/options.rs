@@ -44,7 +44,8 @@ pub struct ParsedOptions {
 
 impl ParsedOptions {
     pub fn parse(pod: &Pod) -> Self {
-        let (options, lifecycles) = (parse_options(pod), parse_lifecycles(pod));
+        let options = parse_options(pod);
+        let lifecycles = parse_lifecycles(pod);
         let error = lifecycles.as_ref().err().or(options.as_ref().err()).cloned();
         Self {
             pod: options.ok().flatten().map(Box::new),

@@ -38,7 +38,8 @@ pub async fn replace(
 ) -> io::Result<()> {
     tokio::io::copy(&mut (&mut client).take(PREFACE_BYTES), &mut server).await?;
     let malformed = || io::Error::other("malformed HTTP/2 headers");
-    let (mut block, mut end_stream) = (Vec::new(), 0);
+    let mut block = Vec::new();
+    let mut end_stream = 0;
     loop {
         let mut header = [0; FRAME_HEADER_BYTES];
         client.read_exact(&mut header).await?;

@@ -185,7 +185,8 @@ mod tests {
         let dir = TempDir::new();
         let node = agent_in(Some(dir.clone())).node;
         assert!(read_resources(&node).is_empty() && in_use(&node).is_empty());
-        let (resources, pod) = (resources_path(&node), node.pod_dir("u").join(FILE));
+        let resources = resources_path(&node);
+        let pod = node.pod_dir("u").join(FILE);
         fs::create_dir_all(node.pod_dir("u")).unwrap();
         fs::write(&resources, RESOURCES_V1).unwrap();
         fs::write(&pod, POD_V1).unwrap();
@@ -200,7 +201,8 @@ mod tests {
     #[test]
     fn missing_source_of_a_mount_becomes_a_directory() {
         let dir = TempDir::new();
-        let (missing, existing) = (dir.join("new/gpu"), dir.join("library"));
+        let missing = dir.join("new/gpu");
+        let existing = dir.join("library");
         fs::write(&existing, "kept").unwrap();
         let record = POD_V1
             .replace("/opt/gpu", missing.to_str().unwrap())

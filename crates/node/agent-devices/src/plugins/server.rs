@@ -53,7 +53,8 @@ impl DevicePlugins {
     /// Returns the listener, and the directory with its lock.
     pub(super) async fn listen(&self) -> Result<(UnixListener, fs::File), Error> {
         let lock = self.lock_dir()?;
-        let (socket, link) = (self.dir.join(SOCKET), self.dir.join(OWNER_LINK));
+        let socket = self.dir.join(SOCKET);
+        let link = self.dir.join(OWNER_LINK);
         if UnixStream::connect(&socket).await.is_ok() {
             return Err(Error::Taken("a kubelet".to_owned()));
         }

@@ -44,7 +44,8 @@ impl FakePlugin {
         let plugin = Self { devices: watch::Sender::default(), pre_started: Arc::default() };
         plugin.set_devices(healthy, &[]);
         let _ = fs::remove_file(socket);
-        let (listener, served) = (UnixListener::bind(socket).unwrap(), plugin.clone());
+        let listener = UnixListener::bind(socket).unwrap();
+        let served = plugin.clone();
         let task = spawn(TaskKind::Command, async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let plugin = served.clone();
@@ -245,7 +246,8 @@ async fn pods_get_preferred_healthy_devices_that_no_other_pod_holds() {
     let (plugin, _served) = node.add_plugin(&["a"]).await;
     plugin.set_devices(&["a", "b", "c"], &["d"]);
     node.wait_for_counts(4, 3).await;
-    let (first, second) = (pod("first", 2), pod("second", 2));
+    let first = pod("first", 2);
+    let second = pod("second", 2);
     node.plugins.allocate(&first).await.unwrap();
     assert_eq!(node.gpus(&first, "main"), "c,b");
     let error = node.plugins.allocate(&second).await.unwrap_err().to_string();
@@ -289,7 +291,8 @@ async fn failed_allocation_leaves_the_pod_without_any_device() {
 #[tokio::test]
 async fn allocations_survive_restarts_of_the_agent_and_the_plugin() {
     let dir = TempDir::new();
-    let (running, new) = (pod("running", 1), pod("new", 1));
+    let running = pod("running", 1);
+    let new = pod("new", 1);
     let node = Node::start(&dir).await;
     let _old_plugin = node.add_plugin(&["a", "b"]).await;
     node.plugins.allocate(&running).await.unwrap();

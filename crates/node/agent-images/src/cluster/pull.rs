@@ -42,7 +42,8 @@ impl ImageRequest<'_> {
         if !host.eq_ignore_ascii_case(HOST) {
             return Ok(());
         }
-        let (reference, namespace) = (self.reference, self.pod.namespace());
+        let reference = self.reference;
+        let namespace = self.pod.namespace();
         let message = match ClusterImage::parse(reference) {
             Some(image) if image.namespace() == namespace => return Ok(()),
             Some(image) => format!(

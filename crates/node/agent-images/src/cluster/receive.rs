@@ -175,7 +175,8 @@ impl ImageManager {
             Reverse(common_prefix(&record.description.layers, wanted))
         });
         let mut lacking: BTreeSet<&String> = wanted.iter().collect();
-        let (mut found, mut n_inspected) = (Reusable::default(), 0);
+        let mut found = Reusable::default();
+        let mut n_inspected = 0;
         for (source, record) in sources {
             if n_inspected == MAX_SOURCES
                 || !record.description.layers.iter().any(|it| lacking.contains(it))

@@ -92,7 +92,8 @@ impl Records {
         image: &ClusterImage,
         record: Option<Record>,
     ) -> io::Result<()> {
-        let (records, image) = (Arc::clone(self), image.clone());
+        let records = Arc::clone(self);
+        let image = image.clone();
         let change = move || {
             let _guard = records.writing.lock();
             let mut all = records.all.lock().clone();
@@ -101,8 +102,8 @@ impl Records {
                 None => all.remove(&image),
             };
             if let Some(path) = &records.path {
-                let (fresh, synced) =
-                    (path.with_extension("new"), Durability::SyncFileAndDirectory);
+                let fresh = path.with_extension("new");
+                let synced = Durability::SyncFileAndDirectory;
                 atomic_file::replace(path, &fresh, Mode::PRIVATE, synced, |file| {
                     file.write_all(&serde_json::to_vec(&all)?)
                 })?;

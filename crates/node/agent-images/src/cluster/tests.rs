@@ -65,13 +65,15 @@ impl Node {
         let clock = ManualClock::new(testing::EPOCH_MS);
         let mut node = testing::node_info(clock, Some(dir.to_path_buf()));
         (node.name, node.thresholds.disk) = (name.into(), Threshold::Bytes(0));
-        let (replica, sources) = (Arc::new(FakeReplica::default()), CredentialSources::default());
+        let replica = Arc::new(FakeReplica::default());
+        let sources = CredentialSources::default();
         let images = testing::agent_with_replica(node, &engine, sources, replica.clone()).images;
         Self { images, engine, replica, dir }
     }
 
     async fn hold(&self, namespace: &str, built: &TestImage) -> ClusterImage {
-        let (image, all) = (name(namespace, built), Vec::from_iter(0..built.layers.len()));
+        let image = name(namespace, built);
+        let all = Vec::from_iter(0..built.layers.len());
         self.images.receive(&image, built.transfer(&all)).await.unwrap();
         image
     }
@@ -118,11 +120,14 @@ fn name(namespace: &str, built: &TestImage) -> ClusterImage {
 
 #[tokio::test]
 async fn only_the_changed_layer_moves_to_the_next_node() {
-    let (first, second) = (Node::new(), Node::new());
-    let (old, new) = (build(&["base", "v1", "assets"]), build(&["base", "v2", "assets"]));
+    let first = Node::new();
+    let second = Node::new();
+    let old = build(&["base", "v1", "assets"]);
+    let new = build(&["base", "v2", "assets"]);
     first.hold("shop", &old).await;
     second.hold("shop", &old).await;
-    let (image, layers) = (name("shop", &new), second.offer("shop", &new).await.layers);
+    let image = name("shop", &new);
+    let layers = second.offer("shop", &new).await.layers;
     assert_eq!(layers, new.description().layers[1..2]);
     first.images.receive(&image, new.transfer(&[1])).await.unwrap();
     let transfer = first.images.export(&image, &Export { has_config: true, layers }).await;
@@ -133,7 +138,8 @@ async fn only_the_changed_layer_moves_to_the_next_node() {
 
 #[tokio::test]
 async fn layers_of_another_namespace_are_not_reused() {
-    let (node, secret) = (Node::new(), build(&["secret"]));
+    let node = Node::new();
+    let secret = build(&["secret"]);
     node.hold("bank", &secret).await;
     for forged in [secret.clone(), build(&["secret", "shell"])] {
         let missing = node.offer("shop", &forged).await;
@@ -151,7 +157,8 @@ async fn layers_of_another_namespace_are_not_reused() {
 async fn pod_of_another_namespace_cannot_run_an_image_by_any_name() {
     let node = Node::new();
     let image = node.hold("bank", &build(&["secret"])).await;
-    let (reference, id) = (image.to_string(), format!("sha256:{}", image.id()));
+    let reference = image.to_string();
+    let id = format!("sha256:{}", image.id());
     assert_eq!(node.ensure("bank/p", &reference, "Always").await.unwrap().id, id);
     for spelling in [
         reference.clone(),
@@ -173,7 +180,8 @@ async fn pod_of_another_namespace_cannot_run_an_image_by_any_name() {
 
 #[tokio::test]
 async fn image_that_any_pod_may_use_is_adopted_and_stays_the_users() {
-    let (node, built) = (Node::new(), build(&["base"]));
+    let node = Node::new();
+    let built = build(&["base"]);
     node.engine.load(built.archive("web:1")).await.unwrap();
     let image = name("shop", &built);
     let forged = Offer { description: build(&["secret"]).description(), engine_id: None };
@@ -186,7 +194,8 @@ async fn image_that_any_pod_may_use_is_adopted_and_stays_the_users() {
 
 #[tokio::test]
 async fn privately_pulled_image_is_not_adopted() {
-    let (node, built) = (Node::new(), build(&["private"]));
+    let node = Node::new();
+    let built = build(&["private"]);
     node.engine.load(built.archive("reg.test/private:1")).await.unwrap();
     let access = json!({"reg.test/private": {"everyone": false, "secrets": []}});
     let record = json!({"used_ms": 0, "references": [], "access": access});
@@ -197,14 +206,16 @@ async fn privately_pulled_image_is_not_adopted() {
 
 #[tokio::test]
 async fn image_for_another_architecture_is_refused() {
-    let (node, built) = (Node::new(), TestImage::new("s390x", &["base"]));
+    let node = Node::new();
+    let built = TestImage::new("s390x", &["base"]);
     let refused = node.images.receive(&name("shop", &built), built.transfer(&[0])).await;
     assert!(matches!(refused, Err(Error::WrongPlatform { .. })));
 }
 
 #[tokio::test]
 async fn nodes_that_share_an_engine_hold_an_image_independently() {
-    let (first, built) = (Node::new(), build(&["base"]));
+    let first = Node::new();
+    let built = build(&["base"]);
     let second = Node::start("n2", first.engine.clone(), Arc::new(TempDir::new()));
     let image = first.hold("shop", &built).await;
     assert_eq!(second.held().await, []);
@@ -219,7 +230,8 @@ async fn nodes_that_share_an_engine_hold_an_image_independently() {
 
 #[tokio::test]
 async fn list_survives_a_restart_but_not_the_loss_of_the_store() {
-    let (node, built) = (Node::new(), build(&["base"]));
+    let node = Node::new();
+    let built = build(&["base"]);
     let image = node.hold("shop", &built).await;
     let node = Node::start("n1", node.engine, node.dir);
     assert_eq!(node.held().await, [image]);
@@ -231,9 +243,11 @@ async fn list_survives_a_restart_but_not_the_loss_of_the_store() {
 
 #[tokio::test]
 async fn only_a_replica_removes_an_image_and_only_if_it_is_unused() {
-    let (node, built) = (Node::new(), build(&["base"]));
+    let node = Node::new();
+    let built = build(&["base"]);
     let image = node.hold("shop", &built).await;
-    let (reference, id) = (image.to_string(), format!("sha256:{}", image.id()));
+    let reference = image.to_string();
+    let id = format!("sha256:{}", image.id());
     for name in [&reference, &id] {
         let error = node.images.remove(name).await.unwrap_err();
         assert!(error.to_string().contains("kept by the cluster"), "{error}");
@@ -275,9 +289,12 @@ async fn collection_removes_an_image_whose_transfer_has_ended_without_a_record()
 
 #[tokio::test(start_paused = true)]
 async fn missing_image_is_requested_once_and_from_no_registry() {
-    let (node, built) = (Node::new(), build(&["base"]));
+    let node = Node::new();
+    let built = build(&["base"]);
     let image = name("shop", &built);
-    let (images, pushed, reference) = (node.images.clone(), image.clone(), image.to_string());
+    let images = node.images.clone();
+    let pushed = image.clone();
+    let reference = image.to_string();
     node.replica.respond(StatusCode::TOO_MANY_REQUESTS, "busy");
     let push = async move {
         images.receive(&pushed, built.transfer(&[0])).await.unwrap();
@@ -296,7 +313,8 @@ async fn missing_image_is_requested_once_and_from_no_registry() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_pull_names_its_cause_and_backs_off() {
-    let (node, reference) = (Node::new(), name("shop", &build(&["base"])).to_string());
+    let node = Node::new();
+    let reference = name("shop", &build(&["base"])).to_string();
     node.replica.respond(StatusCode::NOT_FOUND, "no node or backup has it");
     node.replica.respond(StatusCode::FORBIDDEN, "User \"n\" cannot post path \"/images\"");
     for (pod, cause) in [("shop/p", "no node"), ("shop/q", "too old"), ("shop/r", "no progress")] {
@@ -311,9 +329,11 @@ async fn failed_pull_names_its_cause_and_backs_off() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_transfer_is_not_taken_for_a_stalled_pull() {
-    let (node, built) = (Node::new(), build(&["a", "b", "c"]));
+    let node = Node::new();
+    let built = build(&["a", "b", "c"]);
     let image = name("shop", &built);
-    let (images, pushed) = (node.images.clone(), image.clone());
+    let images = node.images.clone();
+    let pushed = image.clone();
     let push = async move {
         let pause = stream::repeat(()).then(|()| tokio::time::sleep(Duration::from_secs(400)));
         let transfer = built.transfer(&[0, 1, 2]).zip(pause).map(|(chunk, ())| chunk);

@@ -63,7 +63,8 @@ impl MachineCredentials {
         sources: &CredentialSources,
         repository: &str,
     ) -> (Vec<Credentials>, Vec<Error>) {
-        let (mut found, mut errors) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut errors = Vec::new();
         for provider in &sources.providers {
             if !provider.matches(repository) {
                 continue;

@@ -96,7 +96,9 @@ pub async fn run(mut command: Command, input: &[u8]) -> Result<Output, Error> {
         .process_group(0)
         .spawn()?;
     let mut group = KillGroupOnDrop(child.id().map(|id| Pid::from_raw(id.cast_signed())));
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let write = async move {
         if let Some(mut stdin) = stdin {
             // A program may answer without reading its input.

@@ -177,7 +177,8 @@ mod tests {
             (json!({"cacheKeyType": "Image"}), 3),
             (json!({"cacheDuration": "0s"}), 4),
         ] {
-            let (dir, client) = (TempDir::new(), ProviderClient::default());
+            let dir = TempDir::new();
+            let client = ProviderClient::default();
             let provider = plugin(&dir, &overrides);
             for repository in ["a.example/x", "a.example/x", "a.example/y", "b.example/x"] {
                 let found = client.get(&provider, repository).await.unwrap();
@@ -195,7 +196,8 @@ mod tests {
 
     #[tokio::test]
     async fn plugin_gets_its_arguments_environment_and_request() {
-        let (dir, client) = (TempDir::new(), ProviderClient::default());
+        let dir = TempDir::new();
+        let client = ProviderClient::default();
         let provider = plugin(&dir, &json!({"auth": null}));
         assert_eq!(client.get(&provider, "a.example/x").await, Ok(Vec::new()));
         let request = calls(&dir).remove(0);
@@ -213,7 +215,8 @@ mod tests {
             json!({"cacheKeyType": "Pod"}),
             json!({"cacheDuration": "soon"}),
         ] {
-            let (dir, client) = (TempDir::new(), ProviderClient::default());
+            let dir = TempDir::new();
+            let client = ProviderClient::default();
             let found = client.get(&plugin(&dir, &overrides), "a.example/x").await;
             let is_invalid = matches!(found, Err(program::Error::InvalidResponse(_)));
             assert!(is_invalid, "{overrides}");

@@ -24,7 +24,8 @@ pub(super) struct Response {
 impl Response {
     /// Reads up to the end of the final response's headers.
     pub(super) async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> Result<Self, Error> {
-        let (mut buffer, mut n_read) = (Vec::with_capacity(1024), 0);
+        let mut buffer = Vec::with_capacity(1024);
+        let mut n_read = 0;
         loop {
             while let Some(end) = end_of_head(&buffer) {
                 let received = buffer.split_off(end);

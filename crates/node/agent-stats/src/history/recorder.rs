@@ -38,7 +38,8 @@ pub async fn record<F: Future<Output = Option<String>>>(
     sampler: Arc<StatsSampler>,
 ) {
     let mut machine = node_usage(&node);
-    let (mut containers, mut requests) = (ContainerCounters::default(), RequestCounters::default());
+    let mut containers = ContainerCounters::default();
+    let mut requests = RequestCounters::default();
     loop {
         let now_ms = node.now_ms();
         sleep(Duration::from_millis((nearest_slot(now_ms) + 1) * STEP_MS - now_ms)).await;
@@ -88,7 +89,8 @@ impl ContainerCounters {
             }
         }
         let readings: Vec<_> = stream::iter(readings).buffer_unordered(CONCURRENCY).collect().await;
-        let (previous, at_ms) = (std::mem::take(&mut self.0), node.now_ms());
+        let previous = std::mem::take(&mut self.0);
+        let at_ms = node.now_ms();
         let desired = cache.desired_pods();
         let mut pods: BTreeMap<String, Measurement> = BTreeMap::new();
         for (container, Stats { cpu_ns, working_set_bytes, .. }) in readings.into_iter().flatten() {

@@ -68,8 +68,10 @@ fn rates_follow_the_proxys_counters_across_a_restart() {
     let route = Subject::new("Ingress", "usage-history", "shop");
     let counter =
         |code| FAMILIES.proxy_requests.with_labels(&["Ingress", "usage-history", "shop", code]);
-    let (ok, failed) = (counter("200"), counter("503"));
-    let (mut history, mut counters) = (UsageHistory::default(), RequestCounters::default());
+    let ok = counter("200");
+    let failed = counter("503");
+    let mut history = UsageHistory::default();
+    let mut counters = RequestCounters::default();
     let mut slot = START;
     let mut sample = |metrics: &str| {
         slot += 1;

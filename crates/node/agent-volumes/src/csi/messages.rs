@@ -213,8 +213,8 @@ impl Driver {
         handle: &str,
         target: &Path,
     ) -> Result<[VolumeUsage; 2], kubelet_plugin::Error> {
-        let (path, request) =
-            ("/csi.v1.Node/NodeGetVolumeStats", volume_path_request(handle, target));
+        let path = "/csi.v1.Node/NodeGetVolumeStats";
+        let request = volume_path_request(handle, target);
         let stats: NodeGetVolumeStatsResponse =
             call(connect(&self.socket).await?, path, request).await?;
         let find = |unit| stats.usage.iter().find(|it| it.unit == unit).cloned();

@@ -37,7 +37,8 @@ impl CsiDrivers {
         api_client: &ApiClient,
         due_ms: &mut BTreeMap<String, u64>,
     ) -> bool {
-        let (registered, now_ms) = (self.registered.lock().clone(), node.monotonic_ms());
+        let registered = self.registered.lock().clone();
+        let now_ms = node.monotonic_ms();
         due_ms.retain(|name, at_ms| now_ms < *at_ms && registered.contains_key(name));
         for name in std::mem::take(&mut *self.exhausted.lock()) {
             due_ms.remove(&name);

@@ -88,7 +88,8 @@ pub(super) fn volume_request(
     let claim = claims::name(pod, volume)?;
     // A claim can name any volume, so check that the volume is bound to this claim.
     let found = claims::volume(cache, pod, &claim).ok()?;
-    let (name, spec) = (found.metadata.name?, found.spec?);
+    let name = found.metadata.name?;
+    let spec = found.spec?;
     let source = spec.csi.filter(|source| source.driver != LOCAL_PATH)?;
     let secret = |named: Option<SecretReference>| {
         let named = named?;

@@ -16,7 +16,8 @@ fn record(owner: &str, handle: &str, staged: Option<&Path>) -> VolumeRecord {
 #[tokio::test]
 async fn volume_lock_serializes_pods() {
     let drivers = CsiDrivers::below(ROOT.into());
-    let (one, other) = (record("", "one", None), record("", "other", None));
+    let one = record("", "one", None);
+    let other = record("", "other", None);
     let first = drivers.lock_volume(&one).await;
     assert!(drivers.lock_volume(&one).now_or_never().is_none());
     assert!(drivers.lock_volume(&other).now_or_never().is_some());
@@ -57,7 +58,8 @@ fn purge_keeps_volumes_of_other_agents() {
         (own.as_str(), "u2", "shared"),
         ("other", "u3", "shared"),
     ] {
-        let (dir, staged) = (agent.csi.dir(pod).join(handle), staged(handle));
+        let dir = agent.csi.dir(pod).join(handle);
+        let staged = staged(handle);
         fs::create_dir_all(&staged).unwrap();
         write_record(&dir, &record(owner, handle, Some(&staged))).unwrap();
     }

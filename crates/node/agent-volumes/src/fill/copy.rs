@@ -101,7 +101,8 @@ impl Copier<'_> {
     fn directory(&mut self, within: &Path, to: &File, depth: usize) -> io::Result<()> {
         for entry in fs::read_dir(self.stage.join(within))? {
             let entry = entry?;
-            let (name, found) = (entry.file_name(), entry.metadata()?);
+            let name = entry.file_name();
+            let found = entry.metadata()?;
             let name = name.as_os_str();
             if found.is_dir() {
                 check_depth(depth + 1)?;
@@ -141,7 +142,8 @@ fn copy_file(from: &Path, found: &Metadata, to: &File, name: &OsStr) -> io::Resu
 
 fn copy_link(from: &Path, found: &Metadata, to: &File, name: &OsStr) -> io::Result<()> {
     symlinkat(fs::read_link(from)?.as_path(), to, name)?;
-    let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
+    let user = Uid::from_raw(found.uid());
+    let group = Gid::from_raw(found.gid());
     fchownat(to, name, Some(user), Some(group), AtFlags::AT_SYMLINK_NOFOLLOW)?;
     let (accessed, modified) = times(found);
     Ok(utimensat(to, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
@@ -214,7 +216,8 @@ mod tests {
 
     /// A private directory with the file `sub/file`, and an empty volume.
     fn directories(dir: &TempDir) -> (PathBuf, PathBuf) {
-        let (stage, volume) = (dir.join("stage"), dir.join("volume"));
+        let stage = dir.join("stage");
+        let volume = dir.join("volume");
         fs::create_dir_all(stage.join("sub")).unwrap();
         fs::write(stage.join("sub/file"), "x").unwrap();
         fs::create_dir(&volume).unwrap();

@@ -18,7 +18,8 @@ fn pod(volumes: &[Value]) -> Pod {
 
 /// Binds a claim to a PersistentVolume `pv-NAME` with each spec. Returns the volumes for a pod.
 fn bind_claims(agent: &TestAgent, specs: Vec<(&str, Value)>) -> Vec<Value> {
-    let (mut objects, mut volumes) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut volumes = Vec::new();
     for (name, mut spec) in specs {
         let volume_name = format!("pv-{name}");
         let claim = json!({"metadata": {"name": name, "namespace": "shop", "uid": name},
@@ -83,7 +84,8 @@ fn volumes_have_the_paths_that_a_kubelet_gives_them() {
 fn block_device_is_linked_until_its_pod_is_gone() {
     let dir = TempDir::new();
     let agent = agent_in(Some(dir.clone()));
-    let (volumes, device) = (&agent.volumes, dir.join("device"));
+    let volumes = &agent.volumes;
+    let device = dir.join("device");
     fs::write(&device, "blocks").unwrap();
     let spec = json!({"local": {"path": device}, "volumeMode": "Block"});
     let pod = pod(&bind_claims(&agent, vec![("raw", spec)]));
@@ -105,7 +107,8 @@ fn removal_spares_files_published_volumes_and_the_pods_of_others() {
     let dir = TempDir::new();
     let agent = agent_in(Some(dir.clone()));
     let volumes = &agent.volumes;
-    let (own, foreign) = (volumes.mirror_dir("own"), volumes.mirror_dir("foreign"));
+    let own = volumes.mirror_dir("own");
+    let foreign = volumes.mirror_dir("foreign");
     let kept = [
         own.join("volumes/kubernetes.io~local-volume/pv/rows"),
         own.join("volumes/kubernetes.io~csi/driver/kontiki.json"),
@@ -116,7 +119,8 @@ fn removal_spares_files_published_volumes_and_the_pods_of_others() {
         fs::write(file, "").unwrap();
     }
     let published = own.join("volumes/kubernetes.io~csi/driver/mount");
-    let (stale, others) = (own.join("volumes/kubernetes.io~csi/pv"), foreign.join("volumes/p/v"));
+    let stale = own.join("volumes/kubernetes.io~csi/pv");
+    let others = foreign.join("volumes/p/v");
     for dir in [&published, &stale.join("mount"), &others] {
         fs::create_dir_all(dir).unwrap();
     }

@@ -50,7 +50,8 @@ impl StandbyVolumes {
                     let source = source.filter(|it| local_path::is_plain(it));
                     let source = local_path::path(&self.node, &source.context("invalid source")?);
                     ensure!(source.is_dir(), "the directory {} is missing", source.display());
-                    let (this, key) = (Arc::clone(self), handle.clone());
+                    let this = Arc::clone(self);
+                    let key = handle.clone();
                     let task = spawn(TaskKind::Agent, async move {
                         this.create_with(size_bytes, true, |files| async move {
                             files.copy_from(&source.join(".")).await.map(|()| (handle, ()))

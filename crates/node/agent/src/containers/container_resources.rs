@@ -36,7 +36,8 @@ fn request(pod: &Pod, container: &Container, name: &str, parse: Parse) -> Result
     let Some(pod_level) = request_of(&pod.spec().resources, name) else {
         return Ok(0);
     };
-    let (mut left, mut sharers) = (parse(&pod_level.0)?, 0);
+    let mut left = parse(&pod_level.0)?;
+    let mut sharers = 0;
     for other in long_running_containers(pod.spec()) {
         match own(other)? {
             Some(amount) => left -= amount,

@@ -148,7 +148,8 @@ impl Builder<'_> {
         let value = match &variable.value_from {
             Some(source) => self.value_from(source)?,
             None => {
-                let (text, limit) = (variable.value.as_deref().unwrap_or(""), max_string_bytes());
+                let text = variable.value.as_deref().unwrap_or("");
+                let limit = max_string_bytes();
                 let expanded = expand(text, |name| self.variables.get(name), limit);
                 Some(expanded.ok_or_else(|| Error::VariableTooLong(variable.name.clone(), limit))?)
             }
@@ -198,7 +199,8 @@ impl Builder<'_> {
     ) -> Result<Option<String>, Error> {
         let found = self.object(kind, name, optional)?;
         let value = found.and_then(|found| Some(self.text(kind, name, key, found.data.get(key)?)));
-        let (key, object) = (key.to_owned(), format!("{kind:?} {}/{name}", self.pod.namespace()));
+        let key = key.to_owned();
+        let object = format!("{kind:?} {}/{name}", self.pod.namespace());
         require(value, optional, Error::MissingKey { key, object })
     }
 }
@@ -276,7 +278,8 @@ mod tests {
         let spec = json!({"containers": vec![container; n_containers]});
         let pod = json!({"metadata": {"namespace": "red"}, "spec": spec});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        let (node, container) = (default_node_info(), &pod.spec().containers[0]);
+        let node = default_node_info();
+        let container = &pod.spec().containers[0];
         let addresses =
             PodAddresses { pod_ip: None, pod_ipv6: None, host_ip: node.ip(), host_ipv6: None };
         let events = EventRecorder::new("n".into(), ManualClock::new(0), outbox);

@@ -54,7 +54,8 @@ fn full_name(pod: &Pod, options: &ParsedOptions, domain: &str) -> Option<String>
         return None;
     }
     let subdomain = pod.spec().subdomain.as_deref().filter(|name| !name.is_empty())?;
-    let (host, namespace) = (hostname(pod, options), pod.namespace());
+    let host = hostname(pod, options);
+    let namespace = pod.namespace();
     Some(format!("{host}.{subdomain}.{namespace}.svc.{domain}"))
 }
 

@@ -49,8 +49,10 @@ impl LogLinks {
     fn links_of(&self, id: &str, container_labels: &BTreeMap<String, String>) -> Option<Links> {
         let label = |name: &str| container_labels.get(name).map(String::as_str);
         let container = label(labels::CONTAINER).filter(|name| *name != labels::PAUSE)?;
-        let (namespace, pod) = (label(labels::POD_NAMESPACE)?, label(labels::POD_NAME)?);
-        let (uid, attempt) = (label(labels::POD_UID)?, label(labels::ATTEMPT)?);
+        let namespace = label(labels::POD_NAMESPACE)?;
+        let pod = label(labels::POD_NAME)?;
+        let uid = label(labels::POD_UID)?;
+        let attempt = label(labels::ATTEMPT)?;
         let root = self.root.as_ref()?;
         let mut name = format!("{pod}_{namespace}_{container}-{id}");
         name.truncate(NAME_BYTES - SUFFIX.len());
@@ -208,7 +210,8 @@ mod tests {
         for _ in 0..2 {
             found.iter().for_each(|it| links.add(it, Capabilities::DOCKER));
         }
-        let (by_name, by_pod) = (root.join("containers"), root.join("pods"));
+        let by_name = root.join("containers");
+        let by_pod = root.join("pods");
         let first = by_name.join("web_shop_main-u10.log");
         assert_eq!(fs::read_link(&first).unwrap(), by_pod.join("shop_web_u1/main/0.log"));
         assert_eq!(fs::canonicalize(&first).unwrap(), logs[0]);
@@ -252,7 +255,8 @@ mod tests {
             let log = root.join(log);
             fs::create_dir_all(log.parent().unwrap()).unwrap();
             fs::write(rotated_path(&log), "old").unwrap();
-            let (links, found) = (LogLinks::below(Some(root.clone())), container("u1", "0", &log));
+            let links = LogLinks::below(Some(root.clone()));
+            let found = container("u1", "0", &log);
             links.add(&found, runtime);
             links.sweep();
             fs::write(&log, "new").unwrap();

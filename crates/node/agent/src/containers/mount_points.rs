@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn mount_points_survive_updates_and_hide_no_other_file() {
-        let (volume, other) = (TempDir::new(), TempDir::new());
+        let volume = TempDir::new();
+        let other = TempDir::new();
         let file = other.join("file");
         fs::write(&file, "").unwrap();
         write_all(&volume, &["main.conf", "conf.d/a", "conf.d/gone"], "old");
@@ -178,7 +179,9 @@ mod tests {
 
     #[test]
     fn nothing_is_created_outside_of_the_volume() {
-        let (volume, outside, source) = (TempDir::new(), TempDir::new(), TempDir::new());
+        let volume = TempDir::new();
+        let outside = TempDir::new();
+        let source = TempDir::new();
         let file = source.join("file");
         fs::write(&file, "").unwrap();
         write_all(&volume, &["key"], "value");

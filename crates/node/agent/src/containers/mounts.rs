@@ -234,7 +234,8 @@ mod tests {
 
     #[test]
     fn files_of_the_host_keep_their_selinux_labels() {
-        let (dir, elsewhere) = (TempDir::new(), TempDir::new());
+        let dir = TempDir::new();
+        let elsewhere = TempDir::new();
         let node = node_info(ManualClock::new(0), Some(dir.to_path_buf()));
         let may = |volume: serde_json::Value, source: &Path| {
             let volume = serde_json::from_value(volume).unwrap();

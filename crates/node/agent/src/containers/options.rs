@@ -153,7 +153,8 @@ pub fn volumes_to_populate(
     container: &Container,
     image: &Image,
 ) -> Vec<Fill> {
-    let (node, options) = (&volumes.node, options.container(&container.name));
+    let node = &volumes.node;
+    let options = options.container(&container.name);
     let paths: BTreeSet<String> = options.into_iter().flat_map(|it| it.fill).collect();
     let mounts =
         container.volume_mounts.iter().flatten().filter(|mount| paths.contains(&mount.mount_path));
@@ -234,7 +235,8 @@ mod tests {
         let container = &pod.spec().containers[0];
         let parsed = ParsedOptions::parse(&pod);
         let options = parsed.container(&container.name)?;
-        let (mut spec, image) = (ContainerSpec::default(), with_user(&Image::default(), &options));
+        let mut spec = ContainerSpec::default();
+        let image = with_user(&Image::default(), &options);
         security::apply(&mut spec, &default_node_info(), &pod, container, &image)?;
         apply(&mut spec, &pod, &parsed, container, &image, options)?;
         Ok(spec)
@@ -276,7 +278,8 @@ mod tests {
         let image =
             Image { health_check: serde_json::from_value(check).unwrap(), ..Image::default() };
         let labels = |pod: &Pod| {
-            let (mut spec, container) = (ContainerSpec::default(), &pod.spec().containers[0]);
+            let mut spec = ContainerSpec::default();
+            let container = &pod.spec().containers[0];
             let parsed = ParsedOptions::parse(pod);
             let options = parsed.container(&container.name).unwrap();
             apply(&mut spec, pod, &parsed, container, &image, options).unwrap();

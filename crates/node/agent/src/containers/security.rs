@@ -201,7 +201,8 @@ mod tests {
                 "containers": [{"name": "c", "securityContext": own}],
             }});
             let pod: Pod = serde_json::from_value(pod).unwrap();
-            let (node, container) = (default_node_info(), &pod.spec().containers[0]);
+            let node = default_node_info();
+            let container = &pod.spec().containers[0];
             let mut spec = ContainerSpec::default();
             apply(&mut spec, &node, &pod, container, &Image::default()).unwrap();
             spec

@@ -28,7 +28,9 @@ pub const MESSAGE_PATH: &str = "/dev/termination-log";
 
 /// A container's unique name: creating it twice is a conflict, not a second container.
 pub fn name(pod: &Pod, container: &str, attempt: u32) -> String {
-    let (name, namespace, uid) = (pod.name(), pod.namespace(), pod.uid());
+    let name = pod.name();
+    let namespace = pod.namespace();
+    let uid = pod.uid();
     format!("kontiki_{container}_{name}_{namespace}_{uid}_{attempt}")
 }
 

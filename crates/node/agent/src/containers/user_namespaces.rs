@@ -167,7 +167,8 @@ mod tests {
         let entries = "\u{feff}kubelet:131072:131072\r\nkubelet2:100000:65536\r\n";
         let dir = machine(entries, entries);
         let first = |uid: &str| allocate_with(&node(&dir), uid, &dir).map(|range| range.first);
-        let (a, b) = (first("a").unwrap(), first("b").unwrap());
+        let a = first("a").unwrap();
+        let b = first("b").unwrap();
         assert_eq!(BTreeSet::from([a, b]), BTreeSet::from([131_072, 196_608]));
         assert_eq!(first("a").unwrap(), a);
         assert!(matches!(first("c"), Err(Error::Exhausted(2))));

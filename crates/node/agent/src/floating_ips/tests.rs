@@ -26,7 +26,8 @@ struct World {
 fn chosen_node(is_broken: bool) -> (Arc<World>, watch::Receiver<Option<HookState>>) {
     let world = World { is_chosen: true.into(), is_broken: is_broken.into(), ..World::default() };
     let world = Arc::new(world);
-    let (of_hook, of_control_plane) = (Arc::clone(&world), Arc::clone(&world));
+    let of_hook = Arc::clone(&world);
+    let of_control_plane = Arc::clone(&world);
     let run: RunHook = Arc::new(move |_| {
         of_hook.n_runs.fetch_add(1, SeqCst);
         let works = !of_hook.is_broken.load(SeqCst);
@@ -117,7 +118,8 @@ async fn program_gets_the_address_and_the_node_and_its_failure_is_explained() {
 
 #[tokio::test]
 async fn time_limit_ends_the_children_of_the_program_too() {
-    let (directory, listener) = (TempDir::new(), TcpListener::bind("127.0.0.1:0").await);
+    let directory = TempDir::new();
+    let listener = TcpListener::bind("127.0.0.1:0").await;
     let listener = listener.unwrap();
     let port = listener.local_addr().unwrap().port();
     let child = format!("(exec 3<>/dev/tcp/127.0.0.1/{port}; echo >&3; read <&3) & wait");

@@ -48,8 +48,8 @@ impl Unconnected {
     }
 
     pub async fn hello(&self) -> Hello {
-        let (health, running) =
-            (self.agent.status.initial_health().await, self.pods.running_uids());
+        let health = self.agent.status.initial_health().await;
+        let running = self.pods.running_uids();
         self.agent.outbox.restart();
         link::hello(&self.config, &self.agent.status, &health, running)
     }

@@ -26,7 +26,8 @@ const PATH_ESCAPES: &AsciiSet =
 
 pub(super) async fn serve(path: &str, data_dir: &Path) -> HttpResponse {
     let relative = decoded(path.trim_matches('/'));
-    let (wanted, access_log) = (relative.clone(), data_dir.join(ACCESS_LOG_DIR));
+    let wanted = relative.clone();
+    let access_log = data_dir.join(ACCESS_LOG_DIR);
     match tokio::task::spawn_blocking(move || find(Path::new(LOG_DIR), &access_log, &wanted)).await
     {
         Ok(Ok(Entry::Directory(names))) => respond(StatusCode::OK, HTML, page(&relative, &names)),
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn access_log_is_served_and_nothing_else_of_the_data_directory() {
-        let (root, data_dir) = (TempDir::new(), TempDir::new());
+        let root = TempDir::new();
+        let data_dir = TempDir::new();
         let access_log = data_dir.join(ACCESS_LOG_DIR);
         std::fs::create_dir(&access_log).unwrap();
         std::fs::write(access_log.join("access.log"), "line").unwrap();

@@ -78,8 +78,10 @@ impl HttpApi {
         &self,
         mut usage: Usage,
     ) -> impl Future<Output = kontiki_runtime::Result<Usage>> + use<> {
-        let (sampler, runtime) = (Arc::clone(&self.sampler), Arc::clone(&self.runtime));
-        let (node, machine) = (Arc::clone(&self.node), Arc::clone(&self.machine));
+        let sampler = Arc::clone(&self.sampler);
+        let runtime = Arc::clone(&self.runtime);
+        let node = Arc::clone(&self.node);
+        let machine = Arc::clone(&self.machine);
         async move {
             sampler.disks.fill_containers(&node, &*runtime, &mut usage).await?;
             Ok(Usage { volumes: machine.volume_usage().await?, ..usage })

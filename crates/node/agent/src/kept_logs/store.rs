@@ -36,7 +36,8 @@ impl Entry {
 
     fn read(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        let (file_bytes, mut line) = (file.metadata()?.len(), String::new());
+        let file_bytes = file.metadata()?.len();
+        let mut line = String::new();
         BufReader::new(file).read_line(&mut line)?;
         Ok(Self::new(serde_json::from_str(&line)?, file_bytes))
     }
@@ -78,7 +79,8 @@ impl Store {
         let logs = Vec::from_iter(pod.runs.iter_mut().map(|run| run.log.take()));
         let text = format!("{}\n{}\n", serde_json::to_string(&pod)?, serde_json::to_string(&logs)?);
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let (path, temporary) = (self.path(&pod.uid), self.dir.join("new"));
+        let path = self.path(&pod.uid);
+        let temporary = self.dir.join("new");
         atomic_file::replace(&path, &temporary, Mode::PRIVATE, Durability::Unsynced, |file| {
             file.write_all(text.as_bytes())
         })?;
@@ -178,7 +180,8 @@ mod tests {
     }
 
     fn listed(store: &mut Store, namespace: &str, uid: Option<&str>) -> Vec<KeptPod> {
-        let (namespace_uid, uid) = (namespace.to_owned(), uid.map(str::to_owned));
+        let namespace_uid = namespace.to_owned();
+        let uid = uid.map(str::to_owned);
         store.list(&Filter { namespace_uid, uid, ..Filter::default() }).unwrap().items
     }
 

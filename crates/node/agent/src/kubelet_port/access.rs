@@ -86,7 +86,8 @@ impl Reviewer for ApiClient {
     }
 
     async fn is_allowed(&self, spec: Value) -> Result<bool, Error> {
-        let (group, resource) = ("authorization.k8s.io", "subjectaccessreviews");
+        let group = "authorization.k8s.io";
+        let resource = "subjectaccessreviews";
         Ok(self.review(group, "SubjectAccessReview", resource, spec).await?["allowed"] == true)
     }
 }
@@ -114,7 +115,8 @@ impl<R: Reviewer> AccessControl<R> {
         method: &Method,
         path: &str,
     ) -> Result<Decision, Error> {
-        let (verb, subresources) = (verb(method), subresources(path));
+        let verb = verb(method);
+        let subresources = subresources(path);
         let key = (hash(credential), verb, subresources);
         if let Some(decision) = self.cached(&key) {
             return Ok(decision);
@@ -135,7 +137,8 @@ impl<R: Reviewer> AccessControl<R> {
             return Ok(Decision::Unauthenticated);
         };
         let name = user.username.unwrap_or_default();
-        let (uid, groups) = (user.uid.unwrap_or_default(), user.groups.unwrap_or_default());
+        let uid = user.uid.unwrap_or_default();
+        let groups = user.groups.unwrap_or_default();
         let extra = user.extra.unwrap_or_default();
         for subresource in subresources {
             let spec = json!({

@@ -136,13 +136,15 @@ mod tests {
 
     #[tokio::test]
     async fn second_node_of_a_machine_takes_a_spare_port_and_keeps_it() {
-        let (ip, dirs) = (own_address(0), [TempDir::new(), TempDir::new()]);
+        let ip = own_address(0);
+        let dirs = [TempDir::new(), TempDir::new()];
         let open = async |dir: &TempDir| {
             let mut sockets = Sockets::new(None, dir);
             sockets.follow(ip, &[]).await.unwrap();
             sockets
         };
-        let (first, second) = (open(&dirs[0]).await, open(&dirs[1]).await);
+        let first = open(&dirs[0]).await;
+        let second = open(&dirs[1]).await;
         let spare = second.port();
         assert!(SPARE_PORTS.contains(&spare) && spare != first.port(), "{spare}");
 
@@ -156,7 +158,8 @@ mod tests {
 
     #[tokio::test]
     async fn sockets_follow_the_addresses() {
-        let ([old, new, other], dir) = ([1, 2, 3].map(own_address), TempDir::new());
+        let [old, new, other] = [1, 2, 3].map(own_address);
+        let dir = TempDir::new();
         let mut sockets = Sockets::new(None, &dir);
         sockets.follow(old, &[]).await.unwrap();
         let port = sockets.port();

@@ -77,7 +77,8 @@ impl Tls {
     }
 
     fn current(&self, now_ms: u64) -> Result<Current> {
-        let (ca_pem, now_s) = (self.identity.tls().ca_pem.clone(), now_ms / 1000);
+        let ca_pem = self.identity.tls().ca_pem.clone();
+        let now_s = now_ms / 1000;
         let mut current = self.current.lock();
         if let Some(current) = &*current
             && current.ca_pem == ca_pem

@@ -131,7 +131,8 @@ impl<A: Address> Slices<A> {
             touched.push(before);
         }
         if let Some(slice) = slice.filter(|it| !it.header.service.is_empty()) {
-            let (namespace, name) = (key.0.clone(), slice.header.service.clone());
+            let namespace = key.0.clone();
+            let name = slice.header.service.clone();
             let service = ServiceName { namespace, name };
             let slices = self.by_service.entry(service.clone()).or_default();
             slices.insert(key.1.clone(), convert_slice(slice, &self.topology));
@@ -393,7 +394,8 @@ fn named_ports(pod: &Pod) -> Vec<(String, String, u16)> {
 pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
     let settings = network.settings();
     let mut own = None;
-    let (mut peers, mut externals) = (Vec::new(), BTreeMap::new());
+    let mut peers = Vec::new();
+    let mut externals = BTreeMap::new();
     let own_ip = network.node.ip();
     let mut nodes = network.nodes.lock();
     nodes.update(&network.cache, &network.announcements);
@@ -415,7 +417,8 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
     network.pod_network.set_external_addresses(externals);
     peers.sort();
     let (pod_cidr, ipv6) = own?;
-    let (cluster_cidr, service_cidr) = (settings.cluster_cidr?, settings.service_cidr?);
+    let cluster_cidr = settings.cluster_cidr?;
+    let service_cidr = settings.service_cidr?;
     let ipv6 = || {
         Some(Ipv6Config {
             pod_cidr: ipv6?,

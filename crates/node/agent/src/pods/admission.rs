@@ -55,7 +55,8 @@ pub struct Rejection {
 
 impl Rejection {
     fn new(reason: impl Into<String>, message: impl Into<String>) -> Self {
-        let (reason, message) = (reason.into(), message.into());
+        let reason = reason.into();
+        let message = message.into();
         Self { reason, message }
     }
 
@@ -329,7 +330,8 @@ fn shortfalls<'a>(
     let cpu = to_i64(allocatable.cpu_milli);
     let memory = to_i64(allocatable.memory_bytes);
     let storage = to_i64(allocatable.ephemeral_storage_bytes);
-    let (needed_storage, used_storage) = (needs.ephemeral_storage, used.ephemeral_storage);
+    let needed_storage = needs.ephemeral_storage;
+    let used_storage = used.ephemeral_storage;
     let checks = [
         ("pods", 1, n_pods, i64::from(allocatable.pods)),
         ("cpu", needs.cpu_milli, used.cpu_milli, cpu),

@@ -98,7 +98,8 @@ impl EvictionManager {
     /// Evicts pods that exceed their ephemeral storage limits. Each namespace is checked again once
     /// its own last check has finished, however long those of the others take.
     pub(super) async fn watch_limits(&self, pods: &PodManager) {
-        let (mut checks, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut checks = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
         let mut periods = tokio::time::interval_at(Instant::now() + PERIOD, PERIOD);
         periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -145,8 +146,8 @@ impl EvictionManager {
             let own = usage.containers.iter().filter(|it| it.pod_uid == uid);
             own.map(|it| it.used.working_set_bytes).sum()
         };
-        let (active, level) =
-            (pods.active().into_iter(), self.pressure.memory(self.node.thresholds));
+        let active = pods.active().into_iter();
+        let level = self.pressure.memory(self.node.thresholds);
         let all = active.map(|pod| Candidate::new(used(pod.uid()), pod)).collect();
         self.evict_first(pods, rank::rank(all, level.resource), level);
     }
@@ -188,7 +189,8 @@ impl EvictionManager {
 
     /// The disk usage of pods by uid; `None` for one that could not be measured in time.
     async fn measure_disks(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, Option<DiskUsage>> {
-        let (mut all, mut measurements) = (BTreeMap::new(), Vec::new());
+        let mut all = BTreeMap::new();
+        let mut measurements = Vec::new();
         for pod in pods {
             all.insert(pod.uid().to_owned(), None);
             let measure = async move { (pod.uid().to_owned(), Some(self.disk_usage(pod).await)) };

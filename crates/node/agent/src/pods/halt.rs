@@ -32,7 +32,8 @@ impl PodManager {
     pub async fn halt(&self) {
         self.is_halting.store(true, Ordering::Release);
         for is_last in [false, true] {
-            let (mut uids, mut grace_s) = (Vec::new(), 0);
+            let mut uids = Vec::new();
+            let mut grace_s = 0;
             for (uid, entry) in self.workers.lock().iter() {
                 if (has_critical_priority(&entry.pod) || may_be_driver(&entry.pod)) == is_last {
                     entry.mailbox.halt();

@@ -116,7 +116,8 @@ async fn flood_of_runtime_events_hides_no_exit_in_another_namespace() {
 
 #[tokio::test(start_paused = true)]
 async fn pressure_that_ends_during_a_slow_measurement_evicts_no_pod() {
-    let (node, start) = (Node::start(1).await, tokio::time::Instant::now());
+    let node = Node::start(1).await;
+    let start = tokio::time::Instant::now();
     let level = || ResourceLevel {
         resource: "ephemeral-storage",
         free: start.elapsed().as_secs(),

@@ -97,7 +97,8 @@ mod tests {
     async fn node_withdraws_endpoints_and_addresses_before_it_ends_a_pod() {
         let agent = crate::testing::agent_in(None);
         let pods = PodManager::new(Arc::clone(&agent.workers));
-        let (mailbox, pod) = (Arc::new(Mailbox::default()), Arc::<Pod>::default());
+        let mailbox = Arc::new(Mailbox::default());
+        let pod = Arc::<Pod>::default();
         agent.workers.admitter.readmit(&pod);
         let running = WorkerHandle {
             was_removed: false,

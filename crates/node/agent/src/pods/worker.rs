@@ -157,7 +157,8 @@ impl Worker {
         let last = pod.status.clone().unwrap_or_default();
         let phase = last.phase();
         let is_terminal = phase.is_terminal();
-        let (host_ip, host_ipv6) = (deps.node.ip(), deps.network.node_ipv6());
+        let host_ip = deps.node.ip();
+        let host_ipv6 = deps.network.node_ipv6();
         let (pod_ip, pod_ipv6) = if pod.on_host_network() {
             (Some(host_ip), host_ipv6)
         } else {
@@ -291,7 +292,9 @@ impl Worker {
         self.refresh_volumes().await;
         let plan = plan::plan(&self.pod, &self.containers, &self.state, self.now_ms());
         let has_steps = !plan.steps.is_empty();
-        let (steps, waiting, wake_ms) = (plan.steps, plan.waiting, plan.wake_ms);
+        let steps = plan.steps;
+        let waiting = plan.waiting;
+        let wake_ms = plan.wake_ms;
         self.record_back_off_events(&waiting);
         self.waiting = waiting;
         self.run_probes();

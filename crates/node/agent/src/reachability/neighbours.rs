@@ -90,7 +90,8 @@ struct Pingers {
 impl NeighbourWatcher {
     /// Runs until the agent stops.
     pub async fn run(self) {
-        let (mut neighbours, mut pingers) = (Neighbours::new(), Pingers::default());
+        let mut neighbours = Neighbours::new();
+        let mut pingers = Pingers::default();
         let mut silence = Silence::default();
         loop {
             let n_nodes = self.select(&mut neighbours);

@@ -121,7 +121,9 @@ pub(super) async fn attach_from_start(
     container: &Container,
     spec: &AttachSpec,
 ) -> Result<Session, Failure> {
-    let (runtime, gates, id) = (&server.runtime, &server.start_gates, &container.id);
+    let runtime = &server.runtime;
+    let gates = &server.start_gates;
+    let id = &container.id;
     let log = |follow| async move {
         let options = LogOptions { follow, ..LogOptions::default() };
         let log = runtime.logs(id, &options).await?;

@@ -119,7 +119,8 @@ pub(super) async fn copy_streams(
     };
     // If the pod wrote to a closed socket, the kernel would discard the input that it has not sent.
     if n_written > RECEIVE_BUFFER_BYTES {
-        let (mut rest, mut sink) = (read.take(MAX_DISCARDED_BYTES), tokio::io::sink());
+        let mut rest = read.take(MAX_DISCARDED_BYTES);
+        let mut sink = tokio::io::sink();
         let _ = tokio::time::timeout(INPUT_TIMEOUT, tokio::io::copy(&mut rest, &mut sink)).await;
     }
     Ok(())
@@ -140,7 +141,8 @@ async fn read_all(mut stream: impl AsyncRead + Unpin, outbound: &Outbound) -> st
 /// Writes what the client sends. When the client closes its side, closes that direction of the
 /// connection. Returns the number of bytes when the client disconnects.
 async fn write_all(stream: impl AsyncWrite + Unpin, inbound: &mut Inbound) -> usize {
-    let (mut stream, mut n_bytes) = (Some(stream), 0);
+    let mut stream = Some(stream);
+    let mut n_bytes = 0;
     while let Some(Ok(message)) = inbound.next().await {
         let (data, is_end) = match message.message {
             Some(Message::Data(data)) => (data, false),
@@ -175,8 +177,8 @@ mod tests {
             let (near, mut pod) = tokio::io::duplex(buffer_bytes);
             let (read, write) = tokio::io::split(near);
             let (sender, _server) = tokio::sync::mpsc::channel(8);
-            let (mut inbound, outbound) =
-                (Inbound::repeating("0123456789", 5000), Outbound::new(sender));
+            let mut inbound = Inbound::repeating("0123456789", 5000);
+            let outbound = Outbound::new(sender);
             let serving = async move {
                 tokio::time::sleep(INPUT_TIMEOUT / 2).await;
                 pod.write_all(b"hello").await.expect("the connection is still open");

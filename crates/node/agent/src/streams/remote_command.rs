@@ -70,7 +70,8 @@ pub(super) async fn exec(
         return Ok(());
     }
     let terminal = spec.tty.then_some(resize);
-    let (input, output) = (spec.stdin.then_some(streams.input), streams.output);
+    let input = spec.stdin.then_some(streams.input);
+    let output = streams.output;
     let copied = copy_streams(terminal, inbound, outbound, input, output);
     let status = match copied.await {
         Ok(()) => match exit_code.await {
@@ -91,7 +92,8 @@ pub(super) async fn attach(
     inbound: &mut Inbound,
     outbound: &Outbound,
 ) -> Result<(), Failure> {
-    let (pod_uid, name) = (&request.pod_uid, &request.container);
+    let pod_uid = &request.pod_uid;
+    let name = &request.container;
     // Whether a container has a terminal is decided when it is created.
     let tty = server.cache.has_tty(pod_uid, name);
     let spec = AttachSpec {
@@ -111,7 +113,8 @@ pub(super) async fn attach(
         return Ok(());
     }
     let terminal = tty.then_some(resize);
-    let (input, output) = (spec.stdin.then_some(streams.input), streams.output);
+    let input = spec.stdin.then_some(streams.input);
+    let output = streams.output;
     let copied = copy_streams(terminal, inbound, outbound, input, output);
     let status = match copied.await {
         Ok(()) => success(),
@@ -298,8 +301,8 @@ mod tests {
             }
             assert_eq!(received, b"input".repeat(20));
         };
-        let (mut inbound, closed) =
-            (Inbound::repeating("input", 20), Outbound::new(mpsc::channel(1).0));
+        let mut inbound = Inbound::repeating("input", 20);
+        let closed = Outbound::new(mpsc::channel(1).0);
         let output = tokio_stream::wrappers::ReceiverStream::new(output).boxed();
         let copying = copy_streams(None, &mut inbound, &closed, Some(Box::new(input)), output);
         assert!(tokio::join!(copying, process).0.is_ok());

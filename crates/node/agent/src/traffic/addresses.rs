@@ -258,7 +258,8 @@ mod tests {
                 "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": node}]});
             change(ENDPOINT_SLICES.as_str(), "d", "slice", "", &slice)
         };
-        let (cache, mut addresses) = (ObjectCache::default(), Addresses::default());
+        let cache = ObjectCache::default();
+        let mut addresses = Addresses::default();
         let settings = change(NODE_SETTINGS.as_str(), "", NAME, "", &settings);
         cache.apply(true, vec![settings, node(json!({}))]);
         let changed = BTreeSet::from([("d".to_owned(), "db".to_owned())]);
@@ -298,7 +299,8 @@ mod tests {
             let node = json!({"spec": {"taints": [{"key": taint, "effect": "NoSchedule"}]}});
             change(OWN_NODE_RESOURCE.as_str(), "", "n1", "", &node)
         };
-        let (cache, mut addresses) = (ObjectCache::default(), Addresses::default());
+        let cache = ObjectCache::default();
+        let mut addresses = Addresses::default();
         let objects = [
             change(NODE_SETTINGS.as_str(), "", NAME, "", &settings),
             change(ENDPOINT_SLICES.as_str(), "d", "slice", "", &slice),

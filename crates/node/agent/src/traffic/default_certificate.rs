@@ -17,8 +17,10 @@ pub(super) fn condition(files: &CertificateFiles, now_ms: u64) -> CertificateCon
     let (reason, state) = match read(files) {
         Err(cause) => ("CertificateInvalid", format!("cannot be used: {cause}")),
         Ok(certificate) => {
-            let (start, end) = (certificate.not_before_ms, certificate.not_after_ms);
-            let (start, end) = (rfc3339(start), rfc3339(end));
+            let start = certificate.not_before_ms;
+            let end = certificate.not_after_ms;
+            let start = rfc3339(start);
+            let end = rfc3339(end);
             match certificate.validity(now_ms) {
                 Validity::Valid => ("Valid", format!("is valid until {end}")),
                 Validity::Expiring => ("CertificateExpiring", format!("expires at {end}")),

@@ -90,8 +90,8 @@ mod tests {
 
     #[test]
     fn only_a_node_with_a_hook_receives_at_floating_ips() {
-        let (cache, settings) =
-            (ObjectCache::default(), json!({"data": {"floating-ips": "203.0.113.7"}}));
+        let cache = ObjectCache::default();
+        let settings = json!({"data": {"floating-ips": "203.0.113.7"}});
         cache.apply(true, vec![change(NODE_SETTINGS.as_str(), "", NAME, "", &settings)]);
         for has_hook in [false, true] {
             let mut source = NodeStateSource { has_hook, ..NodeStateSource::default() };

@@ -37,7 +37,8 @@ pub fn changes(cache: &ObjectCache, names: &BTreeSet<Name>) -> Vec<Change> {
 /// `None` for a Service that has no address yet.
 fn convert(name: &Name, object: &ServiceObject, slices: &[Arc<CompactSlice>]) -> Option<Service> {
     let spec = object.spec.as_ref()?;
-    let (mut cluster_ips, mut external_name) = (BTreeSet::<IpAddr>::new(), None);
+    let mut cluster_ips = BTreeSet::<IpAddr>::new();
+    let mut external_name = None;
     if spec.type_.as_deref() == Some("ExternalName") {
         external_name = Some(spec.external_name.clone()?);
     } else if spec.cluster_ip.as_deref() != Some("None") {
@@ -78,7 +79,9 @@ fn convert_slice(slice: &CompactSlice, has_aliases: bool) -> Slice {
             app_protocol: None,
         })
     });
-    let (mut ready, mut serving, mut names_only) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut ready = Vec::new();
+    let mut serving = Vec::new();
+    let mut names_only = BTreeSet::new();
     for (&(ip, _), endpoint) in &slice.endpoints {
         if endpoint.ready {
             let name = (!endpoint.hostname.is_empty()).then(|| endpoint.hostname.as_str().into());

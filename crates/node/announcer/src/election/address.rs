@@ -292,8 +292,8 @@ impl Address {
     }
 
     fn remember(&mut self, sender: &Sender, is_leaving: bool, heard_at: Instant) {
-        let (Identity { hardware_address, node, .. }, is_local) =
-            (sender.identity, sender.is_local);
+        let Identity { hardware_address, node, .. } = sender.identity;
+        let is_local = sender.is_local;
         self.other = Some(OtherHolder { hardware_address, node, is_local, is_leaving, heard_at });
         self.foreign = None;
     }

@@ -106,7 +106,8 @@ impl Link {
 
     fn reaches(&mut self, from: usize, to: usize) -> bool {
         self.n_draws += 1;
-        let (a, b) = (&self.machines[from], &self.machines[to]);
+        let a = &self.machines[from];
+        let b = &self.machines[to];
         let is_lost = score(self.n_draws, self.ips[0]) % 100 < self.loss_percent;
         from != to && a.sends && b.receives && a.side == b.side && !is_lost
     }
@@ -132,7 +133,8 @@ impl Link {
     }
 
     fn send(&mut self, n: usize, output: &Output) {
-        let (from, all) = (self.machines[n].own.hardware_address, 0..self.machines.len());
+        let from = self.machines[n].own.hardware_address;
+        let all = 0..self.machines.len();
         if let Some(message) = &output.message {
             self.senders.push(n);
             for to in all.clone() {
@@ -160,7 +162,8 @@ impl Link {
 
     /// Returns the machines that have had the first address.
     fn run(&mut self, time: Duration) -> BTreeSet<usize> {
-        let (end, mut holders) = (self.now + time, BTreeSet::new());
+        let end = self.now + time;
+        let mut holders = BTreeSet::new();
         while self.now < end {
             self.tick();
             holders.extend(self.holders(self.ips[0]));

@@ -85,15 +85,18 @@ impl Entries {
     fn read(mut file: File) -> Result<Self> {
         file.rewind()?;
         let file_size = file.metadata()?.len();
-        let (file, mut entries) = (Arc::new(file), BTreeMap::new());
+        let file = Arc::new(file);
+        let mut entries = BTreeMap::new();
         let mut archive = tar::Archive::new(&*file);
         for (index, entry) in archive.entries_with_seek()?.enumerate() {
             if index == MAX_ENTRIES {
                 return Err(Error::Invalid(format!("its archive has over {MAX_ENTRIES} files")));
             }
             let entry = entry?;
-            let (path, kind) = (normalize(&entry.path()?), entry.header().entry_type());
-            let (offset, size) = (entry.raw_file_position(), entry.size());
+            let path = normalize(&entry.path()?);
+            let kind = entry.header().entry_type();
+            let offset = entry.raw_file_position();
+            let size = entry.size();
             if offset.saturating_add(size) > file_size {
                 return Err(Error::Invalid("its archive is incomplete".into()));
             }
@@ -154,7 +157,8 @@ impl Entries {
                 n_listed += children.len();
                 queue.extend(children);
                 found.extend(config.filter(Descriptor::is_image_config).map(|config| {
-                    let (config, layers) = (blob_path(&config.digest), Some(paths(layers)));
+                    let config = blob_path(&config.digest);
+                    let layers = Some(paths(layers));
                     DockerManifest { config, repo_tags: None, layers }
                 }));
             }

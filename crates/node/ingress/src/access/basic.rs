@@ -115,7 +115,8 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
         value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
-    let (user, password) = (&decoded[..colon], &decoded[colon + 1..]);
+    let user = &decoded[..colon];
+    let password = &decoded[colon + 1..];
     let user = String::from_utf8_lossy(user).into_owned();
     (password.len() <= MAX_PASSWORD_BYTES).then(|| (user, password.to_vec()))
 }
@@ -180,8 +181,8 @@ mod tests {
         let is_admitted = async |namespace: &str, password: usize| {
             let users = [("ann".to_owned(), format!("{{PLAIN}}{password}"))].into();
             let auth = BasicAuth { realm: String::new(), users };
-            let (mut headers, encoded) =
-                (HeaderMap::new(), STANDARD_NO_PAD.encode(format!("ann:{password}")));
+            let mut headers = HeaderMap::new();
+            let encoded = STANDARD_NO_PAD.encode(format!("ann:{password}"));
             set_header(&mut headers, "authorization", &format!("Basic {encoded}"));
             checker.check(&auth, [192, 0, 2, 1].into(), namespace, &headers).await.is_ok()
         };

@@ -217,7 +217,8 @@ async fn send(
         verified: None,
     };
     let upstream = Upstream::new(endpoints, transport);
-    let (mut body, mut outcome) = (RequestBody::default(), Outcome::default());
+    let mut body = RequestBody::default();
+    let mut outcome = Outcome::default();
     upstream::send(&upstream, request, &mut body, &mut outcome)
         .await
         .map_err(|_| Error::Unreachable)
@@ -233,7 +234,8 @@ async fn resolve(
         if let Ok(ip) = host.parse() {
             return Some(vec![SocketAddr::new(ip, port)]);
         }
-        let (permit, name) = (lookups.acquire(namespace.to_owned()).await, (host.to_owned(), port));
+        let permit = lookups.acquire(namespace.to_owned()).await;
+        let name = (host.to_owned(), port);
         // The thread holds the permit, because a lookup cannot be cancelled.
         let resolving = tokio::task::spawn_blocking(move || (name.to_socket_addrs(), permit));
         Some(resolving.await.ok()?.0.ok()?.collect())

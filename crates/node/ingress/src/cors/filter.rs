@@ -93,7 +93,8 @@ fn allows(pattern: &str, origin: &str) -> bool {
     if pattern == "*" {
         return true;
     }
-    let (pattern, origin) = (normalized(pattern), normalized(origin));
+    let pattern = normalized(pattern);
+    let origin = normalized(origin);
     let Some((before, after)) = pattern.split_once('*') else {
         return pattern == origin;
     };

@@ -111,7 +111,8 @@ async fn open_tls(
 
 /// Reads a ClientHello, and also returns all bytes that were read.
 async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Bytes)> {
-    let (mut acceptor, mut received) = (Acceptor::default(), Vec::new());
+    let mut acceptor = Acceptor::default();
+    let mut received = Vec::new();
     let mut chunk = [0; HELLO_READ_BYTES];
     while received.len() < MAX_HELLO_BYTES {
         let n_read = stream.read(&mut chunk).await?;

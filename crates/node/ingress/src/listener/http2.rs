@@ -71,7 +71,8 @@ pub(super) async fn serve(
     draining: CancellationToken,
 ) {
     client.streams = Some(Arc::clone(&quota));
-    let (peer, batch) = (client.address, Batch::new(io));
+    let peer = client.address;
+    let batch = Batch::new(io);
     let handshake = Box::pin(builder().handshake::<_, Bytes>(batch.clone()));
     let Ok(Ok(connection)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
         return tracing::debug!(%peer, "HTTP/2 handshake failed");

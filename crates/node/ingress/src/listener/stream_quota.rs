@@ -126,7 +126,8 @@ mod tests {
         let open = |namespace, n_streams| -> Vec<StreamPermit> {
             (0..n_streams).map(|_| quota.acquire(namespace).unwrap()).collect()
         };
-        let (red, blue) = (open("red", FREE_STREAMS + 9), open("blue", 1));
+        let red = open("red", FREE_STREAMS + 9);
+        let blue = open("blue", 1);
         assert_eq!(port.used(), 16 + 8);
         drop(red);
         let _free = open("red", FREE_STREAMS);

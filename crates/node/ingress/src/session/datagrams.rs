@@ -78,7 +78,8 @@ impl ClientSocket {
     pub fn reply(&self, data: &[u8], Ends { client, local }: Ends) -> io::Result<usize> {
         let client = SockaddrStorage::from(client);
         let send = |source: ControlMessage<'_>| {
-            let (descriptor, slices) = (self.socket.as_raw_fd(), [IoSlice::new(data)]);
+            let descriptor = self.socket.as_raw_fd();
+            let slices = [IoSlice::new(data)];
             sendmsg(descriptor, &slices, &[source], MsgFlags::empty(), Some(&client))
         };
         let sent = match local {

@@ -84,7 +84,8 @@ struct Port {
 impl Port {
     async fn serve(mut self, mut shutdown: BoxFuture<'static, ()>) {
         self.proxy.start_housekeeping();
-        let (socket, mut buffer) = (Arc::clone(&self.socket), vec![0; MAX_DATAGRAM_BYTES]);
+        let socket = Arc::clone(&self.socket);
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
             tokio::select! {
                 biased;
@@ -142,7 +143,8 @@ impl Port {
         });
         let (endpoint, pod) = connected.map_err(|cause| report.fail(cause)).ok()?;
         let flow = Arc::new(Flow::new(Arc::clone(rule.rule), pod));
-        let (relayed, socket) = (Arc::clone(&flow), Arc::clone(&self.socket));
+        let relayed = Arc::clone(&flow);
+        let socket = Arc::clone(&self.socket);
         self.tasks.push(spawn(TaskKind::Connection, async move {
             relayed.relay(&endpoint, &socket, ends).await;
             let activity = *relayed.activity.lock();

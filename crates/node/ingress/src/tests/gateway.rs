@@ -26,7 +26,8 @@ impl Gateway {
     }
 
     pub fn listener(&self, protocol: ListenerProtocol, host: &str) -> Listener {
-        let (addresses, port) = (vec![self.address.ip()], self.address.port());
+        let addresses = vec![self.address.ip()];
+        let port = self.address.port();
         Listener::new(Frontend { addresses, port, protocol }, Host::from_gateway(host))
     }
 
@@ -64,7 +65,8 @@ async fn site() -> (Gateway, TcpListener, Rule) {
 async fn dedicated_address_gets_only_its_own_rules() {
     let (gateway, _, own) = site().await;
     let answering = |body: &str, listeners| {
-        let (content_type, body) = ("text/plain".to_owned(), body.to_owned());
+        let content_type = "text/plain".to_owned();
+        let body = body.to_owned();
         let response = Some(FixedResponse { status: 200, content_type, body });
         Rule { listeners, response, ..Rule::default() }
     };
@@ -121,7 +123,9 @@ async fn cors_filter_answers_preflights_and_replaces_the_pods_headers() {
 
 #[tokio::test]
 async fn mirrors_get_the_body_and_do_not_hold_up_the_request() {
-    let ((pod, web), (silent, copy), (_, dead)) = (listen().await, listen().await, listen().await);
+    let (pod, web) = listen().await;
+    let (silent, copy) = listen().await;
+    let (_, dead) = listen().await;
     let gateway = Gateway::start(&[("web", web), ("copy", copy), ("dead", dead)]).await;
     let mut rule = gateway.rule(ListenerProtocol::Http, "");
     let mirror = |service: &str| Mirror { backend: backend(service), numerator: 1, denominator: 1 };

@@ -124,7 +124,8 @@ async fn headers_may_be_many_and_large() {
 async fn connections_of_a_burst_are_reused_until_they_expire() {
     let frozen = raw::freeze_clock();
     let (listener, address) = raw::site().await;
-    let (mut clients, mut pods) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut pods = Vec::new();
     for _ in 0..100 {
         clients.push(raw::open(address, GET).await);
         pods.push(raw::accept(&listener).await.0);
@@ -188,7 +189,8 @@ async fn an_upload_may_take_any_time_but_must_not_stall() {
             Upstream::new(Arc::new(Pool::default().external(vec![address], false)), transport);
         let authority = http::uri::Authority::from_static("web.io");
         let request = Outgoing { parts: &parts, authority: &authority, raw_head: None };
-        let (mut body, mut outcome) = (RequestBody::from_http1(body), Outcome::default());
+        let mut body = RequestBody::from_http1(body);
+        let mut outcome = Outcome::default();
         upstream::send(&upstream, &request, &mut body, &mut outcome).await.err()
     });
     let (mut pod, _) = pod.accept().await.unwrap();

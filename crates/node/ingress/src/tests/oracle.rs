@@ -130,7 +130,8 @@ async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> 
 
 #[tokio::test]
 async fn pods_see_the_same_requests_as_behind_nginx() {
-    let (directory, pod) = (tempfile::tempdir().unwrap(), echo_pod().await);
+    let directory = tempfile::tempdir().unwrap();
+    let pod = echo_pod().await;
     let _nginx = start_nginx(directory.path(), pod).await;
     let site = Site::with_pods(&[("/", "")], vec![pod]).await;
     let many: String = (0..500).map(|idx| ["x", &idx.to_string(), ": 1|"].concat()).collect();

@@ -12,7 +12,8 @@ use super::*;
 
 #[tokio::test]
 async fn tcp_connection_is_half_closed_and_logged() {
-    let ((pod, web), (_, dead)) = (listen().await, listen().await);
+    let (pod, web) = listen().await;
+    let (_, dead) = listen().await;
     let gateway = Gateway::start(&[]).await;
     let mut backends = Backends::default();
     backends.insert(&backend("web"), Endpoints::new(vec![dead, web], false));
@@ -43,8 +44,8 @@ async fn tcp_connection_is_half_closed_and_logged() {
 async fn server_name_selects_passthrough_or_termination() {
     let (pod, web) = listen().await;
     let gateway = Gateway::start(&[("web", web)]).await;
-    let ((of_pod, pod_root), (of_proxy, proxy_root)) =
-        (certificate("pass.io"), certificate("end.io"));
+    let (of_pod, pod_root) = certificate("pass.io");
+    let (of_proxy, proxy_root) = certificate("end.io");
     gateway.proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), of_proxy)]));
     let terminating = DeclaredListener {
         listener: gateway.listener(ListenerProtocol::TlsTerminate, "end.io"),
@@ -59,7 +60,8 @@ async fn server_name_selects_passthrough_or_termination() {
 
     let accept = async { server_config(&of_pod, None).accept(pod.accept().await.unwrap().0).await };
     let (client, server) = tokio::join!(tls(gateway.address, "pass.io", &pod_root), accept);
-    let (mut client, mut server) = (client.unwrap(), server.unwrap());
+    let mut client = client.unwrap();
+    let mut server = server.unwrap();
     raw::write(&mut client, "secret").await;
     assert_eq!(raw::read_until(&mut server, "secret").await, "secret");
 
@@ -101,7 +103,8 @@ async fn udp_replies_come_from_the_address_that_the_client_used_until_the_sessio
     let (pod, port) = udp_site(proxy).await;
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let gateway = SocketAddr::from(([127, 0, 0, 7], port));
-    let (mut buffer, mut sources) = ([0; 16], Vec::new());
+    let mut buffer = [0; 16];
+    let mut sources = Vec::new();
     for _ in 0..2 {
         client.send_to(b"query", gateway).await.unwrap();
         let (length, source) = pod.recv_from(&mut buffer).await.unwrap();

@@ -183,8 +183,8 @@ impl Write for GatedSink {
 async fn lines_of_one_namespace_leave_room_in_the_access_log_for_another() {
     let capacities = Capacities { log_lines: 16, ..Capacities::default() };
     let (proxy, address) = two_teams(capacities, pod().await).await;
-    let ((closed, gate), (sink, mut lines)) =
-        (mpsc::channel(), tokio::sync::mpsc::unbounded_channel());
+    let (closed, gate) = mpsc::channel();
+    let (sink, mut lines) = tokio::sync::mpsc::unbounded_channel();
     proxy.set_access_log(Some(Box::new(GatedSink { gate, sink: reports::Sink(sink) }))).unwrap();
     for host in std::iter::repeat_n("red.io", 40).chain(["blue.io"]) {
         // The proxy closes the connection after it has logged the request.

@@ -23,7 +23,8 @@ struct Authority {
 
 impl Authority {
     fn new() -> Self {
-        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Self { root: params.self_signed(&key).unwrap(), issuer: Issuer::new(params, key) }
     }
@@ -77,7 +78,8 @@ fn client(own: Option<&Certificate>) -> TlsConnector {
 
 /// The status code of a request for `host` on a connection for `name`, or `refused`.
 async fn status(client: &TlsConnector, to: SocketAddr, name: &'static str, host: &str) -> String {
-    let (name, stream) = (ServerName::try_from(name).unwrap(), TcpStream::connect(to).await);
+    let name = ServerName::try_from(name).unwrap();
+    let stream = TcpStream::connect(to).await;
     let Ok(mut stream) = client.connect(name, stream.unwrap()).await else {
         return "refused".to_owned();
     };
@@ -107,24 +109,29 @@ async fn host_with_a_broken_secret_is_not_served_over_plain_http() {
 
 #[tokio::test]
 async fn client_needs_a_certificate_of_the_current_authority_and_the_right_connection() {
-    let (gateway, ca) = (Gateway::start(&[("web", pod().await)]).await, Authority::new());
+    let gateway = Gateway::start(&[("web", pod().await)]).await;
+    let ca = Authority::new();
     gateway.proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), ca.issue("a.io"))]));
     let configure = |allows_insecure_fallback, pem: Option<String>| {
         let validation =
             ClientValidation { ca_bundles: vec!["d/ca".into()], allows_insecure_fallback };
-        let (mut rules, mut listeners) = (Vec::new(), Vec::new());
+        let mut rules = Vec::new();
+        let mut listeners = Vec::new();
         for (protocol, host, client_validation) in [
             (ListenerProtocol::MutualHttps, "a.io", Some(validation)),
             (ListenerProtocol::Https, "open.io", None),
         ] {
-            let (listener, certificates) = (gateway.listener(protocol, host), vec!["d/s".into()]);
+            let listener = gateway.listener(protocol, host);
+            let certificates = vec!["d/s".into()];
             listeners.push(DeclaredListener { listener, certificates, client_validation });
             rules.push(gateway.rule(protocol, host));
         }
         gateway.set(rules, listeners, pem);
     };
-    let (known, anonymous) = (client(Some(&ca.issue("client"))), client(None));
-    let (to, other_ca) = (gateway.address, Authority::new().root.pem());
+    let known = client(Some(&ca.issue("client")));
+    let anonymous = client(None);
+    let to = gateway.address;
+    let other_ca = Authority::new().root.pem();
     configure(false, Some(ca.root.pem()));
     assert_eq!(status(&known, to, "a.io", "a.io").await, "200");
     assert_eq!(status(&anonymous, to, "a.io", "a.io").await, "refused");
@@ -165,7 +172,8 @@ async fn backend_tls_policy_verifies_the_pod_and_fails_closed() {
     let ca = Authority::new();
     let gateway = Gateway::start(&[("web", tls_pod(&ca).await)]).await;
     gateway.proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), ca.issue("proxy"))]));
-    let (trusted, other) = (Some(ca.root.pem()), Some(Authority::new().root.pem()));
+    let trusted = Some(ca.root.pem());
+    let other = Some(Authority::new().root.pem());
     let uri = |text: &str| Some(SubjectAltName::Uri(text.into()));
     for (hostname, alt_name, pem, secret, expected) in [
         ("pod.io", None, &trusted, "d/s", 200),
@@ -218,7 +226,8 @@ async fn surplus_input_inside_tls_is_never_another_clients_response() {
 
 #[tokio::test]
 async fn only_a_verified_pod_must_announce_the_end_of_its_response() {
-    let (ca, (pod, address)) = (Authority::new(), listen().await);
+    let ca = Authority::new();
+    let (pod, address) = listen().await;
     let acceptor = server_config(&ca.issue("pod.io"), None);
     let site =
         annotations::Site::with_pods(&[("/", "backend-protocol=HTTPS")], vec![address]).await;

@@ -92,7 +92,8 @@ impl Certificates {
         name: &str,
         schemes: &[SignatureScheme],
     ) -> Option<Arc<CertifiedKey>> {
-        let (secrets, default) = (self.secrets.load_full(), self.default.load_full());
+        let secrets = self.secrets.load_full();
+        let default = self.default.load_full();
         let is_shared = termination.uses_shared_certificates;
         let shared = secrets
             .by_host

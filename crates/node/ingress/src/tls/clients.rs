@@ -97,7 +97,8 @@ fn has_signed(
     message: &[u8],
     signature: &[u8],
 ) -> bool {
-    let (info, key) = (signer.public_key().raw, &signer.public_key().subject_public_key.data);
+    let info = signer.public_key().raw;
+    let key = &signer.public_key().subject_public_key.data;
     let header = &info[..info.len().saturating_sub(key.len())];
     algorithms.iter().any(|algorithm| {
         let id = algorithm.public_key_alg_id();
@@ -129,7 +130,8 @@ impl ClientCertVerifier for Verifier {
         if now > own.validity().not_after.timestamp() {
             return Err(CertificateError::Expired.into());
         }
-        let (signed, signature) = (own.tbs_certificate.as_ref(), &own.signature_value.data);
+        let signed = own.tbs_certificate.as_ref();
+        let signature = &own.signature_value.data;
         let is_trusted = self.authorities.iter().filter_map(parse).any(|authority| {
             authority.subject().as_raw() == own.issuer().as_raw()
                 && matches!(authority.name_constraints(), Ok(None))

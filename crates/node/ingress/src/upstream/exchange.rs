@@ -173,7 +173,8 @@ impl Exchange {
     pub fn into_tunnel(mut self, permits: Vec<Permit>) -> Option<Tunnel> {
         self.connection.set_detection(Detection::Patient);
         let (pod, from_pod) = self.connection.codec.into_upgraded()?;
-        let (gone, idle_timeout) = (self.endpoint.gone(), self.limits.response_body);
+        let gone = self.endpoint.gone();
+        let idle_timeout = self.limits.response_body;
         Some(Tunnel { pod, from_pod, gone, idle_timeout, permits })
     }
 

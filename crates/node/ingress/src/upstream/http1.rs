@@ -131,7 +131,8 @@ impl Codec for Http1 {
 
     /// This takes no system call unless the socket has become readable.
     fn is_open(&mut self) -> bool {
-        let (mut cx, mut byte) = (Context::from_waker(Waker::noop()), [0]);
+        let mut cx = Context::from_waker(Waker::noop());
+        let mut byte = [0];
         // rustls may hold input that the socket no longer has.
         if Pin::new(&mut self.io).poll_read(&mut cx, &mut ReadBuf::new(&mut byte)).is_ready() {
             return false;

@@ -122,7 +122,8 @@ table {FAMILY} {table} {{
 /// Adds the rules that drop every frame but IP and ARP with the pod's own addresses. They run
 /// before the bridge learns a frame's source.
 fn sources(names: &Names, ports: &[Port]) -> String {
-    let (table, first) = (&names.table, first_group(&names.hash));
+    let table = &names.table;
+    let first = first_group(&names.hash);
     let hardware =
         elements(ports.iter().map(|it| format!("{} . {}", it.group, colons(&it.hardware))));
     let ipv4 = elements(ports.iter().map(|it| format!("{} . {}", it.group, it.ipv4)));
@@ -151,11 +152,14 @@ fn sources(names: &Names, ports: &[Port]) -> String {
 /// groups. That also rules out router advertisements and redirects, which are only valid from such
 /// an address.
 fn ipv6_sources(ports: &[Port]) -> String {
-    let (mut own, mut link_local, mut jumps) = (Vec::new(), Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut link_local = Vec::new();
+    let mut jumps = Vec::new();
     let mut chains = String::new();
     for port in ports {
         let Some(address) = port.ipv6 else { continue };
-        let (group, local) = (port.group, port.link_local());
+        let group = port.group;
+        let local = port.link_local();
         own.push(format!("{group} . {address}"));
         link_local.push(format!("{group} . {local}"));
         jumps.push(format!("{group} : jump target_{group}"));

@@ -101,7 +101,8 @@ impl Plugins {
         let updated = tokio::task::spawn_blocking(update).await;
         let Cni { config_dir, bin_dir, .. } = &self.paths;
         if let Err(error) = updated.unwrap_or_else(|error| Err(error.into())) {
-            let (config_dir, bin_dir) = (config_dir.display(), bin_dir.display());
+            let config_dir = config_dir.display();
+            let bin_dir = bin_dir.display();
             tracing::warn!(%error, %config_dir, %bin_dir, "failed to update the CNI plugin's files");
         }
         if is_first

@@ -132,7 +132,8 @@ fn attribute(bytes: &[u8], attribute_type: u16) -> Option<&[u8]> {
 
 /// Parses a flow from the attributes of its entry.
 fn flow<A: Address>(entry: &[u8]) -> Option<Flow> {
-    let (original, reply) = (attribute(entry, ORIGINAL)?, attribute(entry, REPLY)?);
+    let original = attribute(entry, ORIGINAL)?;
+    let reply = attribute(entry, REPLY)?;
     let (source, destination) = A::TRACKED;
     let protocol = match attribute(attribute(original, 2)?, 1)? {
         [TCP] => Protocol::Tcp,
@@ -154,7 +155,8 @@ fn flow<A: Address>(entry: &[u8]) -> Option<Flow> {
 
 /// Parses the address and port with these attribute types from a tuple.
 fn end<A: Address>(tuple: &[u8], ip: u16, port: u16) -> Option<std::net::SocketAddr> {
-    let (addresses, protocol) = (attribute(tuple, 1)?, attribute(tuple, 2)?);
+    let addresses = attribute(tuple, 1)?;
+    let protocol = attribute(tuple, 2)?;
     let port = u16::from_be_bytes(attribute(protocol, port)?.try_into().ok()?);
     let ip = A::from_bytes(attribute(addresses, ip)?)?;
     Some(std::net::SocketAddr::new(ip.into(), port))

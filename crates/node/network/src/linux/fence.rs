@@ -19,7 +19,8 @@ fn table(id: &str) -> String {
 /// `id`.
 pub async fn set(namespace: &Path, id: &str, remaining: Duration, unix_s: u64) -> Result<()> {
     // A timeout of zero would mean none.
-    let (table, ms) = (table(id), remaining.as_millis().max(10));
+    let table = table(id);
+    let ms = remaining.as_millis().max(10);
     let mut rules = format!(
         "add table inet {table}\n\
          add set inet {table} lease {{ type nf_proto; flags timeout; }}\n\

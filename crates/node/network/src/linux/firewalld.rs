@@ -105,7 +105,8 @@ impl Firewalld {
             require(PROGRAM, &["--list-all-zones"]),
             require(PROGRAM, &["--permanent", "--list-all-zones"]),
         )?;
-        let (running, permanent) = (parse_zones(&running), parse_zones(&permanent));
+        let running = parse_zones(&running);
+        let permanent = parse_zones(&permanent);
         let desired = entries(openings, &uplink_zones(openings, &running).await?);
         // Entries are recorded before they are added, so that a purge finds them even after a
         // crash. An entry for an interface is ours even if it exists, because the interface is this

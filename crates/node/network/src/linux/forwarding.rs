@@ -102,7 +102,8 @@ fn rules<A: Address>(
         rules.others.extend(openings.udp_ports.iter().map(open));
     }
     if let Some(Pods { cluster_cidr, gateway: Some(gateway) }) = pods {
-        let (gateway, ping) = (Cidr::new(gateway, A::BITS), family.ping);
+        let gateway = Cidr::new(gateway, A::BITS);
+        let ping = family.ping;
         rules.others.extend([
             // A connection to a NodePort whose pod is on another node never passes the bridge.
             format!("{forward} -d {cluster_cidr} {translated} {tag} -j ACCEPT"),

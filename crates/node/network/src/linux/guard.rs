@@ -104,7 +104,9 @@ fn refuse_clear_text<A: Address>(sources: &[Cidr<A>], pod_cidr: Cidr<A>) -> Stri
 /// Masquerades packets from the node's own address to the tunnel's address. Otherwise, replies
 /// would bypass the tunnel.
 fn masquerade_own<A: Address>(names: &Names, cluster_cidr: Cidr<A>) -> String {
-    let (ip, vxlan, wireguard) = (A::NFT_FAMILY, &names.vxlan, &names.wireguard);
+    let ip = A::NFT_FAMILY;
+    let vxlan = &names.vxlan;
+    let wireguard = &names.wireguard;
     let tunnels = format!("oifname {{ \"{vxlan}\", \"{wireguard}\" }}");
     format!("    {tunnels} {ip} saddr != {cluster_cidr} fib saddr type local masquerade\n")
 }

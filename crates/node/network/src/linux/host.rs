@@ -110,7 +110,8 @@ async fn addresses(handle: &Handle) -> Result<Vec<InterfaceAddress>> {
     let mut links = BTreeMap::new();
     let mut found = Vec::new();
     for message in messages.into_iter().filter(|it| !is_held_by_node(it)) {
-        let (index, flags) = (message.header.index, message.header.flags);
+        let index = message.header.index;
+        let flags = message.header.flags;
         let ip = message.attributes.iter().find_map(usable_ip);
         let Some(ip) = ip.filter(|_| !flags.contains(AddressHeaderFlags::Dadfailed)) else {
             continue;
@@ -193,7 +194,9 @@ async fn default_routes(handle: &Handle) -> Result<Vec<DefaultRoute>> {
 }
 
 fn next_hops(route: &RouteMessage, is_ipv4: bool) -> impl Iterator<Item = DefaultRoute> {
-    let (mut indexes, mut metric, mut source) = (Vec::new(), 0, None);
+    let mut indexes = Vec::new();
+    let mut metric = 0;
+    let mut source = None;
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Oif(index) => indexes.push(*index),

@@ -95,7 +95,8 @@ pub struct Link {
 
 impl From<&LinkMessage> for Link {
     fn from(message: &LinkMessage) -> Self {
-        let (mut name, mut mtu) = (String::new(), 0);
+        let mut name = String::new();
+        let mut mtu = 0;
         for attribute in &message.attributes {
             match attribute {
                 LinkAttribute::IfName(it) => name.clone_from(it),

@@ -93,7 +93,8 @@ fn read(protocol: Protocol, family: &str) -> Vec<(Socket<IpAddr>, u64)> {
     let mut sockets = Vec::new();
     for line in BufReader::new(file).lines().map_while(Result::ok).skip(1) {
         let mut fields = line.split_ascii_whitespace();
-        let (local, state) = (fields.nth(1), fields.nth(1));
+        let local = fields.nth(1);
+        let state = fields.nth(1);
         match (protocol, state) {
             (Protocol::Tcp, Some(TCP_LISTEN)) | (Protocol::Udp, Some(UDP_UNCONNECTED)) => {
                 let address = local.and_then(socket_address);
@@ -118,8 +119,10 @@ mod tests {
     #[test]
     fn listeners_are_found_and_connections_are_not() {
         let ip = Ipv4Addr::new(127, 0, 0, 9);
-        let (tcp, udp) = (TcpListener::bind((ip, 0)), UdpSocket::bind((ip, 0)));
-        let (tcp, udp) = (tcp.unwrap(), udp.unwrap());
+        let tcp = TcpListener::bind((ip, 0));
+        let udp = UdpSocket::bind((ip, 0));
+        let tcp = tcp.unwrap();
+        let udp = udp.unwrap();
         let client = TcpStream::connect(tcp.local_addr().unwrap()).unwrap();
         let [tcp_at, udp_at, client_at] =
             [tcp.local_addr(), udp.local_addr(), client.local_addr()].map(Result::unwrap);

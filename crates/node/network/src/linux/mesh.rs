@@ -253,7 +253,8 @@ impl Mesh {
         node: &Node<'a>,
         own: &Announcement,
     ) -> Result<(Family<'a, Ipv4Addr>, Option<Family<'a, Ipv6Addr>>)> {
-        let (network, hash) = (node.network, &self.names.hash);
+        let network = node.network;
+        let hash = &self.names.hash;
         let n_remote = network.remote_peers().count();
         let shares_machine = n_remote > 0 && n_remote < network.peers.len();
         let is_encrypted = self.backend == Backend::WireGuard;
@@ -281,7 +282,8 @@ impl Mesh {
         };
 
         node.pod_links.allow_ipv6(node.handle).await?;
-        let (gateway, length) = (Ipam::gateway(own.pod_cidr), own.pod_cidr.prefix_len());
+        let gateway = Ipam::gateway(own.pod_cidr);
+        let length = own.pod_cidr.prefix_len();
         links::enable_ipv6(node.handle, &self.names.bridge, gateway, length).await?;
         programs::forward_ipv6()?;
         let own_source = shares_machine.then_some(own.pod_cidr);

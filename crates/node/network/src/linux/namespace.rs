@@ -48,7 +48,8 @@ pub enum PodLinkState {
 
 /// Checks how much of its link a pod already has.
 pub async fn has(namespace: &Path, plan: &Plan) -> Result<PodLinkState> {
-    let (first, ipv6) = (plan.address, plan.ipv6);
+    let first = plan.address;
+    let ipv6 = plan.ipv6;
     within(namespace, move |handle, _host| async move {
         let Some(index) = links::index_of(&handle, POD_LINK).await? else {
             return Ok(PodLinkState::Missing);

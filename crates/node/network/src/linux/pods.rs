@@ -87,7 +87,8 @@ impl Linux {
 
     async fn attach_link(&self, attachment: &PodAttachment) -> Result<Ipv4Addr> {
         self.configured()?;
-        let (uid, namespace) = (&attachment.pod_uid, attachment.namespace());
+        let uid = &attachment.pod_uid;
+        let namespace = attachment.namespace();
         let plugins = self.plugins.as_deref().filter(|_| !attachment.sandbox.is_empty());
         let address = match (&attachment.connected, plugins) {
             (Some(connected), _) => connected.address,
@@ -115,7 +116,8 @@ impl Linux {
         if !self.is_built_in() {
             return plugins.add(attachment, None).await;
         }
-        let (uid, namespace) = (&attachment.pod_uid, attachment.namespace());
+        let uid = &attachment.pod_uid;
+        let namespace = attachment.namespace();
         let plan = |address| self.plan(uid, address, !attachment.disables_ipv6);
         // Earlier releases have connected pods without a list, and left no record.
         if let Some(address) = attachment.address

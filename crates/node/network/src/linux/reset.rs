@@ -28,7 +28,8 @@ pub fn provoke(connections: impl IntoIterator<Item = (SocketAddrV4, SocketAddrV4
     let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Raw)
         .map_err(|error| kernel("open a raw socket", &error))?;
     for (server, client) in connections {
-        let (packet, to) = (packet(server, client), SockaddrIn::from(client));
+        let packet = packet(server, client);
+        let to = SockaddrIn::from(client);
         if let Err(error) = sendto(raw.as_raw_fd(), &packet, &to, MsgFlags::empty()) {
             tracing::debug!(%error, %client, "failed to reset a stale connection");
         }
@@ -48,7 +49,8 @@ fn packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     let pseudo_header = [0, TCP, 0, TCP_HEADER_BYTES];
     let checksum = checksum(&[&addresses[..], &pseudo_header, &segment].concat());
     segment[16..18].copy_from_slice(&checksum.to_be_bytes());
-    let (version_and_length, time_to_live) = (0x45, 64);
+    let version_and_length = 0x45;
+    let time_to_live = 64;
     let mut header = [0; 12];
     (header[0], header[8], header[9]) = (version_and_length, time_to_live, TCP);
     [&header[..], &addresses, &segment].concat()

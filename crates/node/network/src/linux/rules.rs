@@ -30,7 +30,8 @@ impl Linux {
         self.update_ipv4(&network, &machine).await?;
         if let Some(localhost) = &self.localhost {
             let host_ports = localhost::relayed(self.host_ports.lock().values().flatten());
-            let (ip, catalog) = (self.own_address(&network), served.read());
+            let ip = self.own_address(&network);
+            let catalog = served.read();
             localhost.lock().follow(ip, &catalog, &host_ports);
         }
         if self.is_built_in() && !self.host_ports.lock().is_empty() {

@@ -255,7 +255,8 @@ impl<A: Address> Stack<A> {
 
     /// Closes the host ports of a pod that is gone, and deletes its flows, in the background.
     pub fn release(&self, pod: A) {
-        let (applied, sweeper) = (Arc::clone(&self.applied), Arc::clone(&self.sweeper));
+        let applied = Arc::clone(&self.applied);
+        let sweeper = Arc::clone(&self.sweeper);
         spawn(TaskKind::Network, async move {
             let mut applied = applied.lock().await;
             let mut sweep = None;

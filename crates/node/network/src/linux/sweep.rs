@@ -95,7 +95,8 @@ impl<A: Address> Sweeper<A> {
         if sweep.scope == Scope::Changes && sweep.changed.is_empty() {
             return;
         }
-        let (_turn, scope) = (self.turn.lock().await, sweep.scope);
+        let _turn = self.turn.lock().await;
+        let scope = sweep.scope;
         let inherited = blocking(move || sweep.execute()).await;
         let mut state = self.state.lock();
         match inherited {
@@ -176,7 +177,8 @@ fn prefixes<A: Address>(link: &str) -> Vec<Cidr<A>> {
     let interfaces = getifaddrs().into_iter().flatten();
     let prefixes = interfaces.filter(|it| it.interface_name == link);
     let prefixes = prefixes.filter_map(|it| {
-        let (ip, mask) = (ip_of(&it.address?)?, ip_of(&it.netmask?)?);
+        let ip = ip_of(&it.address?)?;
+        let mask = ip_of(&it.netmask?)?;
         // Every link has the same link-local prefix.
         if matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
             return None;

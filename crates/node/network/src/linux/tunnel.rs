@@ -55,7 +55,8 @@ impl Vxlan {
                 _ => None,
             });
             if let Some(id) = id {
-                let (name, end) = (name.to_owned(), VxlanEnd { id });
+                let name = name.to_owned();
+                let end = VxlanEnd { id };
                 return Ok(Self { name, end });
             }
         }

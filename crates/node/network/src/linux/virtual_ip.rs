@@ -41,7 +41,8 @@ pub fn is_disconnected(address: Ipv4Addr) -> Result<bool> {
 impl VirtualIp {
     /// Finds the link for the address. The error says why this machine cannot hold it now.
     pub fn locate(address: impl Into<IpAddr>) -> Result<Self> {
-        let (address, interfaces) = (address.into(), Interfaces::read()?);
+        let address = address.into();
+        let interfaces = Interfaces::read()?;
         let link = interfaces
             .locate(address)
             .map_err(|reason| kernel(format!("use {address} as a virtual IP"), &reason))?;

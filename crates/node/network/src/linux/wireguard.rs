@@ -204,7 +204,8 @@ fn allowed_ips<A: Address>(pods: Cidr<A>) -> Attributes {
 /// A `struct sockaddr_in`.
 fn socket_address(address: SocketAddrV4) -> Vec<u8> {
     let family = u16::from(Ipv4Addr::FAMILY).to_ne_bytes();
-    let (port, ip) = (address.port().to_be_bytes(), address.ip().octets());
+    let port = address.port().to_be_bytes();
+    let ip = address.ip().octets();
     [&family[..], &port, &ip, &[0; 8]].concat()
 }
 

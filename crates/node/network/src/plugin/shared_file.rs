@@ -69,7 +69,8 @@ impl SharedFile {
         if !self.own_record().is_symlink() {
             return Ok(Vec::new());
         }
-        let (_lock, records) = (self.lock()?, self.records());
+        let _lock = self.lock()?;
+        let records = self.records();
         fs::remove_file(self.own_record())?;
         let is_agent = |entry: &fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with(AGENT_PREFIX) && entry.path().exists()

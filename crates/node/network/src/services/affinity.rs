@@ -63,12 +63,14 @@ impl Chains {
     /// Adds a chain that sends known clients to their previous endpoint, and others to a random
     /// one.
     fn pick<A: Address>(&self, rules: &mut Rules, name: &str, ends: &[SocketAddress<A>]) {
-        let (ip, kind) = (A::NFT_FAMILY, A::TYPE);
+        let ip = A::NFT_FAMILY;
+        let kind = A::TYPE;
         let mut lines = Vec::new();
         let mut verdicts = Vec::new();
         for (idx, end) in ends.iter().enumerate() {
             let hash = short_hash(&format!("{name}/{end}"), 12);
-            let (chain, set) = (format!("end_{hash}"), format!("aff_{hash}"));
+            let chain = format!("end_{hash}");
+            let set = format!("aff_{hash}");
             // This is a separate rule because it ends if the set is full; the client must be
             // forwarded anyway.
             let note = format!("update @{set} {{ {ip} saddr }}");

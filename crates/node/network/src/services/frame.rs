@@ -37,7 +37,9 @@ impl<A: Address> Frame<A> {
     pub fn text(&self) -> String {
         let parts =
             [self.maps(), self.lookups(), self.translation(), self.refusals(), self.isolation()];
-        let (family, table, body) = (A::NFT_FAMILY, &self.table, parts.concat());
+        let family = A::NFT_FAMILY;
+        let table = &self.table;
+        let body = parts.concat();
         format!("table {family} {table} {{\n{body}  chain {MARKER_CHAIN} {{\n  }}\n}}\n")
     }
 
@@ -72,7 +74,8 @@ impl<A: Address> Frame<A> {
 
     /// The chains that look up where a packet goes: to an endpoint, to a host port, or nowhere.
     fn lookups(&self) -> String {
-        let (ip, loopback) = (A::NFT_FAMILY, A::LOOPBACK);
+        let ip = A::NFT_FAMILY;
+        let loopback = A::LOOPBACK;
         let to_dns = match &self.dns {
             Some((address, end)) => format!(
                 "{ip} daddr {address} meta l4proto {{ tcp, udp }} th dport 53 dnat to {end}"
@@ -115,8 +118,11 @@ impl<A: Address> Frame<A> {
     /// A pod of another node on this machine gets Services from that node's table, which lacks this
     /// node's host ports. They have a later hook, so that the pod's own node takes precedence.
     fn translation(&self) -> String {
-        let (bridge, pod_cidr, cluster_cidr) = (&self.bridge, self.pod_cidr, self.cluster_cidr);
-        let (ip, loopback) = (A::NFT_FAMILY, A::LOOPBACK);
+        let bridge = &self.bridge;
+        let pod_cidr = self.pod_cidr;
+        let cluster_cidr = self.cluster_cidr;
+        let ip = A::NFT_FAMILY;
+        let loopback = A::LOOPBACK;
         // Links that CNI plugins create can have any name, and their host ports need the same
         // protection as ours.
         let from_pods = match self.n_pods {
@@ -198,7 +204,8 @@ impl<A: Address> Frame<A> {
     /// The hooks that apply network policies: to what pods send, to what they receive from others
     /// and from the node's proxy, and to what they send to the node.
     fn isolation(&self) -> String {
-        let (ip, proxy) = (A::NFT_FAMILY, proxy_class());
+        let ip = A::NFT_FAMILY;
+        let proxy = proxy_class();
         // IPv6 neighbour discovery passes this hook. Without it, even allowed traffic would fail.
         let neighbours = match A::BITS {
             32 => "",

@@ -105,7 +105,8 @@ struct Users<'a, A> {
 
 impl<'a, A: Address> Users<'a, A> {
     fn new(catalog: &'a Catalog<A>, machine: &'a Machine) -> Self {
-        let (mut cluster_ips, mut node_ports) = (HashSet::new(), HashMap::new());
+        let mut cluster_ips = HashSet::new();
+        let mut node_ports = HashMap::new();
         for service in catalog.all() {
             if let Target::Virtual(ip) = service.target {
                 cluster_ips.insert(ip);

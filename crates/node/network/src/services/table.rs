@@ -88,7 +88,8 @@ impl<A: Address> Table<A> {
                 touched.insert(name.clone());
             }
         }
-        let (mut old, mut new) = (Rules::default(), Rules::default());
+        let mut old = Rules::default();
+        let mut new = Rules::default();
         for name in touched {
             let before = self.applied.remove(&name);
             if let Some(before) = &before {

@@ -38,7 +38,8 @@ impl Agent {
         let cni = Cni { config_dir, bin_dir, data_dir: dir.to_owned(), is_user_managed: false };
         // The sockets of all tests are in one directory.
         let network = Arc::new(Linux::new("a-cluster", &unique("node"), 1500, Some(cni)));
-        let (executor, serving) = (Runtime::new().unwrap(), Arc::clone(&network));
+        let executor = Runtime::new().unwrap();
+        let serving = Arc::clone(&network);
         executor.block_on(async {
             network.prepare().await;
             drop(spawn(TaskKind::Network, async move { serving.serve_plugin().await }));
@@ -80,7 +81,8 @@ fn unique(name: &str) -> String {
 
 /// Runs a test on a machine of its own, with an empty directory.
 fn on_node(test: impl FnOnce(&Path) + Send + 'static) {
-    let (machine, dir) = (Machine::new("cni"), tempfile::tempdir().unwrap());
+    let machine = Machine::new("cni");
+    let dir = tempfile::tempdir().unwrap();
     machine.run(move || test(dir.path())).join().unwrap();
 }
 

@@ -27,7 +27,8 @@ fn queries_reach_the_server_from_the_pods_address_without_an_agent() {
     }
     let serve = || (UdpSocket::bind((GATEWAY, 53)), TcpListener::bind((GATEWAY, 53)));
     let (datagrams, streams) = machine.run(serve).join().unwrap();
-    let (datagrams, streams) = (datagrams.unwrap(), streams.unwrap());
+    let datagrams = datagrams.unwrap();
+    let streams = streams.unwrap();
 
     let client = pod.run(|| UdpSocket::bind(("0.0.0.0", 0))).join().unwrap().unwrap();
     for socket in [&client, &datagrams] {

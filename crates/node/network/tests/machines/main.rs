@@ -44,7 +44,8 @@ impl Machine {
 
     /// Links the machine to a router, which gets the first address of the subnet.
     fn connect(&self, router: &Self, subnet: &str) {
-        let (own, other) = (&self.0, &router.0);
+        let own = &self.0;
+        let other = &router.0;
         let far = format!("to-{}", own.rsplit('-').next().unwrap());
         ip(&format!("-n {own} link add eth0 type veth peer name {far} netns {other}"));
         ip(&format!("-n {own} addr add {subnet}.2/24 dev eth0"));
@@ -120,7 +121,8 @@ fn pods_are_reachable_across_a_router() {
     second.connect(&router, "198.51.100");
     let forwards = || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
     router.run(forwards).join().unwrap();
-    let (at_first, at_second) = ([192, 0, 2, 2], [198, 51, 100, 2]);
+    let at_first = [192, 0, 2, 2];
+    let at_second = [198, 51, 100, 2];
     let (listening, listens) = mpsc::channel();
     let server = second.run(move || {
         let network = network(2, at_second, 1, at_first);

@@ -19,7 +19,8 @@ const MAX_ROUNDS: usize = 200;
 /// it.
 fn behind_nat(internet: &Machine, n: u8) -> [Machine; 2] {
     let [router, machine] = ["natr", "natm"].map(|role| Machine::new(&format!("{role}{n}")));
-    let (private, public) = (format!("192.0.2.{n}"), format!("198.51.100.{n}"));
+    let private = format!("192.0.2.{n}");
+    let public = format!("198.51.100.{n}");
     router.output(&format!("ip link add wan up type veth peer name port{n} netns {}", internet.0));
     internet.output(&format!("ip link set port{n} master br0 up"));
     router.output(&format!("ip link add lan up type veth peer name eth0 netns {}", machine.0));
@@ -115,7 +116,10 @@ fn health_check_port_of_a_service_answers_if_the_nodes_address_is_the_routers() 
     node.call(|linux| async move { linux.configure(network).await }).unwrap();
     for (local, expected) in [(true, "HTTP/1.1 200"), (false, "HTTP/1.1 503")] {
         let ip = [10, 244, 1, 2].into();
-        let (ready, serving, terminating, near) = (true, true, false, true);
+        let ready = true;
+        let serving = true;
+        let terminating = false;
+        let near = true;
         let endpoints = vec![Endpoint { ip, port: 80, ready, serving, terminating, local, near }];
         let protocol = Protocol::Tcp;
         let name = ServiceName { namespace: "d".into(), name: "web".into() };
@@ -142,8 +146,8 @@ fn health_check_port_of_a_service_answers_if_the_nodes_address_is_the_routers() 
         node.call(|linux| async move { linux.apply_services(true, changes, Vec::new()).await })
             .unwrap();
         let check = || {
-            let (mut stream, mut response) =
-                (TcpStream::connect("198.51.100.1:31000").unwrap(), String::new());
+            let mut stream = TcpStream::connect("198.51.100.1:31000").unwrap();
+            let mut response = String::new();
             stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").unwrap();
             stream.read_to_string(&mut response).unwrap();
             response

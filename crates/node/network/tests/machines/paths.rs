@@ -161,7 +161,8 @@ fn wireguard_connects_or_blocks_but_never_sends_clear_text() {
     // The peer has no key, and believes that routes will do.
     let own = first.peer();
     let routes = Announcement { backend: Backend::Routes, ..own.announcement.unwrap() };
-    let (mut keyless, mut willing) = (second.peer(), own);
+    let mut keyless = second.peer();
+    let mut willing = own;
     (keyless.announcement, willing.announcement) = (None, Some(routes));
     drop(first.try_configure(&[keyless]));
     second.configure(&[willing]);

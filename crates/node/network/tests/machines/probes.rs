@@ -83,7 +83,8 @@ impl Node {
         machine.run(&format!("ip address add 198.18.{idx}.2/24 dev eth0"));
         machine.run(&format!("ip route add default via 198.18.{idx}.1"));
         machine.enter();
-        let (own, other) = (addresses(idx), addresses(3 - idx));
+        let own = addresses(idx);
+        let other = addresses(3 - idx);
         let config = NodeNetwork {
             pod_cidr: own.0,
             cluster_cidr: "10.244.0.0/16".parse().unwrap(),
@@ -116,7 +117,8 @@ impl Node {
         let (pods, machine) = addresses(2);
         let from_bridge = (bridge_address(addresses(1).0), bridge_address(pods));
         for (source, target) in [from_bridge, (Ipv4Addr::UNSPECIFIED, machine)] {
-            let (pinger, idle) = (Pinger::new(source).unwrap(), Pinger::new(source).unwrap());
+            let pinger = Pinger::new(source).unwrap();
+            let idle = Pinger::new(source).unwrap();
             let replies = async {
                 loop {
                     pinger.send(target);
@@ -136,7 +138,8 @@ impl Node {
     /// Probes node 2 until the result is the expected one.
     fn expect(&self, expected: Option<Fault>) {
         self.machine.enter();
-        let (peers, mut found) = ([addresses(2)], Vec::new());
+        let peers = [addresses(2)];
+        let mut found = Vec::new();
         while found.last() != Some(&expected) {
             assert!(found.len() < MAX_ROUNDS, "{found:?} is not {expected:?}");
             found.extend(self.executor.block_on(self.prober.probe(&peers)).unwrap());

@@ -80,7 +80,8 @@ fn pod_can_only_send_from_its_own_addresses() {
 #[test]
 fn pod_cannot_poison_the_tables_of_the_node() {
     let (_switch, machine, node) = single_node("tables");
-    let (pod, bridge) = (&node.pod, format!("ktk{}", node.hash()));
+    let pod = &node.pod;
+    let bridge = format!("ktk{}", node.hash());
     let listener = listen(&machine, PORT);
     for ip in ["10.244.1.3", "fd00:0:0:1::3"] {
         machine

@@ -254,7 +254,8 @@ fn port_53_passes_between_the_machine_and_host_ports() {
 #[test]
 fn pod_has_the_ipv6_loopback_address_unless_it_disables_ipv6() {
     in_new_namespace(|| {
-        let (agent, pod) = (Agent::start(), Pod::new());
+        let agent = Agent::start();
+        let pod = Pod::new();
         agent.attach(&pod, 2, false);
         let socket = pod.bind(Ipv6Addr::LOCALHOST);
         assert_arrives(b"1.", &socket, (Ipv6Addr::LOCALHOST, PORT), &socket);

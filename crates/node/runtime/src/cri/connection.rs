@@ -62,7 +62,8 @@ impl Connection {
     {
         let call = async {
             let mut grpc = self.grpc().await.map_err(|it| Status::unavailable(it.to_string()))?;
-            let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, R>::default());
+            let path = PathAndQuery::from_static(path);
+            let codec = ProstCodec::<Q, R>::default();
             Ok(grpc.unary(request(message), path, codec).await?.into_inner())
         };
         tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| {

@@ -257,7 +257,8 @@ mod tests {
     #[test]
     fn command_overrides_the_image_as_on_docker() {
         let words = |text: &str| text.split_whitespace().map(String::from).collect();
-        let (entrypoint, cmd) = (Some(words("entry")), Some(words("default")));
+        let entrypoint = Some(words("entry"));
+        let cmd = Some(words("default"));
         let image = ImageDefaults { entrypoint, cmd, ..ImageDefaults::default() };
         for (entrypoint, cmd, init, expected) in [
             (None, None, false, "entry default"),
@@ -268,7 +269,8 @@ mod tests {
             (Some(""), Some("a"), false, "a"),
             (None, None, true, "/.kontiki-init entry default"),
         ] {
-            let (entrypoint, cmd) = (entrypoint.map(words), cmd.map(words));
+            let entrypoint = entrypoint.map(words);
+            let cmd = cmd.map(words);
             let spec = ContainerSpec { entrypoint, cmd, init, ..ContainerSpec::default() };
             assert_eq!(command(&spec, &image).unwrap().join(" "), expected);
         }

@@ -26,7 +26,8 @@ impl Cri {
         labels: Vec<(&'static str, String)>,
     ) -> Result<BoxStream<'static, Event>> {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
-        let (connection, selector) = (self.connection.clone(), selector(labels));
+        let connection = self.connection.clone();
+        let selector = selector(labels);
         let log_dir = self.config.log_dir.clone();
         // containerd only responds with the first event, so the call cannot be awaited here. It
         // keeps the events that happen while it has no subscriber.

@@ -126,7 +126,8 @@ impl Command {
         if let Ok(leader @ 2..) = i32::try_from(pid)
             && pid != self.container_pid
         {
-            let (tree, order) = (ProcessTree { leader, cgroup: container_id.clone() }, self.order);
+            let tree = ProcessTree { leader, cgroup: container_id.clone() };
+            let order = self.order;
             let _ = tokio::task::spawn_blocking(move || tree.kill(order)).await;
         }
         // This fails if the command has already ended. Only an ended one can be deleted.
@@ -157,7 +158,8 @@ impl Output {
 
     /// Awaits `work`, and meanwhile keeps the pipe from filling up.
     async fn read_during<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let (mut work, mut buffer) = (std::pin::pin!(work), Vec::with_capacity(READ_BYTES));
+        let mut work = std::pin::pin!(work);
+        let mut buffer = Vec::with_capacity(READ_BYTES);
         loop {
             buffer.clear();
             tokio::select! {

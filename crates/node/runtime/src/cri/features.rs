@@ -137,7 +137,8 @@ impl Cri {
 }
 
 fn supported(found: &VersionResponse) -> Result<String> {
-    let (name, version) = (&found.runtime_name, found.runtime_version.trim_start_matches('v'));
+    let name = &found.runtime_name;
+    let version = found.runtime_version.trim_start_matches('v');
     if name != "containerd" || major_minor(version) < MIN_VERSION {
         return Err(Error::Refused(format!(
             "the container runtime {name} {version} is not supported: use containerd 1.7 or newer"

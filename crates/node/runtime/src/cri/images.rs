@@ -104,7 +104,8 @@ impl Cri {
         if self.image_status(&wanted).await?.is_some() {
             return Ok(());
         }
-        let (wanted, own) = (Name::parse(&wanted), Name::parse(PAUSE_IMAGE).full());
+        let wanted = Name::parse(&wanted);
+        let own = Name::parse(PAUSE_IMAGE).full();
         if wanted.full() != own {
             let Err(error) = self.pull_inner(&wanted.full(), None).await else {
                 return Ok(());
@@ -191,7 +192,8 @@ where
 {
     let call = async move {
         grpc.ready().await.map_err(|error| Error::Unreachable(error.to_string()))?;
-        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, R>::default());
+        let path = PathAndQuery::from_static(path);
+        let codec = ProstCodec::<Q, R>::default();
         let response = grpc.streaming(request(Messages(messages)), path, codec).await?;
         Ok(response.into_inner().err_into().boxed())
     };

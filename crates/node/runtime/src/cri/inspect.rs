@@ -180,7 +180,8 @@ fn unix_ms(unix_ns: i64) -> u64 {
 
 fn container(status: ContainerStatus) -> Container {
     let record: ContainerRecord = records::read(&status.annotations);
-    let (created_ms, started_ms) = (unix_ms(status.created_at), unix_ms(status.started_at));
+    let created_ms = unix_ms(status.created_at);
+    let started_ms = unix_ms(status.started_at);
     let exited = |code| ContainerState::Exited {
         code,
         oom: status.reason == "OOMKilled",
@@ -259,7 +260,8 @@ mod tests {
     #[test]
     fn container_counts_as_created_if_its_start_was_canceled_before_it_ran() {
         let is_created = |message: &str| {
-            let (reason, message) = (START_ERROR.into(), message.into());
+            let reason = START_ERROR.into();
+            let message = message.into();
             let mut status = ContainerStatus { reason, message, ..ContainerStatus::default() };
             status.set_state(messages::ContainerState::Exited);
             container(status).state == ContainerState::Created

@@ -130,7 +130,8 @@ impl<T: Item> List<T> {
 }
 
 async fn read_ids(dir: &Path) -> std::io::Result<HashSet<String>> {
-    let (mut entries, mut ids) = (tokio::fs::read_dir(dir).await?, HashSet::new());
+    let mut entries = tokio::fs::read_dir(dir).await?;
+    let mut ids = HashSet::new();
     while let Some(entry) = entries.next_entry().await? {
         ids.extend(entry.file_name().into_string().ok().filter(|name| is_id(name)));
     }

@@ -84,7 +84,8 @@ fn mount(wanted: &crate::Mount, can_recurse: bool) -> Result<Mount> {
 
 /// Replaces the file, so that running containers keep the program of an earlier release.
 fn write_init(state_dir: &Path) -> Result<PathBuf> {
-    let (path, new) = (state_dir.join("init"), state_dir.join("init.new"));
+    let path = state_dir.join("init");
+    let new = state_dir.join("init.new");
     fs::create_dir_all(state_dir)
         .and_then(|()| {
             atomic_file::replace(&path, &new, Mode::Exact(0o755), Durability::Unsynced, |file| {
@@ -102,7 +103,8 @@ mod tests {
     #[test]
     fn required_recursion_is_refused_where_it_would_be_ignored() {
         let recurses = |recursion, can_recurse| {
-            let (source, target) = ("/a".into(), "/b".into());
+            let source = "/a".into();
+            let target = "/b".into();
             let wanted =
                 crate::Mount { source, target, read_only: true, recursion, propagation: "" };
             mount(&wanted, can_recurse).ok().map(|it| it.recursive_read_only)

@@ -129,7 +129,8 @@ mod tests {
     /// Reads a stored record, and checks that it would be stored the same way today.
     fn read_golden<T: DeserializeOwned + Serialize + Default>(json: &str) -> T {
         let stored = Map::from([("kontiki.record".to_owned(), json.to_owned())]);
-        let (record, mut written): (T, Map) = (read(&stored), Map::new());
+        let record: T = read(&stored);
+        let mut written: Map = Map::new();
         write(&record, &mut written);
         assert_eq!(written, stored);
         record

@@ -162,7 +162,8 @@ mod tests {
                 ],
             })
         );
-        let (cap_add, cap_drop) = (vec!["SYS_ADMIN".into()], vec!["ALL".into()]);
+        let cap_add = vec!["SYS_ADMIN".into()];
+        let cap_drop = vec!["ALL".into()];
         let admin = converted(ContainerSpec { cap_add, cap_drop, ..ContainerSpec::default() });
         assert_eq!(admin["syscalls"].as_array().unwrap()[1..], [json!({"names": ["mount"]})]);
     }

@@ -43,7 +43,8 @@ impl Cri {
         let ExecSpec { stdin, stdout, stderr, tty, .. } = *spec;
         let wanted = Channels { stdin, stdout, stderr, tty };
         let Channels { stdout, stderr, .. } = requested(wanted);
-        let (container_id, cmd) = (id.into(), spec.argv.clone());
+        let container_id = id.into();
+        let cmd = spec.argv.clone();
         let request = ExecRequest { container_id, cmd, tty, stdin, stdout, stderr };
         let StreamResponse { url } = self.unary(EXEC, request, CALL_TIMEOUT).await?;
         let (tunnel, addresses) = connect(&url, requested(wanted)).await?;
@@ -124,7 +125,8 @@ fn session(
     let has_output = Arc::new(Notify::new());
     let input: Input = if wanted.stdin {
         let (writer, reader) = tokio::io::duplex(TUNNEL_CHUNK_BYTES);
-        let (has_output, to_server) = (has_output.clone(), to_node.clone());
+        let has_output = has_output.clone();
+        let to_server = to_node.clone();
         drop(spawn(TaskKind::Request, async move {
             let _ = tokio::time::timeout(input_delay, has_output.notified()).await;
             send_input(reader, to_server).await;

@@ -52,8 +52,10 @@ fn stats(Any { type_url, value }: &Any) -> Result<Stats> {
 }
 
 fn from_cgroup_v1(metrics: MetricsV1) -> Stats {
-    let (cpu, memory) = (metrics.cpu.unwrap_or_default(), metrics.memory.unwrap_or_default());
-    let (throttling, used) = (cpu.throttling.unwrap_or_default(), memory.usage.unwrap_or_default());
+    let cpu = metrics.cpu.unwrap_or_default();
+    let memory = metrics.memory.unwrap_or_default();
+    let throttling = cpu.throttling.unwrap_or_default();
+    let used = memory.usage.unwrap_or_default();
     Stats {
         cpu_ns: cpu.usage.map_or(0, |it| it.total),
         memory_bytes: used.usage,
@@ -72,7 +74,8 @@ fn from_cgroup_v1(metrics: MetricsV1) -> Stats {
 }
 
 fn from_cgroup_v2(metrics: MetricsV2) -> Stats {
-    let (cpu, memory) = (metrics.cpu.unwrap_or_default(), metrics.memory.unwrap_or_default());
+    let cpu = metrics.cpu.unwrap_or_default();
+    let memory = metrics.memory.unwrap_or_default();
     Stats {
         cpu_ns: cpu.usage_usec.saturating_mul(1000),
         memory_bytes: memory.usage,

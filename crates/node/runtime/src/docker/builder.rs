@@ -55,7 +55,8 @@ impl Docker {
             forcerm: true,
             ..BuildImageOptions::default()
         };
-        let (client, body) = (self.client(PULL_TIMEOUT).await?, bollard::body_try_stream(context));
+        let client = self.client(PULL_TIMEOUT).await?;
+        let body = bollard::body_try_stream(context);
         let mut messages = std::pin::pin!(client.build_image(options, None, Some(body)));
         while let Some(message) = messages.try_next().await? {
             if let Some(text) = &message.stream {

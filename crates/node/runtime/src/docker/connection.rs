@@ -30,7 +30,8 @@ impl Docker {
     }
 
     pub(super) async fn connect(&self) -> Result<bollard::Docker> {
-        let (seconds, version) = (CALL_TIMEOUT.as_secs(), API_DEFAULT_VERSION);
+        let seconds = CALL_TIMEOUT.as_secs();
+        let version = API_DEFAULT_VERSION;
         let client = match (self.socket.strip_prefix(TCP_SCHEME), &self.cert_dir) {
             (None, _) => bollard::Docker::connect_with_unix(&self.socket, seconds, version),
             (Some(address), None) => {

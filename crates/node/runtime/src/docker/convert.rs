@@ -333,7 +333,8 @@ mod tests {
                 "Containerd": {"Address": socket}});
             info(serde_json::from_value(found).unwrap()).root_dir
         };
-        let (driver, (socket, dir)) = ("io.containerd.snapshotter.v1", CONTAINERD);
+        let driver = "io.containerd.snapshotter.v1";
+        let (socket, dir) = CONTAINERD;
         assert_eq!(root(driver, socket), dir);
         assert_eq!(root(driver, "/run/docker/containerd/containerd.sock"), "/data");
         assert_eq!(root("none", socket), "/data");

@@ -137,7 +137,9 @@ impl Demux {
     fn take(&mut self, buffer: &mut BytesMut) -> Option<Output> {
         // The range of the collected content, and the position up to which the buffer has been
         // parsed.
-        let (mut start, mut end, mut seen) = (0, 0, 0);
+        let mut start = 0;
+        let mut end = 0;
+        let mut seen = 0;
         while seen < buffer.len() {
             if self.n_left == 0 {
                 let Some(header) = buffer[seen..].first_chunk::<HEADER_BYTES>() else {
@@ -196,8 +198,10 @@ mod tests {
     fn frames_are_demultiplexed_across_reads() {
         let all = [frame(1, "out"), frame(1, ""), frame(2, "error"), frame(1, "!")].concat();
         for step in 1..all.len() {
-            let (mut demux, mut buffer) = (Demux::default(), BytesMut::new());
-            let (mut out, mut err) = (Vec::new(), Vec::new());
+            let mut demux = Demux::default();
+            let mut buffer = BytesMut::new();
+            let mut out = Vec::new();
+            let mut err = Vec::new();
             for part in all.chunks(step) {
                 buffer.extend_from_slice(part);
                 while let Some(output) = demux.take(&mut buffer) {

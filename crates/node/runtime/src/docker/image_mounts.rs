@@ -91,8 +91,10 @@ mod tests {
 
     /// The file name that Docker 29.0 to 29.1.3 derive from a mount.
     fn layer_name(mount: &Mount) -> String {
-        let (source, target) = (mount.source.as_ref(), mount.target.as_ref());
-        let (source, target) = (source.unwrap(), target.unwrap());
+        let source = mount.source.as_ref();
+        let target = mount.target.as_ref();
+        let source = source.unwrap();
+        let target = target.unwrap();
         hex::encode(format!("{},src={source},dst={target}", id()))
     }
 

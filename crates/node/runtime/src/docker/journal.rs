@@ -93,7 +93,8 @@ impl Journal {
         }
         let previous_id = engine.image(reference).await?.map(|image| image.id);
         let entry = Entry { boot_id: self.boot_id.clone(), previous_id: previous_id.clone() };
-        let (dir, path) = (self.dir.clone(), self.path(reference));
+        let dir = self.dir.clone();
+        let path = self.path(reference);
         blocking(move || write(&dir, &path, &entry)).await?;
         let cancellation = Cancellation(self, reference);
         let fetched = fetch().await;
@@ -160,8 +161,8 @@ mod tests {
 
     #[tokio::test]
     async fn image_of_a_pull_that_a_reboot_has_interrupted_is_replaced_once() {
-        let (dir, engine) =
-            (tempfile::tempdir().unwrap(), Fake::new(ManualClock::new(0), exit_if_once));
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Fake::new(ManualClock::new(0), exit_if_once);
         let [first, second, third] =
             ["1", "2", "3"].map(|id| Journal { dir: dir.path().into(), boot_id: id.into() });
         let pull = || engine.pull("app:1", None);

@@ -45,7 +45,8 @@ impl Drop for KillOnDrop {
         if self.has_ended || Handle::try_current().is_err() {
             return;
         }
-        let (client, exec) = (self.client.clone(), std::mem::take(&mut self.exec));
+        let client = self.client.clone();
+        let exec = std::mem::take(&mut self.exec);
         let order = self.order;
         drop(spawn(TaskKind::Command, async move {
             match process_tree(&client, &exec).await {
@@ -188,7 +189,8 @@ impl Docker {
             read_ahead::after(command_exit(client.clone(), exec.clone()), streams.output);
         let exit_code = wait_for_exit(client.clone(), exec.clone()).boxed();
         let resize: Resize = Box::new(move |Size { width, height }| {
-            let (client, exec) = (client.clone(), exec.clone());
+            let client = client.clone();
+            let exec = exec.clone();
             let options = ResizeExecOptions { w: width.into(), h: height.into() };
             async move { Ok(client.resize_exec(&exec, options).await?) }.boxed()
         });
@@ -202,12 +204,14 @@ impl Docker {
             u8::from(spec.stdout),
             u8::from(spec.stderr),
         );
-        let (client, id) = (self.client(CALL_TIMEOUT).await?, id.to_owned());
+        let client = self.client(CALL_TIMEOUT).await?;
+        let id = id.to_owned();
         let mut streams = hijack::open(&self.socket, &path, String::new(), spec.tty).await?;
         streams.output =
             read_ahead::after(container_exit(client.clone(), id.clone()), streams.output);
         let resize: Resize = Box::new(move |Size { width, height }| {
-            let (client, id) = (client.clone(), id.clone());
+            let client = client.clone();
+            let id = id.clone();
             let options = ResizeContainerTTYOptions { w: width.into(), h: height.into() };
             async move { Ok(client.resize_container_tty(&id, options).await?) }.boxed()
         });

@@ -75,7 +75,8 @@ impl Docker {
     /// Docker cannot give an image a name with a digest, so such an image from a mirror is only
     /// found under the mirror's name.
     pub(super) async fn find_image(&self, reference: &str) -> Result<Option<Image>> {
-        let (name, mut found) = (Name::parse(reference), self.image_inner(reference).await?);
+        let name = Name::parse(reference);
+        let mut found = self.image_inner(reference).await?;
         for (mirrored, _) in self.registries.mirrors(&name) {
             if found.is_none() && name.digest.is_some() {
                 found = self.image_inner(&mirrored).await?;
@@ -91,7 +92,8 @@ impl Docker {
         reference: &str,
         credentials: Option<&Credentials>,
     ) -> Result<Image> {
-        let (name, mut failures) = (Name::parse(reference), String::new());
+        let name = Name::parse(reference);
+        let mut failures = String::new();
         for (mirrored, mirror) in self.registries.mirrors(&name) {
             match self.pull_from_mirror(&name, &mirrored, &mirror).await {
                 Ok(image) => return Ok(image),
@@ -142,7 +144,8 @@ fn write_authorities(root: &Path, registries: &Registries) -> Vec<String> {
         .filter(|(host, _)| !registries.authorities.contains_key(host))
         .map(|(host, dir)| (host, files::remove(&dir, &[&file])));
     let warning = |(host, result): (String, std::io::Result<()>)| {
-        let (error, root) = (result.err()?, root.display());
+        let error = result.err()?;
+        let root = root.display();
         Some(format!("failed to update the certificate authorities of {host} in {root}: {error}"))
     };
     written.chain(removed).filter_map(warning).collect()

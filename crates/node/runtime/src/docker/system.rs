@@ -130,7 +130,8 @@ impl Docker {
             path: dir.to_owned(),
             ..UploadToContainerOptions::default()
         };
-        let (client, body) = (self.client(CALL_TIMEOUT).await?, bollard::body_full(archive));
+        let client = self.client(CALL_TIMEOUT).await?;
+        let body = bollard::body_full(archive);
         Ok(client.upload_to_container(container, Some(options), body).await?)
     }
 
@@ -186,7 +187,8 @@ impl Docker {
             tag: Some(tag.to_owned()),
             ..CreateImageOptions::default()
         };
-        let (client, body) = (self.client(PULL_TIMEOUT).await?, bollard::body_try_stream(files));
+        let client = self.client(PULL_TIMEOUT).await?;
+        let body = bollard::body_try_stream(files);
         let progress = client.create_image(Some(options), Some(body), None);
         Ok(progress.try_for_each(|_| std::future::ready(Ok(()))).await?)
     }

@@ -51,7 +51,8 @@ impl Store {
     fn load(&mut self, archive: &[u8]) -> io::Result<String> {
         let mut index = Value::Null;
         for entry in tar::Archive::new(archive).entries()? {
-            let (mut entry, mut content) = (entry?, Vec::new());
+            let mut entry = entry?;
+            let mut content = Vec::new();
             entry.read_to_end(&mut content)?;
             match entry.path()?.to_string_lossy().into_owned() {
                 path if path == "index.json" => index = serde_json::from_slice(&content)?,
@@ -60,8 +61,8 @@ impl Store {
         }
         let listed: Blob = field(&index, "/manifests/0")?;
         let manifest: Value = serde_json::from_slice(self.blob(&listed.digest)?)?;
-        let (config, layers): (Blob, Vec<Blob>) =
-            (field(&manifest, "/config")?, field(&manifest, "/layers")?);
+        let config: Blob = field(&manifest, "/config")?;
+        let layers: Vec<Blob> = field(&manifest, "/layers")?;
         layers.iter().try_for_each(|layer| self.blob(&layer.digest).map(drop))?;
         let details: Value = serde_json::from_slice(self.blob(&config.digest)?)?;
         let content = ImageContent {

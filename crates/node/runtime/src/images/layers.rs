@@ -29,7 +29,8 @@ pub fn mount(layers: &[PathBuf], target: &Path) -> io::Result<()> {
         return Err(io::Error::other("the image has too many layers"));
     }
     // overlayfs ignores the source, which only tells `is_mounted` whose layers these are.
-    let (source, flags) = (layers.first(), MsFlags::MS_RDONLY);
+    let source = layers.first();
+    let flags = MsFlags::MS_RDONLY;
     Ok(nix::mount::mount(source, target, Some("overlay"), flags, Some(options.as_str()))?)
 }
 

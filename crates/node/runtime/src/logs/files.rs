@@ -41,7 +41,8 @@ impl LogFiles {
         let mut buffer = vec![0; n_bytes];
         let mut filled = 0;
         while filled < n_bytes {
-            let (at, rest) = (position + filled as u64, &mut buffer[filled..]);
+            let at = position + filled as u64;
+            let rest = &mut buffer[filled..];
             let n_read = match (at.checked_sub(self.current_start), &self.rotated) {
                 (Some(offset), _) => self.current.read_at(rest, offset)?,
                 (None, Some(rotated)) => rotated.read_at(rest, at)?,

@@ -78,7 +78,8 @@ fn parse_cri(line: &[u8]) -> Option<Record<'_>> {
         b"stderr" => Stream::Stderr,
         _ => return None,
     };
-    let (tags, text) = (fields.next()?, fields.next()?);
+    let tags = fields.next()?;
+    let text = fields.next()?;
     // A record without a line feed is still being written.
     let part = text.strip_suffix(b"\n")?;
     let log = if tags.starts_with(b"P") { part } else { text };

@@ -18,7 +18,8 @@ pub(super) fn starts(
     n_lines: u64,
 ) -> io::Result<[u64; 2]> {
     let mut search = Search { n_missing: n_lines, starts: [end; 2], is_in_wanted_line: [None; 2] };
-    let (mut position, mut unparsed) = (end, Vec::new());
+    let mut position = end;
+    let mut unparsed = Vec::new();
     while position > 0 && !search.is_done(position + unparsed.len() as u64) {
         let n_bytes = position.min(READ_BYTES as u64);
         position -= n_bytes;

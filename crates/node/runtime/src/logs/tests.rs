@@ -71,7 +71,8 @@ fn stamp(second: u8) -> String {
 
 #[tokio::test]
 async fn long_line_is_one_line_despite_rotation_and_the_other_stream() {
-    let (dir, half) = (LogDir::new(), "x".repeat(5 * PART_BYTES));
+    let dir = LogDir::new();
+    let half = "x".repeat(5 * PART_BYTES);
     dir.write("stdout", 1, "first\n");
     dir.write("stdout", 2, &half);
     dir.write("stderr", 3, "warning\n");
@@ -97,7 +98,8 @@ async fn long_line_is_one_line_despite_rotation_and_the_other_stream() {
 
 #[tokio::test]
 async fn line_too_long_to_hold_back_has_one_timestamp() {
-    let (dir, line) = (LogDir::new(), "x".repeat(3 * MAX_HELD_BYTES) + "\n");
+    let dir = LogDir::new();
+    let line = "x".repeat(3 * MAX_HELD_BYTES) + "\n";
     dir.write("stdout", 1, "first\n");
     dir.write("stdout", 2, &line);
     let options = LogOptions { tail_lines: Some(1), ..with_timestamps() };

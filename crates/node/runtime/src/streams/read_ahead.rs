@@ -32,8 +32,11 @@ pub(crate) fn after(
     let (sender, receiver) = mpsc::channel(1);
     spawn(TaskKind::Request, async move {
         let mut ended = std::pin::pin!(ended);
-        let (mut queue, mut n_bytes) = (VecDeque::new(), 0);
-        let (mut is_open, mut was_behind, mut has_ended) = (true, false, false);
+        let mut queue = VecDeque::new();
+        let mut n_bytes = 0;
+        let mut is_open = true;
+        let mut was_behind = false;
+        let mut has_ended = false;
         while is_open || !queue.is_empty() {
             was_behind |= !queue.is_empty() && sender.capacity() == 0;
             let has_room = queue.is_empty() || has_ended && n_bytes < MAX_BYTES;

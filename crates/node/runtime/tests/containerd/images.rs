@@ -56,7 +56,9 @@ async fn loaded_image_is_found_by_each_name_with_its_configuration() {
 #[tokio::test]
 async fn each_format_loads_and_a_tag_moves_at_once() {
     let node = Node::start().await;
-    let (old, new, unnamed) = (simple("old"), simple("new"), simple("unnamed"));
+    let old = simple("old");
+    let new = simple("new");
+    let unnamed = simple("unnamed");
     for (image, name) in [(&old, "docker.io/library/app:1"), (&new, "app:1")] {
         assert_eq!(load(&node, image.oci_archive(name)).await.unwrap(), ["app:1"]);
         assert_eq!(node.cri.image("app:1").await.unwrap().unwrap().id, image.id());
@@ -105,7 +107,8 @@ async fn damaged_layer_is_refused_and_its_tag_stays_with_the_old_image() {
 #[tokio::test]
 async fn saved_images_load_again_after_their_removal() {
     let node = Node::start().await;
-    let (one, two) = (simple("1"), simple("2"));
+    let one = simple("1");
+    let two = simple("2");
     load(&node, one.docker_archive(&["one:1", "one:other"])).await.unwrap();
     load(&node, two.oci_archive("two:1")).await.unwrap();
     let names = ["one:1", "two:1"].map(String::from);

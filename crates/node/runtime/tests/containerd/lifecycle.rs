@@ -99,7 +99,8 @@ async fn resources_are_enforced_resized_and_measured() {
     let sandbox = node.sandbox(&pod("web")).await;
     let script = "head -c 1000000 /dev/zero >/file; echo up; while :; do :; done";
     let mut spec = container(&sandbox, "app", script);
-    let (cpu_shares, memory_bytes) = (Some(512), Some(64 << 20));
+    let cpu_shares = Some(512);
+    let memory_bytes = Some(64 << 20);
     spec.resources = ContainerResources { cpu_shares, cpu_quota_us: Some(10_000), memory_bytes };
     let id = node.run(&spec).await;
     node.wait_for_log(&id, "up").await;
@@ -155,7 +156,8 @@ async fn pod_survives_restarts_of_containerd_and_of_the_agent() {
 #[tokio::test]
 async fn lists_may_exceed_the_size_of_a_message() {
     let node = Node::start().await;
-    let (cri, large) = (&node.cri, "x".repeat(6 << 20));
+    let cri = &node.cri;
+    let large = "x".repeat(6 << 20);
     let web = node.sandbox(&pod("web")).await;
     let mut ids = vec![web.clone()];
     for name in ["a", "b", "c"] {

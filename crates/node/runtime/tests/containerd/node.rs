@@ -304,7 +304,8 @@ fn image() -> Bytes {
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{:x}", Sha256::digest(&layer))]},
     });
     let manifest = json!([{"Config": "config.json", "RepoTags": [IMAGE], "Layers": ["layer.tar"]}]);
-    let (config, manifest) = (config.to_string(), manifest.to_string());
+    let config = config.to_string();
+    let manifest = manifest.to_string();
     let files = [
         ("layer.tar", layer.as_slice()),
         ("config.json", config.as_bytes()),

@@ -65,7 +65,8 @@ async fn containerd_starts_after_the_name_of_a_lost_container_is_reused() {
 #[tokio::test]
 async fn task_that_cri_does_not_know_prevents_no_removal() {
     let node = Node::start().await;
-    let (web, other) = (node.sandbox(&pod("web")).await, node.sandbox(&pod("other")).await);
+    let web = node.sandbox(&pod("web")).await;
+    let other = node.sandbox(&pod("other")).await;
     for name in ["a", "b", "c"] {
         let id = node.cri.create(&container(&web, name, "sleep 600")).await.unwrap();
         ctr(&["tasks", "start", "--detach", "--null-io", &id]);

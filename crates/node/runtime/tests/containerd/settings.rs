@@ -130,7 +130,8 @@ async fn process_settings_and_devices_take_effect() {
         (|it| it.cdi_devices = words("example.com/test=a"), "echo $FROM_CDI", "yes"),
         (
             |it| {
-                let (source, target) = ("/dev/zero".into(), "/dev/own".into());
+                let source = "/dev/zero".into();
+                let target = "/dev/own".into();
                 it.devices.push(Device { source, target, read_only: true });
             },
             "head -c 3 /dev/own | wc -c",
@@ -228,7 +229,9 @@ async fn namespaces_are_shared_as_requested() {
             ContainerSpec { pid: Namespace::Of(pid.clone()), ..container(&sandbox, "app", script) };
         assert_eq!(node.output(&spec).await, expected);
     }
-    let (network, ipc, pid) = (Namespace::Host, Namespace::Host, Namespace::Host);
+    let network = Namespace::Host;
+    let ipc = Namespace::Host;
+    let pid = Namespace::Host;
     let host =
         node.sandbox(&SandboxSpec { network, ipc, pid, hostname: None, ..pod("host") }).await;
     assert_eq!(node.cri.sandbox_network(&host).await, Ok(None));

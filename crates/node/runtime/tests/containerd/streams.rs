@@ -17,7 +17,8 @@ async fn finish(mut session: Session, input: &[u8]) -> (String, String, Result<i
         session.streams.input.shutdown().await.expect("the input is closed");
     };
     let ((), output) = tokio::join!(write, session.streams.output.try_collect::<Vec<_>>());
-    let (mut stdout, mut stderr) = (String::new(), String::new());
+    let mut stdout = String::new();
+    let mut stderr = String::new();
     for chunk in output.expect("the output ends cleanly") {
         match chunk {
             Output::Stdout(bytes) => stdout.push_str(&String::from_utf8_lossy(&bytes)),

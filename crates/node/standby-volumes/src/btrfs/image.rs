@@ -100,7 +100,8 @@ impl Btrfs {
         if let Err(error) = fs::write(queue.join("discard_max_bytes"), "0") {
             tracing::warn!(%error, device, "failed to turn off discards; do not run fstrim on it");
         }
-        let (source, target) = (device.clone(), self.mount_point());
+        let source = device.clone();
+        let target = self.mount_point();
         // `nodev` keeps a stream from creating a device file and writing to it.
         let flags = MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
         let mounting =

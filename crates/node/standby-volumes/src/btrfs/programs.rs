@@ -49,7 +49,8 @@ impl Process {
 
     async fn finish(self, limit: Duration) -> Result<String> {
         let Self { name, mut child } = self;
-        let (stdout, stderr) = (read_start(child.stdout.take()), read_start(child.stderr.take()));
+        let stdout = read_start(child.stdout.take());
+        let stderr = read_start(child.stderr.take());
         let ended = timeout(limit, async { tokio::try_join!(child.wait(), stdout, stderr) }).await;
         let (status, stdout, stderr) =
             ended.with_context(|| format!("{name} did not finish within {limit:?}"))??;

@@ -126,7 +126,8 @@ fn stream_of(name: &str, commands: &[(u16, &[Attribute])]) -> Vec<u8> {
 
 #[tokio::test]
 async fn copies_swap_roles_and_only_send_what_has_changed() {
-    let (mut first, mut second) = (TestCopy::new(owner(false)).await, TestCopy::new(STANDBY).await);
+    let mut first = TestCopy::new(owner(false)).await;
+    let mut second = TestCopy::new(STANDBY).await;
     fs::write(first.file("large"), vec![1; 8 << 20]).unwrap();
     symlink("/nowhere", first.file("link")).unwrap();
     std::os::unix::fs::chown(first.files.data(), Some(999), None).unwrap();
@@ -153,7 +154,8 @@ async fn copies_swap_roles_and_only_send_what_has_changed() {
 
 #[tokio::test]
 async fn older_or_damaged_stream_never_replaces_a_copy() {
-    let (source, standby) = (TestCopy::new(owner(false)).await, TestCopy::new(STANDBY).await);
+    let source = TestCopy::new(owner(false)).await;
+    let standby = TestCopy::new(STANDBY).await;
     let older = source.changes_for(&standby).await;
     fs::write(source.file("row"), "kept").unwrap();
     standby.accept(source.changes_for(&standby).await).await.unwrap();
@@ -178,14 +180,16 @@ async fn older_or_damaged_stream_never_replaces_a_copy() {
 
 #[tokio::test]
 async fn stream_reaches_nothing_outside_of_its_snapshots() {
-    let (victim, standby) = (TestCopy::new(owner(false)).await, TestCopy::new(STANDBY).await);
+    let victim = TestCopy::new(owner(false)).await;
+    let standby = TestCopy::new(STANDBY).await;
     let header = StreamHeader { snapshot: Snapshot { number: 1, unix_ms: 1 }, parent: None };
     let outside = victim.1.path().join("outside");
     fs::write(&outside, "safe").unwrap();
     let foreign = victim.files.begin_backup("foreign").await.unwrap();
     let [outside_path, foreign] = [&outside, &foreign].map(|it| it.to_str().unwrap().as_bytes());
     let write = (15, &[(15, &b"file"[..]), (18, &[0; 8]), (19, b"evil")][..]);
-    let (mode, null) = (0o020_666_u64.to_le_bytes(), 0x103_u64.to_le_bytes());
+    let mode = 0o020_666_u64.to_le_bytes();
+    let null = 0x103_u64.to_le_bytes();
     for (stream, complaint) in [
         (stream_of("1-1", &[(8, &[(15, b"file"), (17, outside_path)]), write]), "No such file"),
         (
@@ -235,7 +239,8 @@ async fn size_is_enforced_and_grows_and_snapshots_give_way() {
 
 #[tokio::test]
 async fn full_volume_is_backed_up_moved_and_grown() {
-    let (full, standby) = (TestCopy::new(owner(false)).await, TestCopy::new(STANDBY).await);
+    let full = TestCopy::new(owner(false)).await;
+    let standby = TestCopy::new(STANDBY).await;
     let fill = |copy: &TestCopy| {
         let mut file =
             fs::File::options().create(true).append(true).open(copy.file("log")).unwrap();

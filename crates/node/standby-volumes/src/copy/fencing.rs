@@ -70,7 +70,8 @@ impl Leases {
 impl<F: FileSystem> VolumeCopy<F> {
     /// Decides on a request that has been authenticated with this key.
     pub fn grant_lease(&self, key: &str) -> bool {
-        let (mut leases, state) = (self.leases.lock(), self.state.lock());
+        let mut leases = self.leases.lock();
+        let state = self.state.lock();
         let is_granted = state.granted_lease.as_ref().is_some_and(|it| it.key == key)
             && leases.revoked_at.is_none_or(|revision| revision < state.revision);
         if is_granted {

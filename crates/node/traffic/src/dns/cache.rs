@@ -64,7 +64,8 @@ impl Cache {
             return;
         };
         let size_bytes = ENTRY_BYTES + key.len() + response.bytes().len();
-        let (key, since) = (Arc::<[u8]>::from(key), Instant::now());
+        let key = Arc::<[u8]>::from(key);
+        let since = Instant::now();
         let entry = Entry { response: response.clone(), since, seconds: seconds.min(MAX_SECONDS) };
         // `insert` would keep the old key, by whose address `evict` recognizes an entry.
         self.entries.remove(&key);

@@ -163,7 +163,8 @@ impl Round {
 
     /// `Upstream` limits how many of these tasks wait.
     fn resolve(&self, request: Request, client: SocketAddrV4) {
-        let (socket, responder) = (Arc::clone(&self.socket), Arc::clone(&self.responder));
+        let socket = Arc::clone(&self.socket);
+        let responder = Arc::clone(&self.responder);
         let resolving = async move {
             let response = responder.resolve(&request, Transport::Udp, (*client.ip()).into()).await;
             let response = response.fit(request.message.max_datagram());
@@ -237,7 +238,8 @@ mod tests {
             add_pod(&catalog, ip, namespace);
             UdpSocket::bind((ip, 0)).unwrap()
         };
-        let (red, blue) = (Vec::from_iter((10..26).map(|host| pod(host, "red"))), pod(2, "blue"));
+        let red = Vec::from_iter((10..26).map(|host| pod(host, "red")));
+        let blue = pod(2, "blue");
         let settings = ClusterSettings::default();
         let responder = Responder::new(&config(), &settings, catalog, Path::new("")).unwrap();
         let [udp, _] = listen(Ipv4Addr::LOCALHOST, None, &mut SpareSockets::default()).unwrap();

@@ -302,11 +302,13 @@ async fn answers_for_one_namespace_do_not_displace_those_for_another() {
         Some(ResponseBuilder::new(query, 0).record(Answer, 16, 300, &vec![0; n_bytes]).build())
     })
     .await;
-    let (catalog, blue_ip) = (catalog(Vec::new()), Ipv4Addr::new(127, 0, 0, 2));
+    let catalog = catalog(Vec::new());
+    let blue_ip = Ipv4Addr::new(127, 0, 0, 2);
     add_pod(&catalog, Ipv4Addr::LOCALHOST, "red");
     add_pod(&catalog, blue_ip, "blue");
     let settings = Settings { servers: vec![resolver.address], prefers_tcp: false };
-    let (source, cluster) = (Box::new(move || Some(settings.clone())), ClusterSettings::default());
+    let source = Box::new(move || Some(settings.clone()));
+    let cluster = ClusterSettings::default();
     let server = start(Responder::with_source(&config(), &cluster, catalog, source).unwrap());
     let blue = UdpSocket::bind((blue_ip, 0)).await.unwrap();
     for _ in 0..2 {

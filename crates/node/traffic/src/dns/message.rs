@@ -265,7 +265,9 @@ impl Message {
         }
         let opt = self.opt();
         let room = max_bytes - opt.as_ref().map_or(0, |_| 1 + FIELDS_BYTES);
-        let (mut end, mut counts, mut flags) = (self.question_end, [0; 3], self.flags());
+        let mut end = self.question_end;
+        let mut counts = [0; 3];
+        let mut flags = self.flags();
         let essential = |record: &RecordView| record.section != Section::Additional;
         for record in self.records().take_while(essential) {
             if record.data.end > room {
@@ -430,7 +432,9 @@ fn first_name_end(bytes: &[u8]) -> Option<usize> {
 
 /// The uncompressed name at an offset, and the offset behind it.
 fn read_name(bytes: &[u8], mut at: usize) -> Option<(Vec<u8>, usize)> {
-    let (mut name, mut end, mut n_pointers) = (Vec::new(), None, 0);
+    let mut name = Vec::new();
+    let mut end = None;
+    let mut n_pointers = 0;
     while name.len() < NAME_BYTES && n_pointers <= MAX_POINTERS {
         match *bytes.get(at)? {
             0 => {

@@ -40,7 +40,8 @@ type Series = OnceLock<Arc<Metric>>;
 pub fn count_response(origin: Origin, response: Message) -> Message {
     static SERIES: LazyLock<[[Series; RCODES.len()]; ORIGINS.len()]> =
         LazyLock::new(Default::default);
-    let (origin, rcode) = (origin as usize, usize::from(response.rcode()).min(RCODES.len() - 1));
+    let origin = origin as usize;
+    let rcode = usize::from(response.rcode()).min(RCODES.len() - 1);
     let find = || FAMILIES.dns_responses.with_labels(&[ORIGINS[origin], RCODES[rcode]]);
     SERIES[origin][rcode].get_or_init(find).inc();
     response

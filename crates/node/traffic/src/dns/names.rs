@@ -68,7 +68,8 @@ impl Zone {
         let numbers = [1, 7200, 1800, 86_400, TTL].map(u32::to_be_bytes);
         let soa = [below("ns.dns")?, below("hostmaster")?, numbers.concat()].concat();
         let apex = below("")?;
-        let (server, networks) = (config.service_ip, config.networks.clone());
+        let server = config.service_ip;
+        let networks = config.networks.clone();
         Ok(Self { domain, apex, soa, server, networks, catalog })
     }
 
@@ -215,7 +216,8 @@ impl Lookup<'_> {
                 self.addresses(hosts.map(|host| host.ip))
             }
             [port, protocol] => {
-                let (port, protocol) = (port.strip_prefix('_'), protocol.strip_prefix('_'));
+                let port = port.strip_prefix('_');
+                let protocol = protocol.strip_prefix('_');
                 self.ports(service, |found| {
                     port == Some(found.name.as_str()) && protocol == Some(found.protocol.as_str())
                 })

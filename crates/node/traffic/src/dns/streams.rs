@@ -54,7 +54,8 @@ pub async fn serve(
             metrics::count_refusal(Limit::Connections);
             continue;
         };
-        let (responder, stop) = (Arc::clone(&responder), stop.clone());
+        let responder = Arc::clone(&responder);
+        let stop = stop.clone();
         let serving = async move {
             let _share = share;
             if let Err(error) = serve_stream(stream, client, &responder, stop).await {

@@ -41,7 +41,8 @@ impl Received {
     /// Parses a message. Returns `None` if it should get no response.
     pub fn read(bytes: &[u8]) -> Option<Self> {
         let header = bytes.get(..HEADER_BYTES)?;
-        let (id, flags) = (message::word(header, 0)?, message::word(header, 2)?);
+        let id = message::word(header, 0)?;
+        let flags = message::word(header, 2)?;
         if flags & flag::RESPONSE != 0 {
             return None;
         }
@@ -183,7 +184,8 @@ impl<'a> Reply<'a> {
 
     /// Appends a record of the name that is being answered, and returns the offset of its data.
     fn push_answer(&mut self, number: u16, ttl: u32, data: &[u8]) -> usize {
-        let (owner, fields) = (pointer(self.owner_at), (number, CLASS_IN));
+        let owner = pointer(self.owner_at);
+        let fields = (number, CLASS_IN);
         let data_at = self.response.push_record(Section::Answer, &owner, fields, ttl, data);
         if number == kind::CNAME && data_at <= MAX_POINTER {
             self.owner_at = data_at;

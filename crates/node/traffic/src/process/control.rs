@@ -125,7 +125,8 @@ async fn receive_updates(
     events: &mpsc::Sender<Event>,
     pinged: &Notify,
 ) -> io::Result<()> {
-    let (mut changes, mut n_bytes) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut n_bytes = 0;
     loop {
         let Frame { message, body, .. } = reader.receive().await?;
         match message {

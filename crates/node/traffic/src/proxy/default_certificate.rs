@@ -47,7 +47,8 @@ impl CertificateFiles {
                 }
                 was_valid = loaded.is_ok();
                 tokio::time::sleep(RELOAD_INTERVAL).await;
-                let (files, proxy) = (self.clone(), proxy.clone());
+                let files = self.clone();
+                let proxy = proxy.clone();
                 match tokio::task::spawn_blocking(move || files.load_into(&proxy)).await {
                     Ok(reloaded) => loaded = reloaded,
                     Err(_) => return,

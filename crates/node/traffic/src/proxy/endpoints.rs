@@ -25,7 +25,8 @@ pub fn backends<'a>(
         let service = (backend.namespace.as_str(), backend.service.as_str());
         wanted.entry(service).or_default().insert(&backend.port, backend);
     }
-    let (mut backends, pods) = (Backends::default(), catalog.read().pods.clone());
+    let mut backends = Backends::default();
+    let pods = catalog.read().pods.clone();
     for ((namespace, name), ports) in &wanted {
         let service = catalog.read().get(namespace, name).cloned();
         if let Some(service) = service {

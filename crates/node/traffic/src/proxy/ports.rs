@@ -29,7 +29,8 @@ impl WantedPorts {
         let mapping = [(HTTP_PORT, node.http), (HTTPS_PORT, node.https)];
         let mut wanted = Self::default();
         for port in open.iter().filter(|port| port.address.is_none()) {
-            let (protocol, number) = (protocol(port), port.number);
+            let protocol = protocol(port);
+            let number = port.number;
             let mapping = if protocol == Protocol::Tcp { &mapping[..] } else { &[] };
             let mapped = mapping.iter().find(|(named, _)| *named == number);
             let socket = SocketKey::wildcard(protocol, mapped.map_or(number, |(_, bound)| *bound));
@@ -46,7 +47,8 @@ impl WantedPorts {
             }
         }
         for port in open {
-            let (protocol, number) = (protocol(port), port.number);
+            let protocol = protocol(port);
+            let number = port.number;
             let Some(own) = port.address else {
                 continue;
             };

@@ -82,7 +82,8 @@ impl Workers {
         tasks: &TaskTracker,
     ) -> io::Result<DropGuard> {
         let _context = self.handle.enter();
-        let (proxy, stop) = (self.proxy.clone(), CancellationToken::new());
+        let proxy = self.proxy.clone();
+        let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
         let serving = if socket.key.protocol == Protocol::Udp {
             kontiki_ingress::serve_udp(proxy, socket.to_udp_socket()?, Box::pin(stopped))?

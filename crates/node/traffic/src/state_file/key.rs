@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn key_that_others_can_read_or_that_is_a_link_is_not_used() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, link) = (dir.path().join("key"), dir.path().join("link"));
+        let path = dir.path().join("key");
+        let link = dir.path().join("link");
         fs::write(&path, [7_u8; KEY_BYTES]).unwrap();
         symlink(&path, &link).unwrap();
         for (mode, expected) in [(0o644, None), (0o600, Some([7; KEY_BYTES]))] {

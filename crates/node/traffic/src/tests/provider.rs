@@ -60,7 +60,8 @@ async fn health_port_follows_the_node_outlasts_the_agent_and_is_left_to_kube_pro
 #[tokio::test]
 async fn proxy_serves_a_balancer_at_a_floating_ip_until_that_is_removed() {
     set_up().await;
-    let (node, address) = (TestNode::new("node"), [203, 0, 113, 7].into());
+    let node = TestNode::new("node");
+    let address = [203, 0, 113, 7].into();
     let mut agent = TestAgent::start(&node, Vec::new()).await;
     let with_address = NodeState { floating_ips: [address].into(), ..NodeState::default() };
     let settings = json!({"proxy-protocol-sources": "127.0.0.1 203.0.113.7"});

@@ -47,7 +47,8 @@ impl FaultyFiles {
 }
 
 fn damaged(random: &SeededRandom, content: &[u8]) -> Bytes {
-    let (mut content, position) = (content.to_vec(), random.below(content.len() as u64) as usize);
+    let position = random.below(content.len() as u64) as usize;
+    let mut content = content.to_vec();
     match content.get_mut(position) {
         Some(byte) if random.below(2) == 0 => *byte ^= 1,
         _ => content.truncate(position),
@@ -164,7 +165,8 @@ impl History<'_> {
     fn back_up(&mut self, open: fn(&Self) -> Repository, keep: usize) -> Result<Backup> {
         self.now_ms += self.pick(&[1000, DAY_MS]);
         self.volumes.insert(self.now_ms, contents(&self.fixture.path("volume")));
-        let (repository, cluster) = (open(self), self.pick(&["own", "own", "own", "rehearsal"]));
+        let repository = open(self);
+        let cluster = self.pick(&["own", "own", "own", "rehearsal"]);
         let backup = self.fixture.back_up_to(&repository, |it| it.cluster = cluster.into())?;
         repository.apply_retention(&backup, keep)?;
         Ok(backup)
@@ -247,7 +249,8 @@ impl History<'_> {
 fn verified_backups_restore_and_one_backup_repairs_the_rest() {
     let variable =
         |name: &str, default: u64| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let (first, mut counts) = (variable("KONTIKI_BACKUP_SEED", 0), BTreeMap::new());
+    let first = variable("KONTIKI_BACKUP_SEED", 0);
+    let mut counts = BTreeMap::new();
     for seed in first..first + variable("KONTIKI_BACKUP_HISTORIES", DEFAULT_HISTORIES) {
         println!("seed {seed}");
         let mut history = History {

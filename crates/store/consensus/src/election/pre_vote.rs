@@ -110,7 +110,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn replica_yields_only_to_a_crossing_request_of_a_lower_id() {
-        let (pre_votes, sent_at) = (PreVotes::new(2, 500 * MS), Instant::now());
+        let pre_votes = PreVotes::new(2, 500 * MS);
+        let sent_at = Instant::now();
         pre_votes.record_grant(3);
         assert!(!pre_votes.has_yielded_since(sent_at));
         pre_votes.record_grant(1);

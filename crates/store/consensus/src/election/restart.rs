@@ -36,7 +36,8 @@ pub(crate) async fn end_stale_lease(replica: &Replica) {
 /// Whether the leader of this vote has exited, or answers that it does not lead. Returns false once
 /// the vote has changed.
 async fn has_stopped_leading(replica: &Replica, vote: Vote) -> bool {
-    let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
+    let term = vote.leader_id.term;
+    let leader = vote.leader_id.voted_for;
     while replica.log.vote().is_some_and(|now| now.term == term)
         && let Some(peer) = replica.peer(leader)
     {

@@ -285,9 +285,11 @@ impl futures::Stream for AppendStream {
 }
 
 fn channel(to: &Peer, keys: Arc<Keys>, keepalive_interval: Duration) -> Channel {
-    let (endpoint, id) = (to.endpoint.clone(), to.id);
+    let endpoint = to.endpoint.clone();
+    let id = to.id;
     let connector = tower::service_fn(move |_: Uri| {
-        let (endpoint, tls) = (endpoint.clone(), TlsConnector::from(keys.client()));
+        let endpoint = endpoint.clone();
+        let tls = TlsConnector::from(keys.client());
         async move {
             let connecting = connect(&endpoint, id, tls);
             let timed_out = |_| NotConnected(format!("{endpoint}: timed out connecting"));

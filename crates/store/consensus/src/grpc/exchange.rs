@@ -105,7 +105,8 @@ impl Multiplexer {
         mut responses: Streaming<proto::ExchangeResponse>,
     ) {
         let mut in_flight = HashMap::new();
-        let (mut next, mut number) = (Some(first), 0);
+        let mut next = Some(first);
+        let mut number = 0;
         loop {
             if let Some(PendingRequest { request, response }) = next.take() {
                 number += 1;

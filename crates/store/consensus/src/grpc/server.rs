@@ -256,8 +256,10 @@ async fn accept(
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
             continue;
         };
-        let (acceptor, accepted) = (TlsAcceptor::from(keys.server()), accepted.clone());
-        let (inbound, mut stopping) = (Arc::clone(&inbound), stopping.clone());
+        let acceptor = TlsAcceptor::from(keys.server());
+        let accepted = accepted.clone();
+        let inbound = Arc::clone(&inbound);
+        let mut stopping = stopping.clone();
         let foreign_peers = Arc::clone(&foreign_peers);
         spawn(TaskKind::Connection, async move {
             match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake(tcp, acceptor)).await {

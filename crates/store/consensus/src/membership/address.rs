@@ -117,7 +117,8 @@ impl Addresses {
         if let Some(leader) = unknown_leader {
             responses.push(self.announce_to(&leader, &announcement).await);
         }
-        let (mut is_verified, mut refusal) = (false, None);
+        let mut is_verified = false;
+        let mut refusal = None;
         for response in responses.into_iter().flatten() {
             match response {
                 Ok(Accepted::Recorded) => return Ok(()),

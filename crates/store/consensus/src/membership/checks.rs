@@ -71,7 +71,8 @@ fn check_quorum(
     action: &str,
 ) -> Result<(), MembershipError> {
     for voters in voter_sets(replica).into_iter().chain([next]) {
-        let (n_running, n_needed) = (voters.difference(unavailable).count(), voters.len() / 2 + 1);
+        let n_running = voters.difference(unavailable).count();
+        let n_needed = voters.len() / 2 + 1;
         if n_running >= n_needed {
             continue;
         }

@@ -54,7 +54,8 @@ impl Transport for Redirects {
         let Some(to) = self.resolve(to) else {
             return self.direct.request(to, request, timeout);
         };
-        let (moved, id) = (Arc::clone(&self.moved), to.id);
+        let moved = Arc::clone(&self.moved);
+        let id = to.id;
         self.direct
             .request(&to, request, timeout)
             .inspect_err(move |error| {

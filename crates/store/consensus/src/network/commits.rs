@@ -193,7 +193,8 @@ mod tests {
     impl Link {
         /// A link on which entry 2 has followed the commit of entry 1.
         fn busy(delay: Duration) -> Self {
-            let ((input, requests), awaited) = (unbounded(), Arc::<Awaited>::default());
+            let (input, requests) = unbounded();
+            let awaited = Arc::<Awaited>::default();
             let mut link = Self {
                 input,
                 output: coalesced(requests, Arc::clone(&awaited), delay).boxed(),

@@ -51,7 +51,8 @@ impl Heartbeats {
     ) -> Result<Response, RpcError> {
         let (sender, in_time) = oneshot::channel();
         let late = Arc::clone(&self.late);
-        let (payload, term) = (wire::encode_append(heartbeat), heartbeat.vote.leader_id.term);
+        let payload = wire::encode_append(heartbeat);
+        let term = heartbeat.vote.leader_id.term;
         spawn(TaskKind::Peer, async move {
             let response = exchange(&network, &peer, payload, term, interval / 3).await;
             // openraft would attribute a conflict to the log position of the later heartbeat.

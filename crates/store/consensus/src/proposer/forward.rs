@@ -62,7 +62,8 @@ pub(crate) struct Item {
 
 /// Forwards queued proposals until the replica stops.
 pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Item>) {
-    let (mut waiting, mut backlog) = (VecDeque::new(), Backlog::default());
+    let mut waiting = VecDeque::new();
+    let mut backlog = Backlog::default();
     let pacer = Arc::new(Mutex::new(Pacer::default()));
     let mut arrived = Vec::new();
     loop {
@@ -101,7 +102,8 @@ fn start_request(replica: &Arc<Replica>, pacer: &Arc<Mutex<Pacer>>, batch: Vec<I
     }
     let writes = count_writes(batch.iter().map(|item| item.lane));
     pacer.lock().sent(writes);
-    let (replica, pacer) = (Arc::clone(replica), Arc::clone(pacer));
+    let replica = Arc::clone(replica);
+    let pacer = Arc::clone(pacer);
     spawn(TaskKind::Peer, async move {
         send(&replica, batch).await;
         pacer.lock().answered(writes, Instant::now());
@@ -110,7 +112,8 @@ fn start_request(replica: &Arc<Replica>, pacer: &Arc<Mutex<Pacer>>, batch: Vec<I
 
 /// Takes proposals for the same leader and term that fit into one request.
 fn take_batch(waiting: &mut VecDeque<Item>) -> Vec<Item> {
-    let (mut batch, mut bytes) = (Vec::<Item>::new(), 0);
+    let mut batch = Vec::<Item>::new();
+    let mut bytes = 0;
     while let Some(item) = waiting.pop_front() {
         // The caller has stopped waiting.
         if item.outcome.is_closed() {

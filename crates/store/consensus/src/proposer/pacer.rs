@@ -150,7 +150,8 @@ mod tests {
     #[test]
     fn batch_waits_for_half_of_the_writers_unless_it_is_full() {
         let now = Instant::now();
-        let (mut pacer, waiting) = (after(64, now), Pace::WaitUntil(now + WRITE_DELAY));
+        let mut pacer = after(64, now);
+        let waiting = Pace::WaitUntil(now + WRITE_DELAY);
         assert_eq!(pacer.pace(writes(1), now), waiting);
         let later = now + WRITE_DELAY / 2;
         assert_eq!(pacer.pace(writes(31), later), waiting);
@@ -163,7 +164,8 @@ mod tests {
     fn events_alone_leave_after_their_delay_and_hold_up_no_write() {
         let now = Instant::now();
         let events = |writes| Backlog { writes, events: 100, bytes: 0 };
-        let (mut pacer, deadline) = (after(1, now), now + EVENT_DELAY);
+        let mut pacer = after(1, now);
+        let deadline = now + EVENT_DELAY;
         assert_eq!(pacer.pace(events(0), now), Pace::WaitUntil(deadline));
         assert_eq!(pacer.pace(events(0), deadline), Pace::Send);
         assert_eq!(pacer.pace(events(1), deadline), Pace::Send);
@@ -179,7 +181,8 @@ mod tests {
         let now = Instant::now();
         assert_eq!(after(64, now).pace(writes(1), now + IDLE_AFTER), Pace::Send);
 
-        let (mut pacer, deadline) = (after(64, now), now + WRITE_DELAY);
+        let mut pacer = after(64, now);
+        let deadline = now + WRITE_DELAY;
         assert_eq!(pacer.pace(writes(1), now), Pace::WaitUntil(deadline));
         assert_eq!(pacer.pace(writes(1), deadline), Pace::Send);
         pacer.sent(1);

@@ -91,7 +91,8 @@ impl Poller {
         if index.is_quorum(&in_term) {
             return Some(index.next);
         }
-        let (first, vote) = (self.choose(&index), index.vote);
+        let first = self.choose(&index);
+        let vote = index.vote;
         let mut answers = FuturesUnordered::new();
         for id in index.all_voters() {
             let is_first = first.contains(&id);
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn fastest_quorum_is_asked_until_it_fails_or_a_survey_is_due() {
-        let (index, mut poller) = (with_voters(&[&[1, 2, 3]]), Poller::default());
+        let index = with_voters(&[&[1, 2, 3]]);
+        let mut poller = Poller::default();
         let mut surveys = 0;
         for _ in 0..SURVEY_ROUNDS {
             poller.fastest = vec![1, 3];

@@ -213,7 +213,8 @@ mod tests {
     #[tokio::test]
     async fn dropping_the_last_sender_wakes_a_waiting_receiver() {
         let sender = Sender::new(0);
-        let (other, mut receiver) = (sender.clone(), sender.subscribe());
+        let other = sender.clone();
+        let mut receiver = sender.subscribe();
         let mut waiting = FuturesUnordered::from_iter([receiver.changed()]);
         drop(sender);
         assert!(futures::poll!(waiting.next()).is_pending());

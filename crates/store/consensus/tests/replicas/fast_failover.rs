@@ -100,7 +100,8 @@ async fn restarted_follower_with_relaxed_timing_does_not_change_the_leader() {
         cluster.launch(id).await;
     }
     cluster.bootstrap().await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let term = cluster.get(leader).leadership().borrow().term;
     cluster.stop(follower).await;
     // Its log is complete, so only the others' leases make them refuse its pre-vote.

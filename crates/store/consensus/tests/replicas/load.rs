@@ -41,7 +41,8 @@ async fn concurrent_proposals_are_batched() {
         let mut latencies: Vec<Duration> =
             futures::future::join_all(tasks).await.into_iter().flat_map(Result::unwrap).collect();
         let rate = latencies.len() as f64 / start.elapsed().as_secs_f64();
-        let (p50, p99) = (percentile(&mut latencies, 0.5), percentile(&mut latencies, 0.99));
+        let p50 = percentile(&mut latencies, 0.5);
+        let p99 = percentile(&mut latencies, 0.99);
         println!("{callers} callers on the {label}: {rate:.0}/s, p50 {p50:?}, p99 {p99:?}");
     }
     let entries = cluster.get(leader).status().last_log_index - before;
@@ -59,7 +60,8 @@ async fn concurrent_proposals_are_batched() {
         cluster.get(follower).read_barrier().await.unwrap();
         reads.push(start.elapsed());
     }
-    let (p50, p99) = (percentile(&mut reads, 0.5), percentile(&mut reads, 0.99));
+    let p50 = percentile(&mut reads, 0.5);
+    let p99 = percentile(&mut reads, 0.99);
     println!("read barrier on a follower: p50 {p50:?}, p99 {p99:?}; {entries} entries");
     cluster.assert_equal().await;
 }

@@ -154,7 +154,8 @@ async fn archive_restore_and_quorum_recovery_create_new_clusters() {
     let seen = cluster.get(survivor).store().revision();
     cluster.stop(survivor).await;
     let encryption = cluster.encryption_config(survivor);
-    let (dir, new) = (cluster.dir(survivor), cluster.root.path().join("recovered"));
+    let dir = cluster.dir(survivor);
+    let new = cluster.root.path().join("recovered");
     let summary = offline::recover(&dir, &encryption, &new, "test+2").unwrap();
     assert_eq!(
         summary,
@@ -270,7 +271,8 @@ async fn interrupted_change_of_voters_is_completed() {
         (id, MEMBERSHIP_TAG, voters, nodes.clone())
     };
     let entries = vec![entry((0, 0), &[&[1, 2, 3]]), entry((1, 1), &[&[1, 2, 3], &[1, 2]])];
-    let (vote, no_log_id) = ((1_u64, Some(1_u64), true), None::<()>);
+    let vote = (1_u64, Some(1_u64), true);
+    let no_log_id = None::<()>;
     let payload = postcard::to_stdvec(&(vote, no_log_id, entries, no_log_id)).unwrap().into();
     let append = Request { kind: RequestKind::Append, payload };
     cluster.get(2).inbound().request(1, append).await.unwrap();
@@ -363,7 +365,8 @@ async fn state_is_salvaged_from_a_damaged_log() {
         let mut cluster = Cluster::start(1).await;
         cluster.write(1, "kept").await.unwrap();
         cluster.stop(1).await;
-        let (dir, encryption) = (cluster.dir(1), cluster.encryption_config(1));
+        let dir = cluster.dir(1);
+        let encryption = cluster.encryption_config(1);
         damage(&dir);
         let error = offline::inspect(&dir, &encryption).unwrap_err();
         assert!(offline::is_damage(&error), "{error}");

@@ -62,7 +62,9 @@ impl Transport for Sender {
         request: Request,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (network, me, to) = (Arc::clone(&self.network), self.me, to.id);
+        let network = Arc::clone(&self.network);
+        let me = self.me;
+        let to = to.id;
         let responding = async move {
             network.pass(me, to).await;
             let receiver = network.replicas.read().get(&to).cloned();
@@ -85,7 +87,9 @@ impl Transport for Sender {
         to: &Peer,
         requests: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<Messages, TransportError>> {
-        let (network, me, to) = (Arc::clone(&self.network), self.me, to.id);
+        let network = Arc::clone(&self.network);
+        let me = self.me;
+        let to = to.id;
         async move {
             let receiver = network.replicas.read().get(&to).cloned();
             let receiver =

@@ -151,7 +151,8 @@ mod tests {
     fn batch_is_compressed_if_that_makes_it_smaller() {
         let command = batch(&["configmaps"]);
         let encoded = command.encode();
-        let (resources, encrypted) = (resources(&command), ResourceSet::default());
+        let resources = resources(&command);
+        let encrypted = ResourceSet::default();
         let compressed = Command::compress(&encoded, &resources, &encrypted, 5).unwrap();
         assert!(compressed.len() < encoded.len() / 4);
         assert_eq!(Command::decode(&compressed[5..]).unwrap(), command);

@@ -95,7 +95,8 @@ impl Ledger {
         by: &Attribution,
         revision: Revision,
     ) -> u64 {
-        let (mut n_contents, mut size_bytes) = (0, 0);
+        let mut n_contents = 0;
+        let mut size_bytes = 0;
         let mut changes = Vec::new();
         for scope in &by.contents {
             let objects = snapshot.list(&scope.resource, scope.namespace.as_deref(), None);
@@ -145,7 +146,8 @@ impl Ledger {
         if snapshot.changes.contains_key(&id) {
             return false;
         }
-        let (entry, size_bytes) = (entry(&change), change.size_bytes());
+        let entry = entry(&change);
+        let size_bytes = change.size_bytes();
         let name = &change.key.namespace;
         self.size_bytes += size_bytes;
         self.sizes.update(name, |sum| sum + size_bytes);
@@ -160,7 +162,8 @@ impl Ledger {
     fn remove(&mut self, snapshot: &mut Snapshot, id: &(Key, Revision)) {
         let change =
             snapshot.changes.remove(id).expect("the ledger only refers to recorded changes");
-        let (entry, size_bytes) = (entry(&change), change.size_bytes());
+        let entry = entry(&change);
+        let size_bytes = change.size_bytes();
         let name = &change.key.namespace;
         self.size_bytes -= size_bytes;
         self.sizes.update(name, |sum| sum - size_bytes);

@@ -77,13 +77,15 @@ fn mark_deleted(key: &Key) -> Op {
 }
 
 fn delete(key: &Key) -> Op {
-    let (key, pre) = (key.clone(), Precondition::NONE);
+    let key = key.clone();
+    let pre = Precondition::NONE;
     Op::Delete { key, pre }
 }
 
 #[test]
 fn creation_keeps_its_user_without_a_record() {
-    let (mut replica, key) = (Replica::default(), Key::new(PODS, "shop", "web"));
+    let mut replica = Replica::default();
+    let key = Key::new(PODS, "shop", "web");
     replica.write("ann", create(&key, "new"));
     replica.apply(vec![update(&key, "running")]);
     assert_eq!(replica.disk.len(), 1);
@@ -92,7 +94,8 @@ fn creation_keeps_its_user_without_a_record() {
 
 #[test]
 fn change_shares_the_memory_of_its_object() {
-    let (mut replica, key) = (Replica::default(), Key::new(CONFIG_MAPS, "shared", "web"));
+    let mut replica = Replica::default();
+    let key = Key::new(CONFIG_MAPS, "shared", "web");
     let random = SeededRandom::new(1);
     let words: Vec<_> = (0..300).map(|_| format!("{:016x}", random.bits())).collect();
     let [before, after] = ["one", "two"].map(|version| words.concat() + version);
@@ -109,7 +112,8 @@ fn change_shares_the_memory_of_its_object() {
 
 #[test]
 fn attributed_changes_survive_a_restart_and_take_no_revision() {
-    let (mut replica, key) = (Replica::default(), Key::new(SECRETS, "shop", "db"));
+    let mut replica = Replica::default();
+    let key = Key::new(SECRETS, "shop", "db");
     replica.write("ann", create(&key, "one"));
     replica.write("bob", update(&key, "two"));
     assert_eq!(replica.creator(&key), None);
@@ -198,7 +202,8 @@ fn flood_of_changes_only_displaces_itself() {
 
 #[test]
 fn only_older_changes_expire() {
-    let (mut replica, key) = (Replica::default(), Key::new(SECRETS, "shop", "db"));
+    let mut replica = Replica::default();
+    let key = Key::new(SECRETS, "shop", "db");
     replica.write("ann", create(&key, "one"));
     replica.write("ann", delete(&key));
     for (before_unix_ms, n_left) in [(1000, 1), (1001, 0)] {

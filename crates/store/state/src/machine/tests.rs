@@ -190,7 +190,8 @@ fn random_op(random: &SeededRandom) -> Op {
 fn replicas_agree_and_storage_rebuilds_the_same_state() {
     for seed in 0..40 {
         let random = SeededRandom::new(seed);
-        let (mut one, mut two) = (Machine::new(), Machine::new());
+        let mut one = Machine::new();
+        let mut two = Machine::new();
         let mut disk = std::collections::BTreeMap::new();
         for _ in 0..60 {
             let ops: Vec<Op> = (0..=random.below(4)).map(|_| random_op(&random)).collect();

@@ -179,7 +179,8 @@ fn write_number(out: &mut Vec<u8>, mut number: usize) {
 }
 
 fn read_number(delta: &mut &[u8]) -> usize {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     while let Some(&byte) = delta.split_off_first() {
         number |= usize::from(byte & 0x7f) << shift;
         shift += 7;

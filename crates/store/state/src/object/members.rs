@@ -234,7 +234,8 @@ impl<'a> Scanner<'a> {
 
     /// Reads a member's value, up to the comma or the brace after it.
     fn value(&mut self) -> Option<&'a [u8]> {
-        let (mut depth, mut pos) = (0usize, 0);
+        let mut depth = 0usize;
+        let mut pos = 0;
         loop {
             match self.rest.get(pos)? {
                 b'"' => pos += string_len(&self.rest[pos + 1..])? + 1,

@@ -49,7 +49,8 @@ impl Object {
 
     /// A copy of a received object that shares its memory as stored objects do.
     pub(crate) fn to_stored(&self) -> Arc<Self> {
-        let (mut key, mut header) = (self.key.clone(), self.header.clone());
+        let mut key = self.key.clone();
+        let mut header = self.header.clone();
         let mut pool = intern::pool();
         key.namespace = pool.intern(&key.namespace);
         let labels: Vec<_> = header.labels.iter().map(|it| (&*it.0, &*it.1)).collect();

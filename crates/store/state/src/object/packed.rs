@@ -123,7 +123,9 @@ mod tests {
     fn event(namespace: &str, seed: u64, revision: Revision) -> Object {
         let random = SeededRandom::new(seed);
         let new_uid = || format!("{:016x}{:016x}", random.bits(), random.bits());
-        let (uid, pod_uid, pod) = (new_uid(), new_uid(), format!("web-{seed}"));
+        let uid = new_uid();
+        let pod_uid = new_uid();
+        let pod = format!("web-{seed}");
         let name = format!("{pod}.{:016x}", random.bits());
         let json = json!({
             "involvedObject": {"kind": "Pod", "name": pod, "namespace": namespace, "uid": pod_uid},
@@ -152,7 +154,8 @@ mod tests {
     #[test]
     fn packed_event_keeps_a_small_delta_and_not_its_object() {
         let [_base, object] = [1, 2].map(|seed| Arc::new(event("packed-size", seed, 7)));
-        let (entry, path) = (Entry::new(&object), Path::from_key(&object.key));
+        let entry = Entry::new(&object);
+        let path = Path::from_key(&object.key);
         assert_eq!(Arc::strong_count(&object), 1);
         assert!(size_of::<PackedObject>() <= 64);
         // Two uids, which the header and the JSON share, and a name.
@@ -175,7 +178,9 @@ mod tests {
         let mut written = Vec::new();
         for seed in 1..=3 {
             let new = event("packed", seed, 1);
-            let (key, header, bytes) = (new.key.clone(), new.header.clone(), new.bytes());
+            let key = new.key.clone();
+            let header = new.header.clone();
+            let bytes = new.bytes();
             written.extend(apply(&mut state, Op::Create { key, header, bytes }).puts);
         }
         let snapshot = state.snapshot();
@@ -189,7 +194,8 @@ mod tests {
         let loaded = State::load(state.position(), written.iter().map(decode)).unwrap();
         assert_eq!(loaded.hash(), state.hash());
         let before = loaded.snapshot().collection(EVENTS);
-        let (key, pre) = (written[1].key.clone(), Precondition::NONE);
+        let key = written[1].key.clone();
+        let pre = Precondition::NONE;
         apply(&mut state, Op::Delete { key, pre });
         let after = state.snapshot().collection(EVENTS);
         let differences: Vec<_> = before.diff_cloned(&after).collect();

@@ -36,7 +36,8 @@ pub(crate) fn managed_fields(json: &[u8], from: usize) -> Option<Range<usize>> {
 /// Finds a member by the bytes that it begins with, among the members that start at `from` (1 for
 /// those of the outermost object). Deeper members and text inside strings are skipped.
 pub fn find_member(json: &[u8], from: usize, needle: &[u8]) -> Option<usize> {
-    let (mut depth, mut pos) = (0usize, from);
+    let mut depth = 0usize;
+    let mut pos = from;
     while pos < json.len() {
         match json[pos] {
             b'{' | b'[' => depth += 1,

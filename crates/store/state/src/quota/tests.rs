@@ -42,7 +42,8 @@ fn update(name: &str, size_bytes: usize, deleting: bool) -> Op {
 }
 
 fn delete(name: &str) -> Op {
-    let (key, pre) = (Key::new(CONFIG_MAPS, "shop", name), Precondition::NONE);
+    let key = Key::new(CONFIG_MAPS, "shop", name);
+    let pre = Precondition::NONE;
     Op::Delete { key, pre }
 }
 
@@ -186,7 +187,8 @@ fn objects_without_a_namespace_do_not_use_up_the_share_of_one() {
     let store = limited();
     apply(&store, create_in("", NODES, "large", 20_000));
     apply(&store, create_in("red", CONFIG_MAPS, "flood", LIMIT_BYTES));
-    let (key, pre) = (Key::new(NAMESPACES, "", "blue"), Precondition::NONE);
+    let key = Key::new(NAMESPACES, "", "blue");
+    let pre = Precondition::NONE;
     let ops =
         [Op::Check { key, pre, not_deleting: true }, create_in("blue", CONFIG_MAPS, "new", 1000)];
     assert!(store.quota().reserve(&store.snapshot(), &ops, User).is_ok());

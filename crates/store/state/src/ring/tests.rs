@@ -22,8 +22,10 @@ fn write(store: &Store, resource: &ResourceId, size_bytes: usize) {
     let snapshot = store.snapshot();
     let mut bytes = snapshot.revision().to_string().into_bytes();
     bytes.resize(size_bytes, b' ');
-    let (key, header) = (Key::new(resource, "rings", "one"), Header::default());
-    let (pre, bytes) = (Precondition::NONE, Bytes::from(bytes));
+    let key = Key::new(resource, "rings", "one");
+    let header = Header::default();
+    let pre = Precondition::NONE;
+    let bytes = Bytes::from(bytes);
     let op = match snapshot.get(&key) {
         None => Op::Create { key, header, bytes },
         Some(_) => Op::Update { key, pre, header, bytes },
@@ -50,7 +52,8 @@ fn floor(store: &Store, resource: &ResourceId) -> Revision {
 
 #[test]
 fn ring_is_limited_in_number_and_gives_its_memory_back() {
-    let (mut ring, template) = (Ring::starting_at(10), event("pods", 1));
+    let mut ring = Ring::starting_at(10);
+    let template = event("pods", 1);
     let newest = MAX_EVENTS as u64 + 20;
     for revision in 11..=newest {
         let mut next = template.clone();
@@ -173,7 +176,8 @@ fn only_a_large_ring_is_treated_as_about_to_lose_events() {
 
 #[test]
 fn least_recently_changed_ring_is_evicted_without_losing_events_silently() {
-    let (mut rings, gone) = (Rings::default(), ResourceId::new("gone"));
+    let mut rings = Rings::default();
+    let gone = ResourceId::new("gone");
     rings.push(event("pods", 1));
     rings.push(event("gone", 2));
     rings.push(event("pods", 3));

@@ -16,7 +16,9 @@ impl Snapshot {
         if self.compacted > self.revision {
             return Err(format!("compacted {} beyond {}", self.compacted, self.revision));
         }
-        let (mut digest, mut n_owned, mut usage) = (0u64, 0, Usage::default());
+        let mut digest = 0u64;
+        let mut n_owned = 0;
+        let mut usage = Usage::default();
         for (resource, tree) in &self.trees {
             let mut n_indexed = [0; INDEXED_FIELDS.len()];
             for (path, entry) in &tree.objects {

@@ -13,7 +13,8 @@ fn sample(root: &Path) -> (PathBuf, u64) {
 }
 
 fn sample_from(root: &Path, dir: DataDir, keys: Keys) -> (PathBuf, u64) {
-    let (mut state, store) = (State::new(), StateStore::open(&dir).unwrap());
+    let mut state = State::new();
+    let store = StateStore::open(&dir).unwrap();
     for index in 1..=5 {
         apply(&mut state, &store, index, &create(&format!("c{index}"), 200));
     }

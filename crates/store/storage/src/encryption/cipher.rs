@@ -143,7 +143,8 @@ mod tests {
     #[test]
     fn decryption_needs_the_same_key_and_associated_data() {
         let random = SeededRandom::new(7);
-        let (one, two) = (DataKey::new([1; 32], 0), DataKey::new([2; 32], 0));
+        let one = DataKey::new([1; 32], 0);
+        let two = DataKey::new([2; 32], 0);
         let mut encrypted = Vec::new();
         one.encrypt(&random, b"here", b"a secret", &mut encrypted);
         assert_eq!(KeyId::from_ciphertext(&encrypted), Some(one.id));

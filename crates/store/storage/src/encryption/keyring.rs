@@ -81,7 +81,8 @@ impl Keyring {
             text.push_str(&format!("settled {settled}\n"));
         }
         for key in &self.keys {
-            let (id, created) = (key.id, key.created_unix_ms);
+            let id = key.id;
+            let created = key.created_unix_ms;
             text.push_str(&format!("key {id} {} {created}\n", key.secret_hex()));
         }
         text
@@ -94,7 +95,9 @@ impl Keyring {
             let reason = format!("its first line is not `{TITLE}`");
             return Err(Error::damaged(path, reason));
         }
-        let (mut keys, mut rotation, mut settled) = (Vec::new(), 0, None);
+        let mut keys = Vec::new();
+        let mut rotation = 0;
+        let mut settled = None;
         for (number, line) in lines {
             let invalid =
                 |reason: &str| Error::damaged(path, format!("line {}: {reason}", number + 1));
@@ -117,7 +120,9 @@ impl Keyring {
 
 fn key(text: &str) -> Result<DataKey, String> {
     let mut words = text.split(' ');
-    let (id, secret, created) = (words.next(), words.next(), words.next());
+    let id = words.next();
+    let secret = words.next();
+    let created = words.next();
     let (Some(id), Some(secret), Some(created), None) = (id, secret, created, words.next()) else {
         return Err("expected `key ID SECRET CREATED`".to_owned());
     };

@@ -69,7 +69,8 @@ fn changing_the_resources_requires_a_migration() {
 #[test]
 fn keys_of_a_received_snapshot_are_kept_until_it_is_migrated() {
     let temp = tempfile::tempdir().unwrap();
-    let (one, two) = (temp.path().join("1"), temp.path().join("2"));
+    let one = temp.path().join("1");
+    let two = temp.path().join("2");
     let source = Encryptor::open(&config(&one)).unwrap();
     let target = Encryptor::open(&config(&two)).unwrap();
     let record = encrypt(&source);

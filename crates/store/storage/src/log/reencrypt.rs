@@ -51,7 +51,8 @@ impl Shared {
     /// Returns the writes of one step, and the index at which the next step continues.
     pub(super) fn stale(&self, from: u64) -> Result<(WriteBatch, Option<u64>), Error> {
         self.with_db(|db| {
-            let (mut batch, mut bytes) = (WriteBatch::default(), 0);
+            let mut batch = WriteBatch::default();
+            let mut bytes = 0;
             for item in range::read(db, &record::key(from), record::END) {
                 let (key, value) = item.map_err(Error::database(&self.path))?;
                 let entry = record::decode(&self.encryptor, &self.path, &key, &value)?;

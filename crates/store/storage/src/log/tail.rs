@@ -59,7 +59,8 @@ impl Tail {
         if skip + count > self.entries.len() {
             return None;
         }
-        let (mut entries, mut bytes) = (Vec::with_capacity(count.min(1024)), 0);
+        let mut entries = Vec::with_capacity(count.min(1024));
+        let mut bytes = 0;
         for entry in self.entries.range(skip..skip + count) {
             bytes += entry.payload.len();
             entries.push(entry.clone());

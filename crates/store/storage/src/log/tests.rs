@@ -220,7 +220,8 @@ fn watermark_of_older_versions_is_enforced() {
     log.close();
     drop(log);
     let write_watermark = |last: Option<LogId>| {
-        let (sequence, vote_term) = (99_u64, 0_u64);
+        let sequence = 99_u64;
+        let vote_term = 0_u64;
         let slot = record::encode_meta(&(sequence, last, vote_term));
         let slot = [&[slot.len() as u8][..], &slot].concat();
         std::fs::write(dir.watermark(), slot).unwrap();
@@ -362,7 +363,8 @@ fn entries_are_encrypted_and_reencrypted_after_a_key_rotation() {
     drop(log);
 
     let dir = encrypted_dir(&temp.path().join("1"), ResourceSet::default());
-    let (encryptor, log) = (dir.encryptor().clone(), LogStore::open(&dir).unwrap());
+    let encryptor = dir.encryptor().clone();
+    let log = LogStore::open(&dir).unwrap();
     wait(|done| log.append(mixed(10..20), done));
     let usage = log.key_usage().unwrap();
     assert_eq!(usage.encrypted, [(encryptor.keys()[0].id, 5)].into());

@@ -7,7 +7,8 @@ use crate::state::tests::{apply, create, dir};
 
 fn sample(root: &Path) -> (DataDir, SnapshotDir) {
     let dir = dir(&root.join("source"));
-    let (mut state, store) = (State::new(), StateStore::open(&dir).unwrap());
+    let mut state = State::new();
+    let store = StateStore::open(&dir).unwrap();
     for index in 1..=30 {
         apply(&mut state, &store, index, &create(&format!("c{index}"), 100_000));
     }
@@ -104,7 +105,8 @@ fn concurrent_snapshots_of_one_entry_each_get_a_directory() {
     const N_THREADS: usize = 8;
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
-    let (store, barrier) = (StateStore::open(&dir).unwrap(), std::sync::Barrier::new(N_THREADS));
+    let store = StateStore::open(&dir).unwrap();
+    let barrier = std::sync::Barrier::new(N_THREADS);
     apply(&mut State::new(), &store, 1, &create("c", 100));
     let build = |idx: usize| {
         let incoming = dir.snapshots().join(format!("{INCOMING}{idx}"));

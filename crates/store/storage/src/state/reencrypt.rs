@@ -46,7 +46,8 @@ impl StateStore {
             return Ok(next);
         }
         let open = self.0.open.lock();
-        let (db, path) = (self.0.db(&open)?, self.0.root.join(&open.name));
+        let db = self.0.db(&open)?;
+        let path = self.0.root.join(&open.name);
         let mut batch = WriteBatch::default();
         for key in stale {
             let Some(old) = db.get(&key).map_err(Error::database(&path))? else {

@@ -91,8 +91,10 @@ fn last_change_of_an_object_wins_within_and_across_flushes() {
     let temp = tempfile::tempdir().unwrap();
     let store = StateStore::open(&dir(temp.path())).unwrap();
     let mut state = State::new();
-    let (lasting, brief) = (create("lasting", 10), create("brief", 10));
-    let (delete_lasting, delete_brief) = (delete("lasting"), delete("brief"));
+    let lasting = create("lasting", 10);
+    let brief = create("brief", 10);
+    let delete_lasting = delete("lasting");
+    let delete_brief = delete("brief");
     let mut index = 0;
     for commands in [
         &[&lasting, &brief, &delete_brief][..],
@@ -113,14 +115,16 @@ fn last_change_of_an_object_wins_within_and_across_flushes() {
 #[test]
 fn installing_a_snapshot_replaces_the_state_atomically() {
     let temp = tempfile::tempdir().unwrap();
-    let (one, two) = (dir(&temp.path().join("1")), dir(&temp.path().join("2")));
+    let one = dir(&temp.path().join("1"));
+    let two = dir(&temp.path().join("2"));
     let mut state = State::new();
     let source = StateStore::open(&one).unwrap();
     for index in 1..=50 {
         apply(&mut state, &source, index, &create(&format!("c{index}"), 5000));
     }
     let snapshot = SnapshotDir::build(&one, &source, "build", None).unwrap();
-    let (mut other, target) = (State::new(), StateStore::open(&two).unwrap());
+    let mut other = State::new();
+    let target = StateStore::open(&two).unwrap();
     apply(&mut other, &target, 1, &create("gone", 1));
     let (meta, objects) = target.install(&snapshot).unwrap();
     assert_eq!(State::load(meta.position, objects).unwrap().hash(), state.hash());

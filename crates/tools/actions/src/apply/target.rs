@@ -93,7 +93,8 @@ fn names(
             is_served: false,
         });
     }
-    let (version, kind) = (text(&manifest["apiVersion"]), text(&manifest["kind"]));
+    let version = text(&manifest["apiVersion"]);
+    let kind = text(&manifest["kind"]);
     Err(Malformed(if later.iter().any(|it| defines(it, manifest)) {
         format!("the CustomResourceDefinition of {kind} comes later; put it before this object")
     } else {
@@ -188,7 +189,8 @@ impl Endpoint {
 impl Target {
     /// Such as `Deployment default/web`.
     pub fn title(&self) -> String {
-        let (kind, metadata) = (text(&self.manifest["kind"]), Meta::new(&self.manifest));
+        let kind = text(&self.manifest["kind"]);
+        let metadata = Meta::new(&self.manifest);
         match (metadata.namespace(), metadata.name()) {
             (_, "") => kind.to_owned(),
             ("", name) => format!("{kind} {name}"),

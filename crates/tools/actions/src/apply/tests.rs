@@ -65,7 +65,8 @@ async fn concurrent_write_is_not_recorded_as_part_of_the_apply() {
     for (last_revision, expected) in [(2, "unchanged"), (u64::MAX, "configured")] {
         let server = Server { revision: AtomicU64::new(1), last_revision };
         let objects = ObjectClient::discover(Box::new(server), "shop".to_owned()).await.unwrap();
-        let (mut written, mut outcomes) = (ApplyId::default(), Vec::new());
+        let mut written = ApplyId::default();
+        let mut outcomes = Vec::new();
         let report = |applied: Applied| {
             outcomes.push(applied.outcome.unwrap());
             ControlFlow::Continue(())

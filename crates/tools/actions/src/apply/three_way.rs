@@ -33,7 +33,8 @@ struct Versions<'a> {
 
 impl<'a> Versions<'a> {
     fn field(&self, name: &str) -> Self {
-        let (modified, current) = (self.modified, self.current);
+        let modified = self.modified;
+        let current = self.current;
         Self {
             originals: self.originals.iter().filter_map(|it| it.get(name)).collect(),
             modified: &modified[name],
@@ -104,7 +105,8 @@ impl<'a> Versions<'a> {
         if self.modified == self.current {
             return;
         }
-        let (modified, current) = (items(self.modified), items(self.current));
+        let modified = items(self.modified);
+        let current = items(self.current);
         let wanted: HashSet<&Value> = modified.iter().collect();
         let present: HashSet<&Value> = current.iter().collect();
         let added = modified.iter().filter(|it| !present.contains(it));
@@ -123,7 +125,8 @@ impl<'a> Versions<'a> {
         retains_keys: bool,
         patch: &mut Fields,
     ) {
-        let (modified, current) = (items(self.modified), items(self.current));
+        let modified = items(self.modified);
+        let current = items(self.current);
         let (Some(wanted), Some(present)) = (by_key(modified, key), by_key(current, key)) else {
             return add_list(patch, name.to_owned(), self.replace_items(list));
         };
@@ -165,7 +168,8 @@ impl<'a> Versions<'a> {
     /// kubectl's patch changes the wrong item. So the list is replaced: by the file's items, and
     /// those that others have added.
     fn replace_items(&self, list: &List) -> Vec<Value> {
-        let (modified, current) = (items(self.modified), items(self.current));
+        let modified = items(self.modified);
+        let current = items(self.current);
         let mut originals: HashMap<_, Vec<&Value>> = HashMap::new();
         for item in self.original_items() {
             originals.entry(item_key(list, item)).or_default().push(item);
@@ -284,8 +288,10 @@ mod tests {
     #[test]
     fn ports_that_differ_only_in_protocol_are_both_kept() {
         let ports = |ports: Value| json!({"spec": {"ports": ports}});
-        let (tcp, udp) = (json!({"port": 53}), json!({"port": 53, "protocol": "UDP"}));
-        let (stored, foreign) = (json!({"port": 53, "protocol": "TCP"}), json!({"port": 80}));
+        let tcp = json!({"port": 53});
+        let udp = json!({"port": 53, "protocol": "UDP"});
+        let stored = json!({"port": 53, "protocol": "TCP"});
+        let foreign = json!({"port": 80});
         let both = ports(json!([tcp, udp]));
         assert_eq!(
             patch_of(

@@ -17,8 +17,11 @@ use super::reader::{Lookup, Reader};
 pub const API_VERSION: &str = "autoscaling/v2";
 
 pub async fn explain(reader: &Reader<'_>, autoscaler: &HorizontalPodAutoscaler) -> Explanation {
-    let (name, spec, status) = (name_of(autoscaler), &autoscaler.spec, autoscaler.status.as_ref());
-    let (kind, target_name) = (&spec.scale_target_ref.kind, &spec.scale_target_ref.name);
+    let name = name_of(autoscaler);
+    let spec = &autoscaler.spec;
+    let status = autoscaler.status.as_ref();
+    let kind = &spec.scale_target_ref.kind;
+    let target_name = &spec.scale_target_ref.name;
     let target = match target(reader, autoscaler).await {
         Lookup::Found(target) => from_value::<PodSpec>(&target["spec"]["template"]["spec"])
             .map_or(Lookup::Unknown, Lookup::Found),
@@ -42,7 +45,8 @@ pub async fn explain(reader: &Reader<'_>, autoscaler: &HorizontalPodAutoscaler) 
     let desired =
         status.filter(|_| is_active).map(|it| format!(" and wants {}", it.desired_replicas));
     let desired = desired.unwrap_or_default();
-    let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+    let min = spec.min_replicas.unwrap_or(1);
+    let max = spec.max_replicas;
     let state = format!(
         "horizontalpodautoscalers/{name} scales {kind} {target_name} from {min} to {max} pods; it has {current}{desired}"
     );

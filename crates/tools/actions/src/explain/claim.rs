@@ -12,7 +12,8 @@ use super::{Cause, Explanation};
 const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
 pub async fn explain(reader: &Reader<'_>, claim: &PersistentVolumeClaim) -> Explanation {
-    let (name, phase) = (name_of(claim), phase_of(claim));
+    let name = name_of(claim);
+    let phase = phase_of(claim);
     let state = match (phase, claim_volume_name(claim)) {
         ("Bound", volume) => format!("persistentvolumeclaims/{name} is bound to {volume}"),
         _ => format!("persistentvolumeclaims/{name} is {}", phase.to_lowercase()),

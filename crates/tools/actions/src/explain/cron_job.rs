@@ -15,7 +15,9 @@ use super::reader::Reader;
 use super::{Cause, Explanation, workload};
 
 pub async fn explain(reader: &Reader<'_>, cron_job: &CronJob) -> Result<Explanation> {
-    let (namespace, name, spec) = (namespace_of(cron_job), name_of(cron_job), &cron_job.spec);
+    let namespace = namespace_of(cron_job);
+    let name = name_of(cron_job);
+    let spec = &cron_job.spec;
     let path = format!("/apis/batch/v1/namespaces/{namespace}/jobs");
     let listed = reader.list::<Job>(&path, "").await;
     let is_listed = listed.is_some();

@@ -69,7 +69,8 @@ pub async fn add_cause(
     if explanation.causes.iter().any(|cause| !cause.log.is_empty()) {
         return Ok(());
     }
-    let (meta, has_causes) = (Meta::new(object), !explanation.causes.is_empty());
+    let meta = Meta::new(object);
+    let has_causes = !explanation.causes.is_empty();
     let created_ms = time::parse(meta.creation_timestamp()).unwrap_or(0);
     let shown = explanation.pod.as_ref();
     let search = match kind {
@@ -114,7 +115,8 @@ pub async fn explain_deleted(
         kind if WORKLOADS.contains(&kind) => Search::of_workload(kind, name, 0),
         _ => return None,
     };
-    let (search, reader) = (Search { takes_stopped: true, ..search }, Reader::new(objects, now_ms));
+    let search = Search { takes_stopped: true, ..search };
+    let reader = Reader::new(objects, now_ms);
     let pod = find(objects, &reader, namespace, &search).await?;
     let state = format!("{}/{name} no longer exists", resource.plural);
     let explanation = Explanation::of_state(state, vec![describe(namespace, &pod, now_ms)]);
@@ -124,7 +126,8 @@ pub async fn explain_deleted(
 /// The search for the last run of a CronJob, if that has failed.
 async fn last_run(reader: &Reader<'_>, cron_job: &CronJob) -> Option<Search> {
     let path = format!("/apis/batch/v1/namespaces/{}/jobs", namespace_of(cron_job));
-    let (jobs, uid) = (reader.list::<Job>(&path, "").await?, cron_job.metadata.uid.or_empty());
+    let jobs = reader.list::<Job>(&path, "").await?;
+    let uid = cron_job.metadata.uid.or_empty();
     let is_own =
         |job: &&Job| job.metadata.owner_references.or_empty().iter().any(|it| it.uid == uid);
     let created_ms = |job: &&Job| unix_ms(job.metadata.creation_timestamp.as_ref());
@@ -192,11 +195,14 @@ async fn request(
 }
 
 fn describe(namespace: &str, pod: &KeptPod, now_ms: u64) -> Cause {
-    let (name, node, age) = (&pod.name, &pod.node, human_since(pod.ended_unix_ms, now_ms));
+    let name = &pod.name;
+    let node = &pod.node;
+    let age = human_since(pod.ended_unix_ms, now_ms);
     let Some(run) = pod.runs.first() else {
         return Cause::new(format!("Pod {name} ended {age} ago on {node}."));
     };
-    let (container, code) = (&run.container, run.exit_code);
+    let container = &run.container;
+    let code = run.exit_code;
     let outcome = match (pod.reason.as_str(), run.has_failed) {
         ("", true) if run.is_out_of_memory => "ran out of memory".to_owned(),
         ("", false) if code != 0 => format!("was stopped with its pod, with code {code}"),
@@ -205,7 +211,8 @@ fn describe(namespace: &str, pod: &KeptPod, now_ms: u64) -> Cause {
     };
     let lines = Vec::from_iter(run.log.as_deref().unwrap_or_default().lines());
     let last_lines = lines[lines.len().saturating_sub(LOG_LINES)..].iter();
-    let (pods, uid) = (core(namespace, "pods"), &pod.uid);
+    let pods = core(namespace, "pods");
+    let uid = &pod.uid;
     let cause = Cause::new(format!("Container {container} of pod {name} {outcome}."))
         .detail(format!("The pod ended {age} ago on {node}, which has kept the end of its logs."))
         .remedy(format!(

@@ -83,7 +83,8 @@ pub async fn locate(
         }
         best = best.or(Some(location));
     }
-    let (host, path) = (&search.host, url.path());
+    let host = &search.host;
+    let path = url.path();
     let message = format!(
         "no Ingress or HTTPRoute has a rule for the host {host} and the path {path}; see `kubectl get ingress -A`"
     );
@@ -110,7 +111,8 @@ async fn is_served(objects: &ObjectClient, location: &Location) -> bool {
             return true;
         }
         let namespace = parent.namespace.as_deref().unwrap_or(route.metadata.namespace.or_empty());
-        let (namespace, name) = (escape(namespace), escape(&parent.name));
+        let namespace = escape(namespace);
+        let name = escape(&parent.name);
         let path = format!("/apis/{GROUP}/v1/namespaces/{namespace}/gateways/{name}");
         let Ok(Some(gateway)) = objects.get(&path).await else {
             return true;
@@ -155,7 +157,8 @@ impl Search {
         if let Err(error) = &decoded
             && self.notes.len() < MAX_NOTES
         {
-            let (namespace, name) = (Meta::new(object).namespace(), Meta::new(object).name());
+            let namespace = Meta::new(object).namespace();
+            let name = Meta::new(object).name();
             let kind = &resource.kind;
             self.notes.push(format!("{kind} {namespace}/{name} was not searched: {error:#}"));
         }

@@ -49,7 +49,8 @@ pub async fn check(
     to: Destination<'_>,
     trace: &mut Trace,
 ) {
-    let (name, port) = (name_of(to.pod), to.port);
+    let name = name_of(to.pod);
+    let port = to.port;
     if let Client::Pod(from) = client {
         if from.metadata.uid == to.pod.metadata.uid {
             return trace.pass(STAGE, "A pod can always reach itself.");
@@ -62,7 +63,8 @@ pub async fn check(
             if let Some(message) = egress.left_to_plugin(reader, from).await {
                 return trace.unknown(STAGE, message);
             }
-            let (client, namespace) = (name_of(*from), namespace_of(*from));
+            let client = name_of(*from);
+            let namespace = namespace_of(*from);
             let summary = format!(
                 "NetworkPolicies keep pod {client} from reaching port {port} of pod {name}."
             );
@@ -83,7 +85,8 @@ pub async fn check(
     let remedy = format!("Add an ingress rule for it to a policy in namespace {namespace}.");
     match client {
         Client::Pod(from) => {
-            let (client, peer) = (name_of(*from), Peer::of_pod(reader, from).await);
+            let client = name_of(*from);
+            let peer = Peer::of_pod(reader, from).await;
             let is_own_node = is_host_network(from) && host_ip(from) == host_ip(to.pod);
             if is_own_node || ingress.allows(&peer, to) {
                 return trace.pass(STAGE, format!("Pod {client} is admitted to port {port}."));
@@ -131,7 +134,8 @@ async fn check_proxy(
     to: Destination<'_>,
     trace: &mut Trace,
 ) {
-    let (name, port) = (name_of(to.pod), to.port);
+    let name = name_of(to.pod);
+    let port = to.port;
     let admitted = format!("The proxy is admitted to port {port}.");
     for role in roles {
         let mut peer = Peer {
@@ -252,7 +256,8 @@ impl Isolation {
     async fn left_to_plugin(&self, reader: &Reader<'_>, pod: &Pod) -> Option<String> {
         let node = reader.get_quietly::<Node>("/api/v1/nodes", node_name(pod)?).await;
         matches!(&node, Lookup::Found(node) if runs_stock_kubelet(node)).then(|| {
-            let (name, policies) = (name_of(pod), self.names.join(", "));
+            let name = name_of(pod);
+            let policies = self.names.join(", ");
             format!(
                 "Pod {name} is on a stock kubelet, whose network plugin may or may not enforce {policies}."
             )

@@ -85,7 +85,8 @@ impl<'a> Reader<'a> {
         is_tls: bool,
         mode: &str,
     ) -> Result<PortCheck> {
-        let (pods, name) = (core(namespace_of(pod), "pods"), name_of(pod));
+        let pods = core(namespace_of(pod), "pods");
+        let name = name_of(pod);
         let scheme = if is_tls { "https:" } else { "" };
         let path = format!("{pods}/{scheme}{name}:{port}/proxy?{}={mode}", port_check::PARAMETER);
         let response = self.objects.send("GET", &path, None);
@@ -126,7 +127,8 @@ impl<'a> Reader<'a> {
     }
 
     pub async fn pods(&self, namespace: &str, selector: &LabelSelector) -> Result<Vec<Pod>> {
-        let (pods, selector) = (core(namespace, "pods"), encode(&selector.to_string()));
+        let pods = core(namespace, "pods");
+        let selector = encode(&selector.to_string());
         self.items(&format!("{pods}?labelSelector={selector}")).await
     }
 
@@ -137,14 +139,16 @@ impl<'a> Reader<'a> {
     }
 
     pub async fn events_by_uid(&self, namespace: &str, uid: &str) -> Vec<Event> {
-        let (events, uid) = (core(namespace, "events"), encode(uid));
+        let events = core(namespace, "events");
+        let uid = encode(uid);
         let path = format!("{events}?fieldSelector=involvedObject.uid%3D{uid}");
         self.items::<Event>(&path).await.unwrap_or_default()
     }
 
     /// The last lines of a container's log, or of the log of its previous run.
     pub async fn log(&self, pod: &Pod, container: &str, is_previous: bool) -> Vec<String> {
-        let (pods, name) = (core(namespace_of(pod), "pods"), name_of(pod));
+        let pods = core(namespace_of(pod), "pods");
+        let name = name_of(pod);
         let path = format!(
             "{pods}/{name}/log?container={container}&previous={is_previous}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}"
         );

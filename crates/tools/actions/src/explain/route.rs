@@ -32,7 +32,8 @@ pub async fn explain(
     url: Option<&UrlRequest>,
     controller: &Client<'_>,
 ) -> Explanation {
-    let (namespace, name) = (route.metadata.namespace.or_empty(), route.metadata.name.or_empty());
+    let namespace = route.metadata.namespace.or_empty();
+    let name = route.metadata.name.or_empty();
     let stage = if resource.kind == "HTTPRoute" { "HTTPRoute" } else { "GRPCRoute" };
     let parents = &route.status.parents;
     let accepting = route.status.accepting_parents();
@@ -43,7 +44,8 @@ pub async fn explain(
     };
     let mut explanation = Explanation::of_state(state, Vec::new());
     let no_listener = url.filter(|it| !it.is_served && !accepting.is_empty()).map(|url| {
-        let (protocol, host) = (url.protocol(), &url.host);
+        let protocol = url.protocol();
+        let host = &url.host;
         Cause::new(format!("The route is attached to no {protocol} listener for {host}."))
             .remedy("Add one to the Gateway, or correct `sectionName` in the route's `parentRefs`.")
     });
@@ -65,7 +67,8 @@ pub async fn explain(
             if backend.weight == Some(0) {
                 continue;
             }
-            let (kind, service) = (backend.kind.or_empty(), backend.name.as_str());
+            let kind = backend.kind.or_empty();
+            let service = backend.name.as_str();
             if !matches!(kind, "" | "Service") || !backend.group.or_empty().is_empty() {
                 reader.add_note(format!(
                     "backend {service} is not a core Service, and was not tried"

@@ -79,7 +79,8 @@ pub async fn explain(
 }
 
 pub async fn inspect(reader: &Reader<'_>, service: Service) -> Result<Inspected> {
-    let (name, spec) = (name_of(&service), service.spec.as_ref());
+    let name = name_of(&service);
+    let spec = service.spec.as_ref();
     let selector = spec.and_then(|it| it.selector.as_ref()).filter(|it| !it.is_empty());
     let (explanation, endpoints) = if service_type(&service) == "ExternalName" {
         let target = spec.map_or("", |it| it.external_name.or_empty());
@@ -103,7 +104,8 @@ impl Inspected {
         client: &Client<'_>,
         mut trace: Trace,
     ) -> Trace {
-        let (name, number) = (name_of(&self.service), port.port);
+        let name = name_of(&self.service);
+        let number = port.port;
         let target = match &port.target_port {
             Some(IntOrString::String(name)) => format!("the port named {name:?}"),
             Some(IntOrString::Int(target)) => format!("port {target}"),
@@ -198,9 +200,11 @@ async fn with_selector(
     service: &Service,
     labels: &BTreeMap<String, String>,
 ) -> Result<(Explanation, Endpoints)> {
-    let (name, selector) = (name_of(service), LabelSelector::from_map(labels));
+    let name = name_of(service);
+    let selector = LabelSelector::from_map(labels);
     let pods = workload::active_pods(reader, namespace_of(service), &selector).await?;
-    let (n_pods, n_ready) = (pods.len(), pods.iter().filter(|it| is_pod_ready(it)).count());
+    let n_pods = pods.len();
+    let n_ready = pods.iter().filter(|it| is_pod_ready(it)).count();
     let mut causes = Vec::new();
     if pods.is_empty() {
         causes.push(no_pods(reader, service, labels).await);
@@ -223,7 +227,8 @@ async fn with_selector(
 }
 
 async fn without_selector(reader: &Reader<'_>, service: &Service) -> (Explanation, Endpoints) {
-    let (namespace, name) = (namespace_of(service), name_of(service));
+    let namespace = namespace_of(service);
+    let name = name_of(service);
     let slices = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
     let query = format!("?labelSelector=kubernetes.io%2Fservice-name%3D{name}");
     let Some(slices) = reader.list::<EndpointSlice>(&slices, &query).await else {
@@ -255,7 +260,8 @@ async fn no_pods(
     service: &Service,
     labels: &BTreeMap<String, String>,
 ) -> Cause {
-    let (namespace, name) = (namespace_of(service), name_of(service));
+    let namespace = namespace_of(service);
+    let name = name_of(service);
     let (summary, remedy) = service::no_pods(namespace, name, &LabelSelector::from_map(labels));
     let query = format!("?limit={MAX_COMPARED_PODS}");
     let pods = reader.list::<Pod>(&core(namespace, "pods"), &query).await;
@@ -295,7 +301,9 @@ fn missing_named_port(service: &str, port: &ServicePort, pods: &[Pod]) -> Option
 /// A guess for a port that cannot be tried. A port that is given by number need not be declared, so
 /// it is only suspect if the pod declares others and no probe uses it.
 fn undeclared_target_port(service: &str, port: &ServicePort, pod: &Pod) -> Option<Cause> {
-    let (spec, number, target) = (pod.spec.as_ref()?, port.port, target_port(port, pod)?);
+    let spec = pod.spec.as_ref()?;
+    let number = port.port;
+    let target = target_port(port, pod)?;
     let numbers = BTreeSet::from_iter(long_running_ports(spec).map(|it| it.container_port));
     let target_port = IntOrString::Int(target);
     let uses_target = |probe: &Probe| {

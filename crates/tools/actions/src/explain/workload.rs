@@ -25,7 +25,9 @@ const FAILURE_CONDITIONS: [(&str, &str); 3] =
     [("ReplicaFailure", "True"), ("Progressing", "False"), ("Failed", "True")];
 
 pub async fn explain(reader: &Reader<'_>, plural: &str, workload: &Value) -> Result<Explanation> {
-    let (meta, spec, status) = (Meta::new(workload), Spec::of(workload), Status::of(workload));
+    let meta = Meta::new(workload);
+    let spec = Spec::of(workload);
+    let status = Status::of(workload);
     let selector = selector(&spec.selector).with_context(|| {
         format!(
             "{plural} cannot be explained; name a pod, a workload that selects pods, a cronjob, an autoscaler, a service, an ingress, an httproute, a URL, a claim or a node"
@@ -88,7 +90,8 @@ async fn creation_failure(
     status: &Status,
     lacks_pods: bool,
 ) -> Option<Cause> {
-    let (namespace, uid) = (meta.namespace(), meta.uid());
+    let namespace = meta.namespace();
+    let uid = meta.uid();
     let message = match status.true_condition("ReplicaFailure") {
         Some(condition) => condition.message.clone(),
         None if lacks_pods => {

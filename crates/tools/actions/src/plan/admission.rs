@@ -68,7 +68,8 @@ impl Admission {
     }
 
     fn add(&mut self, resource: &ResourceId, object: &Value) {
-        let (namespace, name) = (Meta::new(object).namespace(), Meta::new(object).name());
+        let namespace = Meta::new(object).namespace();
+        let name = Meta::new(object).name();
         if resource != PERSISTENT_VOLUMES {
             let of_resource = self.objects.entry(resource.clone()).or_default();
             of_resource.insert((namespace.to_owned(), name.to_owned()), Arc::new(object.clone()));
@@ -140,8 +141,8 @@ impl Admission {
         };
         let standard = Policy::from_labels(&namespace).0.enforce;
         let pod = from_value::<Pod>(pod)?;
-        let (annotations, spec) =
-            (pod.metadata.annotations.unwrap_or_default(), pod.spec.unwrap_or_default());
+        let annotations = pod.metadata.annotations.unwrap_or_default();
+        let spec = pod.spec.unwrap_or_default();
         let view = PodView { annotations: &annotations, spec: &spec };
         match pod_security::evaluate(standard, &view) {
             Some(found) => bail!("violates PodSecurity \"{standard}\": {}", found.details()),

@@ -67,7 +67,8 @@ impl Change {
             is_malformed: false,
             warnings: target.warnings.clone(),
         };
-        let (manifest, old) = (&target.manifest, change.old.as_ref());
+        let manifest = &target.manifest;
+        let old = change.old.as_ref();
         let endpoint = match &target.endpoint {
             Ok(endpoint) => endpoint,
             Err(error) => return Ok(change.rejected(error.to_string(), true)),

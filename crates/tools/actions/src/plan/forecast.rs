@@ -174,7 +174,8 @@ impl Forecast {
             return Vec::new();
         }
         let count = batch.count.unwrap_or(nodes.len() as u64);
-        let (mut pods, charged) = (Vec::new(), json!(batch.pod));
+        let mut pods = Vec::new();
+        let charged = json!(batch.pod);
         for idx in 0..count {
             // A bare Pod has already been charged as a changed object.
             if !batch.is_bare_pod

@@ -105,7 +105,8 @@ mod tests {
     use super::*;
 
     fn lines(old: Option<Value>, new: Value) -> Option<Vec<String>> {
-        let (path, new) = (String::new(), Some(new));
+        let path = String::new();
+        let new = Some(new);
         line_diff(&Difference { path, old, new })
     }
 

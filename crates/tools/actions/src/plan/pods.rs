@@ -50,7 +50,8 @@ pub struct Batch {
 /// How many additional pods an object will have, and whether they replace existing ones.
 fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
     let replicas = |spec: &Spec| spec.replicas.unwrap_or(1);
-    let (old, new) = (change.old.as_ref().map(Spec::of), Spec::of(&change.new));
+    let old = change.old.as_ref().map(Spec::of);
+    let new = Spec::of(&change.new);
     let is_rollout = old.as_ref().is_some_and(|old| old.template != new.template);
     let n_added = replicas(&new).saturating_sub(old.as_ref().map_or(0, replicas));
     match text(&change.new["kind"]) {
@@ -102,7 +103,8 @@ impl Batch {
             return Ok(None);
         };
         // A dry run applies admission: priority, LimitRanges and the ServiceAccount.
-        let (meta, claims) = (Meta::new(new), &spec.volume_claim_templates);
+        let meta = Meta::new(new);
+        let claims = &spec.volume_claim_templates;
         let mut draft = spec.template;
         draft["apiVersion"] = "v1".into();
         draft["kind"] = "Pod".into();
@@ -161,7 +163,8 @@ impl Batch {
         plan: PrecedingChanges<'_>,
         admission: &Admission,
     ) {
-        let (namespace, volume) = (namespace_of(&self.pod), volume_name(template));
+        let namespace = namespace_of(&self.pod);
+        let volume = volume_name(template);
         let name = format!("{volume}-{}-0", name_of(&self.pod));
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
         let metadata = ObjectMeta {

@@ -102,7 +102,8 @@ impl PrecedingChanges<'_> {
         manifest: &Value,
         mut rejection: Rejection,
     ) -> Result<Verdict> {
-        let (mut stand_in, mut endpoint) = (manifest.clone(), endpoint.clone());
+        let mut stand_in = manifest.clone();
+        let mut endpoint = endpoint.clone();
         let namespace = Meta::new(manifest).namespace();
         if rejection.code == 404 && self.creates("Namespace", namespace, "") {
             endpoint.move_to(STAND_IN_NAMESPACE);

@@ -205,8 +205,8 @@ mod tests {
 
     #[test]
     fn only_writes_of_whole_objects_are_recorded() {
-        let (jobs, job) =
-            ("/apis/batch/v1/namespaces/a/jobs", "/apis/batch/v1/namespaces/a/jobs/b");
+        let jobs = "/apis/batch/v1/namespaces/a/jobs";
+        let job = "/apis/batch/v1/namespaces/a/jobs/b";
         for (method, path, expected) in [
             ("POST", format!("{jobs}?fieldManager=x"), Some(job)),
             ("DELETE", job.to_owned(), Some(job)),

@@ -44,7 +44,8 @@ impl Retrying {
         headers: Headers<'_>,
         body: Bytes,
     ) -> Result<(Response, bool)> {
-        let (deadline, mut is_repeated) = (Instant::now() + MAX_OUTAGE, false);
+        let deadline = Instant::now() + MAX_OUTAGE;
+        let mut is_repeated = false;
         loop {
             let started = Instant::now();
             let response = self.api.request(method, path, headers, body.clone());

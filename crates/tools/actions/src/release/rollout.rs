@@ -41,7 +41,8 @@ enum Revision {
 
 impl Revision {
     async fn read(objects: &ObjectClient, workload: &Value) -> Result<Self> {
-        let (meta, status) = (Meta::new(workload), Status::of(workload));
+        let meta = Meta::new(workload);
+        let status = Status::of(workload);
         Ok(match text(&workload["kind"]) {
             "Job" => Self::Only,
             _ if status.observed_generation < meta.generation() => Self::Unknown,
@@ -81,7 +82,8 @@ pub async fn is_current_pod(
 
 /// The ReplicaSet with a Deployment's template.
 fn new_set<'a>(deployment: &Value, sets: &'a [Value]) -> Option<&'a Value> {
-    let (uid, template) = (Meta::new(deployment).uid(), Spec::of(deployment).template);
+    let uid = Meta::new(deployment).uid();
+    let template = Spec::of(deployment).template;
     let own = sets.iter().filter(|it| Meta::new(it).owner_uids().any(|owner| owner == uid));
     let has_template = |set: &&Value| {
         let mut own = Spec::of(set).template;
@@ -120,7 +122,8 @@ impl Rollout {
         });
         let has_terminating_pods = pods.iter().any(|it| it.metadata.deletion_timestamp.is_some());
         pods.retain(|it| it.metadata.deletion_timestamp.is_none());
-        let (spec, status) = (Spec::of(&object), Status::of(&object));
+        let spec = Spec::of(&object);
+        let status = Status::of(&object);
         Ok(Some(Self { object, spec, status, pods, has_terminating_pods, revision }))
     }
 
@@ -160,7 +163,8 @@ impl Rollout {
 
     /// Whether all pods that the controller is going to replace are new and available.
     pub fn is_complete(&self) -> bool {
-        let (spec, status) = (&self.spec, &self.status);
+        let spec = &self.spec;
+        let status = &self.status;
         let n_ready = self.pods.iter().filter(|it| is_pod_ready(it)).count() as u64;
         let desired = spec.replicas.unwrap_or(1);
         let is_observed = status.observed_generation >= Meta::new(&self.object).generation();

@@ -108,7 +108,8 @@ impl Store {
     fn web(&self) -> Option<(Value, Value)> {
         let (mut set, written) = self.objects.get(WEB)?.clone();
         let image = text(&set["spec"]["template"]["spec"]["containers"][0]["image"]).to_owned();
-        let (age, running) = (written.elapsed().as_secs(), json!({"running": {}}));
+        let age = written.elapsed().as_secs();
+        let running = json!({"running": {}});
         let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
         let (is_ready, n_restarts, state) = match image.as_str() {
             "crashing" => (true, age / 3, running),
@@ -191,8 +192,9 @@ async fn release(
     let release = Release::new(server.clone(), "shop".to_owned(), TIMEOUT).await.unwrap();
     apply_all(&release.objects, earlier).await.unwrap();
     server.0.lock().unwrap().writes.clear();
-    let (objects, signal, started) =
-        (release.client().await.unwrap(), Notify::new(), Instant::now());
+    let objects = release.client().await.unwrap();
+    let signal = Notify::new();
+    let started = Instant::now();
     let lines = RefCell::new(Vec::new());
     let report = |line: &str| lines.borrow_mut().push(line.to_owned());
     let applying = apply(&objects, &server, &signal);
@@ -210,8 +212,8 @@ async fn failed_release_is_explained_and_restored_with_its_configuration_first()
         ("missing", "cannot get its image"),
         ("unready", "is not healthy after 40 s"),
     ] {
-        let (earlier, new) =
-            ([config("web", "old"), web("good")], [config("web", "new"), web(image)]);
+        let earlier = [config("web", "old"), web("good")];
+        let new = [config("web", "new"), web(image)];
         let outcome = release(&earlier, async |objects, _, _| apply_all(objects, &new).await).await;
         outcome.assert_says(&format!("error: statefulsets/web {problem}"));
         outcome.assert_says("| no database");
@@ -277,7 +279,8 @@ async fn workload_that_stays_for_its_data_keeps_what_it_needs() {
 #[tokio::test(start_paused = true)]
 async fn recovery_deletes_a_stuck_pod_unless_a_partition_holds_it_back() {
     for partition in [0, 1] {
-        let (mut earlier, new) = (web("stuck"), [web("crashing")]);
+        let mut earlier = web("stuck");
+        let new = [web("crashing")];
         earlier["spec"]["updateStrategy"] = json!({"rollingUpdate": {"partition": partition}});
         let outcome =
             release(&[earlier], async |objects, _, _| apply_all(objects, &new).await).await;

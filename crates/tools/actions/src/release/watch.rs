@@ -144,7 +144,8 @@ pub(super) struct Watcher<'a> {
 
 impl<'a> Watcher<'a> {
     pub fn new(release: &'a Release, mode: Mode, timeout: Duration) -> Self {
-        let (subjects, progress) = (Vec::new(), BTreeMap::new());
+        let subjects = Vec::new();
+        let progress = BTreeMap::new();
         let last_poll = (Instant::now(), release.api.outage());
         Self { release, mode, timeout, subjects, progress, now: Duration::ZERO, last_poll }
     }
@@ -172,7 +173,8 @@ impl<'a> Watcher<'a> {
                 rollouts.push((subject, rollout));
             }
         }
-        let (instant, outage) = (Instant::now(), self.release.api.outage());
+        let instant = Instant::now();
+        let outage = self.release.api.outage();
         let step = (instant - self.last_poll.0).saturating_sub(outage - self.last_poll.1);
         (self.last_poll, self.now) = ((instant, outage), self.now + step);
 
@@ -215,7 +217,8 @@ impl<'a> Watcher<'a> {
 
     /// Says what is wrong with the workload at `culprit`, and with others whose pods have failed.
     pub async fn explain(&self, mut subjects: Vec<Subject>, culprit: Option<&str>) -> Vec<String> {
-        let (objects, mut lines) = (&self.release.objects, Vec::new());
+        let objects = &self.release.objects;
+        let mut lines = Vec::new();
         subjects.sort_by_key(|it| Some(it.path.as_str()) != culprit);
         let explaining = async {
             let mut n_explained = 0;

@@ -252,7 +252,8 @@ fn selects_pods(service: &Value) -> bool {
 fn reason_to_skip(deleted: &Value) -> Option<String> {
     let owners = Meta::new(deleted).owners();
     if let Some(owner) = owners.iter().find(|it| it["controller"] == true) {
-        let (kind, name) = (text(&owner["kind"]), text(&owner["name"]));
+        let kind = text(&owner["kind"]);
+        let name = text(&owner["name"]);
         return Some(format!("it is left to the {kind} {name}, which made it"));
     }
     let has_ended = if is_kind(deleted, "batch/v1", "Job") {

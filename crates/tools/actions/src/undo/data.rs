@@ -168,7 +168,8 @@ impl<'a> DataGuard<'a> {
         namespace: &str,
         is_wanted: impl Fn(&Value) -> bool + Send + Sync,
     ) -> Result<Option<String>> {
-        let (path, mut found) = (resource.path(namespace, ""), None);
+        let path = resource.path(namespace, "");
+        let mut found = None;
         let visit = |object: &Value| {
             let meta = Meta::new(object);
             let is_deleted = meta.is_deleting() || self.deleted.contains(meta.uid());
@@ -188,8 +189,10 @@ fn lost_by_spec(current: &Value, new: &Value) -> Option<&'static str> {
         let is_lost = loses_volume(current, new).unwrap_or(true);
         return is_lost.then_some("its data would not be retained");
     }
-    let (current, new) = (Spec::of(current), Spec::of(new));
-    let (before, after) = (ClaimDeletion::of(&current), ClaimDeletion::of(&new));
+    let current = Spec::of(current);
+    let new = Spec::of(new);
+    let before = ClaimDeletion::of(&current);
+    let after = ClaimDeletion::of(&new);
     if after.when_deleted && !before.when_deleted || after.when_scaled && !before.when_scaled {
         return Some("its claims would no longer be retained");
     }
@@ -261,7 +264,8 @@ async fn owners_of_data(objects: &ObjectClient, namespace: &str) -> Result<Owner
             objects.list(&path, visit).await?;
         }
     }
-    let (mut owners, mut n_reads) = (Owners::new(), 0);
+    let mut owners = Owners::new();
+    let mut n_reads = 0;
     while let Some(link) = queue.pop() {
         let reference: OwnerReference = from_value(&link.reference)
             .with_context(|| format!("invalid owner of {}", link.data))?;

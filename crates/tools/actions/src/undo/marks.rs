@@ -69,7 +69,8 @@ pub(crate) fn keep_content_version(restored: &mut Value, original: &Value) {
 /// The image that an earlier version of a workload names by a tag which has since been given to
 /// another image.
 pub(crate) fn lost_image<'a>(earlier: &'a Value, later: &Value) -> Option<&'a str> {
-    let (earlier, later) = (earlier.pointer("/spec/template")?, later.pointer("/spec/template")?);
+    let earlier = earlier.pointer("/spec/template")?;
+    let later = later.pointer("/spec/template")?;
     let ids = |key| (Meta::new(earlier).annotation(key), Meta::new(later).annotation(key));
     let is_rebuilt = matches!(ids(BUILT_IMAGE), (Some(id), other) if other != Some(id));
     let is_pulled = matches!(ids(PULLED_IMAGE), (other, Some(id)) if other != Some(id));
@@ -99,7 +100,8 @@ mod tests {
             json!({"kind": "ConfigMap", "data": {"content": content},
                 "metadata": {"resourceVersion": version, "labels": labels}})
         };
-        let (mut once, mut twice) = (config("7", "old"), config("9", "old"));
+        let mut once = config("7", "old");
+        let mut twice = config("9", "old");
         keep_content_version(&mut once, &config("5", "old"));
         keep_content_version(&mut twice, &once);
         assert_eq!([content_version(&once), content_version(&twice)], ["5", "5"]);

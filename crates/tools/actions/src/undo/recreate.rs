@@ -73,7 +73,8 @@ pub(super) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
     let mut object = content_of(deleted);
     remove(&mut object, "/metadata", &["finalizers", "ownerReferences"]);
     for owner in Meta::new(deleted).owners() {
-        let (kind, name) = (text(&owner["kind"]), text(&owner["name"]));
+        let kind = text(&owner["kind"]);
+        let name = text(&owner["name"]);
         notes.push(format!("it no longer belongs to the {kind} {name}"));
     }
     match (text(&deleted["apiVersion"]), text(&deleted["kind"])) {

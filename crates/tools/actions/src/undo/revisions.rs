@@ -37,7 +37,8 @@ impl FromStr for Revisions {
         let mut revisions = BTreeSet::new();
         for range in text.split(',') {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             let n_more = last.checked_sub(first).ok_or(ParseRevisionsError::Syntax)?;
             if n_more.saturating_add(revisions.len() as u64) >= u64::from(MAX_REVISIONS) {
                 return Err(ParseRevisionsError::TooMany);

@@ -148,7 +148,8 @@ impl Rollback {
             }
             has_failed |=
                 matches!(outcome, RollbackOutcome::Conflict(_) | RollbackOutcome::Failed(_));
-            let (namespace, object) = (change.namespace.clone(), change.title());
+            let namespace = change.namespace.clone();
+            let object = change.title();
             report(RollbackStep { namespace, object, outcome });
         }
     }
@@ -262,7 +263,8 @@ impl Undoer<'_> {
         before: &Version,
         since: &[Version],
     ) -> Result<RollbackOutcome> {
-        let (after, current) = (&since[0], &since[since.len() - 1]);
+        let after = &since[0];
+        let current = &since[since.len() - 1];
         let mut merge = Merge::default();
         let mut content = without_record(current);
         merge.take_back(&mut content, &without_record(before), &without_record(after), "");
@@ -340,7 +342,8 @@ fn changed_object(objects: &ObjectClient, change: &Change) -> Option<ObjectRef> 
         .resources()
         .iter()
         .find(|it| it.plural == plural && change.api_version.as_ref() == Some(&it.api_version))?;
-    let (namespace, name) = (change.namespace.clone(), change.name.clone());
+    let namespace = change.namespace.clone();
+    let name = change.name.clone();
     Some(ObjectRef { resource: resource.clone(), namespace, name })
 }
 
@@ -377,7 +380,8 @@ fn changed_by_users(since: &[Version]) -> Vec<String> {
 fn conflict(fields: &[String], since: &[Version]) -> RollbackOutcome {
     let users =
         BTreeSet::from_iter(since[1..].iter().map(|it| it.user().unwrap_or("a controller")));
-    let (fields, users) = (list_fields(fields), Vec::from_iter(users).join(", "));
+    let fields = list_fields(fields);
+    let users = Vec::from_iter(users).join(", ");
     RollbackOutcome::Conflict(format!("{fields} changed since; it was written by {users}"))
 }
 
@@ -458,7 +462,8 @@ mod tests {
     fn merge_keeps_nulls_and_takes_back_an_empty_map() {
         let before = json!({"spec": {"kept": null, "set": null}});
         let after = json!({"spec": {"kept": null, "selector": {}, "set": 1}});
-        let (mut current, mut merge) = (after.clone(), Merge::default());
+        let mut current = after.clone();
+        let mut merge = Merge::default();
         merge.take_back(&mut current, &before, &after, "");
         assert_eq!(current, before);
         assert_eq!(merge.reverted, ["spec.selector", "spec.set"]);

@@ -21,7 +21,8 @@ pub(super) struct File {
 
 /// The files that have changed since a version of a workload. Fails if one cannot be restored.
 pub(super) async fn changed_files(objects: &ObjectClient, workload: &Version) -> Result<Vec<File>> {
-    let (project, template) = (project_of(&workload.object), Spec::of(&workload.object).template);
+    let project = project_of(&workload.object);
+    let template = Spec::of(&workload.object).template;
     let Some(versions) = Meta::new(&template).annotation(FILE_VERSIONS) else {
         return Ok(Vec::new());
     };

@@ -47,7 +47,8 @@ impl Cluster<'_> {
     async fn kill_and_recover(&self, leader: &Replica, process: &Process) -> Result<Row> {
         sleep(WARM_UP.min(self.duration)).await;
         let lost_sessions = &self.fleet.counters().n_lost_sessions;
-        let (n_lost, n_relists) = (read(lost_sessions), read(&self.informers.n_relists));
+        let n_lost = read(lost_sessions);
+        let n_relists = read(&self.informers.n_relists);
         let pid = process.pid().with_context(|| format!("{} is not running", process.name))?;
         let killed_at = Instant::now();
         kill(pid, Signal::SIGKILL)?;

@@ -47,16 +47,19 @@ impl Cluster<'_> {
     }
 
     async fn run_canary(&self, idx: usize) -> Result<()> {
-        let (workloads, propagation) = (&self.workloads, self.fleet.propagation());
+        let workloads = &self.workloads;
+        let propagation = self.fleet.propagation();
         let app = idx * STRIDE % workloads.n_services.min(workloads.n_apps);
-        let (address, name) = (propagation.sampled_address(), format!("canary-{idx}"));
-        let (mut labels, mut spec) = (workloads::labels(app), pod_spec());
+        let address = propagation.sampled_address();
+        let name = format!("canary-{idx}");
+        let mut labels = workloads::labels(app);
+        let mut spec = pod_spec();
         labels[CANARY_LABEL] = address.to_string().into();
         spec["nodeName"] = node_name(&self.load.namespace, idx % self.n_nodes).into();
         spec["containers"][0]["ports"] = workloads::ports(app);
         let pod = json!({ "metadata": { "name": name, "labels": labels }, "spec": spec });
-        let (pods, worker) =
-            (workloads.path(app, "pods"), &mut Worker::new(self.load.client.clone()));
+        let pods = workloads.path(app, "pods");
+        let worker = &mut Worker::new(self.load.client.clone());
         let path = format!("{pods}/{name}");
 
         let added = propagation.begin(address, Change::Ready);

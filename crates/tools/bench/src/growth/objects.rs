@@ -17,7 +17,8 @@ pub fn secret(workloads: &Workloads, idx: usize) -> (String, Value) {
 }
 
 pub fn ingress(workloads: &Workloads, idx: usize) -> (String, Value) {
-    let (name, host) = (format!("site-{idx}"), format!("site-{idx}.test"));
+    let name = format!("site-{idx}");
+    let host = format!("site-{idx}.test");
     let backend = json!({ "service": { "name": "service-0", "port": { "number": 80 } } });
     let paths = json!([{ "path": "/", "pathType": "Prefix", "backend": backend }]);
     let ingress = json!({
@@ -31,7 +32,8 @@ pub fn ingress(workloads: &Workloads, idx: usize) -> (String, Value) {
 }
 
 pub fn definition(workloads: &Workloads, idx: usize) -> (String, Value) {
-    let (plural, group) = (format!("kind{idx}s"), format!("{}.test", workloads.prefix));
+    let plural = format!("kind{idx}s");
+    let group = format!("{}.test", workloads.prefix);
     let schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
     let definition = json!({
         "metadata": { "name": format!("{plural}.{group}"), "labels": { OWNER_LABEL: workloads.prefix } },

@@ -159,8 +159,9 @@ impl Reporter<'_> {
     }
 
     pub fn status(&self, pod: &Pod<'_>, action: Action, pod_ip: Option<&str>) -> PodStatusUpdate {
-        let (now, is_running, is_ready) =
-            (self.now, action != Action::Stop, action == Action::Start);
+        let now = self.now;
+        let is_running = action != Action::Stop;
+        let is_ready = action == Action::Start;
         let condition = |kind: &str, is_true: bool| {
             let status = if is_true { "True" } else { "False" };
             json!({ "type": kind, "status": status, "lastTransitionTime": now })

@@ -97,7 +97,8 @@ impl Propagation {
 
     /// The address of a pod whose readiness is about to be reported.
     pub(super) fn next_address(&self, is_behind_service: bool) -> Ipv4Addr {
-        let (mut state, now) = (self.0.lock(), Instant::now());
+        let mut state = self.0.lock();
+        let now = Instant::now();
         if !is_behind_service || state.next_sample.is_none_or(|due| now < due) {
             state.n_ordinary = state.n_ordinary.wrapping_add(1);
             let [_, b, c, d] = state.n_ordinary.to_be_bytes();
@@ -119,7 +120,8 @@ impl Propagation {
 
     /// Starts a sample. The receiver fires when the change has reached all nodes.
     pub fn begin(&self, address: Ipv4Addr, change: Change) -> oneshot::Receiver<()> {
-        let (mut state, (arrival, receiver)) = (self.0.lock(), oneshot::channel());
+        let mut state = self.0.lock();
+        let (arrival, receiver) = oneshot::channel();
         let sample = Sample {
             change,
             reported_at: Instant::now(),

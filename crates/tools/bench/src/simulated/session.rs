@@ -117,7 +117,8 @@ impl Node {
         }
         let dial = |server: String| shared.dial(server);
         let mut connection = Box::pin(picker.connect(dial)).await?;
-        let (server, channel) = (connection.endpoint.clone(), connection.channel.clone());
+        let server = connection.endpoint.clone();
+        let channel = connection.channel.clone();
         self.activity = connection.activity.clone();
         let ended = tokio::select! {
             biased;
@@ -204,7 +205,8 @@ impl Node {
     }
 
     fn mark_synced(&mut self, server: &str) {
-        let (shared, server) = (Arc::clone(&self.shared), server.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let server = server.to_owned();
         shared.synced.send_modify(|counts| *counts.entry(server.clone()).or_default() += 1);
         self.synced = Some(SyncedSession { shared, server });
         if let Some(first_sync) = self.first_sync.take() {
@@ -215,7 +217,8 @@ impl Node {
 
     async fn assigned(&mut self, session: &mut Session, assignment: &Assignment) -> Result<()> {
         self.tracker.observe(assignment)?;
-        let (mut batch, mut summary) = (StatusBatch::default(), BatchSummary::default());
+        let mut batch = StatusBatch::default();
+        let mut summary = BatchSummary::default();
         for change in &assignment.changes {
             match &change.content {
                 Some(Content::FeedUpdate(update)) => {

@@ -109,7 +109,8 @@ pub async fn open(
 
 async fn follow(mut body: Incoming, latencies: Arc<Latencies>) {
     let key = format!("\"{SEQUENCE}\":\"");
-    let (key, mut tail) = (Finder::new(&key), Vec::new());
+    let key = Finder::new(&key);
+    let mut tail = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(chunk) = frame.into_data() else {
             continue;
@@ -122,7 +123,8 @@ async fn follow(mut body: Incoming, latencies: Arc<Latencies>) {
 /// Reports the sequence numbers that end in a chunk. `tail` keeps the last bytes of the stream,
 /// because a number may span several chunks.
 fn scan(key: &Finder<'_>, tail: &mut Vec<u8>, chunk: &[u8], mut found: impl FnMut(usize)) {
-    let (n_kept, cut) = (key.needle().len() + DIGITS, tail.len());
+    let n_kept = key.needle().len() + DIGITS;
+    let cut = tail.len();
     if cut > 0 {
         tail.extend_from_slice(&chunk[..chunk.len().min(n_kept)]);
         numbers(key, tail)
@@ -165,9 +167,11 @@ mod tests {
 
     #[test]
     fn each_number_is_found_once_in_chunks_of_any_size() {
-        let (key, text) = (Finder::new("\"n\":\""), b"{\"n\":\"4711\"}\n{\"n\":\"8\"}\n");
+        let key = Finder::new("\"n\":\"");
+        let text = b"{\"n\":\"4711\"}\n{\"n\":\"8\"}\n";
         for size in 1..=text.len() {
-            let (mut tail, mut found) = (Vec::new(), Vec::new());
+            let mut tail = Vec::new();
+            let mut found = Vec::new();
             for chunk in text.chunks(size) {
                 scan(&key, &mut tail, chunk, |idx| found.push(idx));
             }

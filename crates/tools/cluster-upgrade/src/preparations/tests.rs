@@ -53,7 +53,8 @@ fn affected_objects_are_told_from_similar_ones() {
         let url = "http://login.auth.svc.cluster.local/";
         json!({"metadata": {"namespace": namespace, "annotations": {"nginx.ingress.kubernetes.io/auth-url": url}}})
     };
-    let (read, write) = ("ReadOnlyMany", "ReadWriteOnce");
+    let read = "ReadOnlyMany";
+    let write = "ReadWriteOnce";
     for (resource, word, affected, other) in [
         ("ingresses", "limits", hosts(10_001), hosts(10_000)),
         ("ingresses", "nginx", class("nginx"), class("kontiki")),

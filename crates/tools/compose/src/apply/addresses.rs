@@ -58,8 +58,10 @@ fn set_preferences(workload: &mut Workload, terms: Vec<PreferredSchedulingTerm>)
 
 /// A warning if a service has given up an address for a new one.
 pub fn describe_change(service: &str, before: &[Pod], after: &[Pod]) -> Option<String> {
-    let (before, after) = (addresses(before), addresses(after));
-    let (old, new) = (before.difference(&after).next()?, after.difference(&before).next()?);
+    let before = addresses(before);
+    let after = addresses(after);
+    let old = before.difference(&after).next()?;
+    let new = after.difference(&before).next()?;
     Some(format!(
         "unlike under Compose, {service} has moved from {old} to {new}: an address only stays on the \
          same node, with the built-in pod network, and if the old container stops first. Restart \
@@ -91,7 +93,8 @@ mod tests {
     fn unchanged_service_keeps_its_template() {
         let plain = json!({"kind": "Deployment", "spec": {"template": {"spec": {}}}});
         let plain = Workload::decode(&plain).unwrap();
-        let (mut stored, mut again) = (plain.clone(), plain.clone());
+        let mut stored = plain.clone();
+        let mut again = plain.clone();
         keep_preferred_nodes(&mut again, &stored);
         assert_eq!(again, plain);
         prefer_nodes(&mut stored, &pods(&["10.0.0.2", "10.0.0.3"]));
@@ -102,7 +105,8 @@ mod tests {
 
     #[test]
     fn scaling_is_no_change_of_address() {
-        let (one, two) = (pods(&["10.0.0.2"]), pods(&["10.0.0.2", "10.0.0.3"]));
+        let one = pods(&["10.0.0.2"]);
+        let two = pods(&["10.0.0.2", "10.0.0.3"]);
         assert_eq!(describe_change("api", &one, &two), None);
         assert_eq!(describe_change("api", &two, &one), None);
         let warning = describe_change("api", &one, &pods(&["10.0.1.2"])).unwrap();

@@ -25,7 +25,8 @@ pub(super) async fn take_back(cluster: &Cluster, mut stored: Value) -> Result<()
     if matches!(kind_of(&stored), "Job" | "PersistentVolumeClaim") {
         return Ok(());
     }
-    let (path, mut n_attempts) = (cluster.path(&stored)?, 1);
+    let path = cluster.path(&stored)?;
+    let mut n_attempts = 1;
     while let Some(entries) = reassigned(&stored) {
         let version = Meta::new(&stored).resource_version();
         let patch = json!({"metadata": {"resourceVersion": version, "managedFields": entries}});
@@ -77,7 +78,8 @@ fn is_taken(path: &[String], is_workload: bool) -> bool {
 
 /// The paths of the members of a field set.
 fn leaves(fields: &Value) -> Vec<Vec<String>> {
-    let (mut found, mut stack) = (Vec::new(), vec![(Vec::new(), fields)]);
+    let mut found = Vec::new();
+    let mut stack = vec![(Vec::new(), fields)];
     while let Some((path, fields)) = stack.pop() {
         match fields.as_object().filter(|it| !it.is_empty()) {
             Some(children) => stack.extend(

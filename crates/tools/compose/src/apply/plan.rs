@@ -87,7 +87,8 @@ pub async fn has_changed(cluster: &Cluster, project: &Project, service: &Service
     let is_mounted = |it: &&Value| service.workload.mounted(kind_of(it)).contains(name_of(it));
     let (_, versions) = plan_objects(cluster, project.shared.iter().filter(is_mounted)).await?;
     let workload = adapt(service, &versions, &nodes::Nodes::read(cluster).await?)?;
-    let (stored, hash) = (cluster.get_workload(&workload).await?, spec_hash(&workload));
+    let stored = cluster.get_workload(&workload).await?;
+    let hash = spec_hash(&workload);
     Ok(stored.is_none_or(|it| it.annotation(SPEC_HASH) != Some(hash.as_str())))
 }
 
@@ -96,7 +97,8 @@ async fn plan_objects<'a>(
     cluster: &Cluster,
     objects: impl Iterator<Item = &'a Value>,
 ) -> Result<(Vec<Change>, BTreeMap<(&'a str, &'a str), String>)> {
-    let (mut changes, mut versions) = (Vec::new(), BTreeMap::new());
+    let mut changes = Vec::new();
+    let mut versions = BTreeMap::new();
     for object in objects {
         let stored = get_own(cluster, object).await?;
         let change = dry_run(cluster, object, stored.as_ref()).await?;
@@ -134,7 +136,8 @@ async fn plan_workload(
     }
     let mut change = dry_run(cluster, &workload.to_json(), Some(&object)).await?;
     if stops_rolling {
-        let (old, new) = (Some(json!(stored.strategy())), Some(json!("Recreate")));
+        let old = Some(json!(stored.strategy()));
+        let new = Some(json!("Recreate"));
         change.differences.push(Difference { path: "spec.strategy.type".to_owned(), old, new });
     }
     if recreate || stored.annotation(SPEC_HASH) != Some(hash.as_str()) {

@@ -66,7 +66,8 @@ pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) 
             .into_iter()
             .partition(|it| kind_of(it) == CLAIM);
     for claim in claims {
-        let (name, namespace) = (name_of(claim), &cluster.namespace);
+        let name = name_of(claim);
+        let namespace = &cluster.namespace;
         eprintln!(
             "note: no service uses the volume {name}; `kubectl delete pvc -n {namespace} {name}` deletes it with its data"
         );

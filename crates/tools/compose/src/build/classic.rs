@@ -22,7 +22,8 @@ const REMEDY: &str = "build the image with `docker build` instead";
 
 pub(super) async fn run(build: &Build, flags: &[Flag]) -> Result<()> {
     let spec = to_spec(flags)?;
-    let (context, dockerfile) = (PathBuf::from(&build.context), build.dockerfile.clone());
+    let context = PathBuf::from(&build.context);
+    let dockerfile = build.dockerfile.clone();
     ensure!(context.is_absolute(), "a remote context needs the `docker` command; {REMEDY}");
     let engine = images::engine().await?;
     // A file, because the engine would take a stream that ends early for a smaller context.
@@ -112,7 +113,8 @@ fn pack(context: &Path, dockerfile: &Dockerfile, out: impl Write) -> Result<Stri
 
 /// The paths of a context that are not ignored, each directory before its content.
 fn list(context: &Path, ignored: &Patterns) -> Result<Vec<PathBuf>> {
-    let (mut found, mut directories) = (Vec::new(), vec![context.to_owned()]);
+    let mut found = Vec::new();
+    let mut directories = vec![context.to_owned()];
     while let Some(directory) = directories.pop() {
         let entries = match fs::read_dir(&directory) {
             // An ignored directory is only searched for exceptions, and may be a database's.
@@ -127,7 +129,8 @@ fn list(context: &Path, ignored: &Patterns) -> Result<Vec<PathBuf>> {
         };
         for entry in entries {
             let entry = entry?;
-            let (path, kind) = (entry.path(), entry.file_type()?);
+            let path = entry.path();
+            let kind = entry.file_type()?;
             if kind.is_dir() && !ignored.matches_all_in(&path) {
                 directories.push(path.clone());
             }

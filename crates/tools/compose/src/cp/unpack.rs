@@ -52,7 +52,8 @@ struct Destination<'a> {
 
 impl Destination<'_> {
     fn add(&mut self, entry: &mut Entry<'_, impl Read>, path: &Path) -> Result<()> {
-        let (target, type_) = (self.locate(path)?, entry.header().entry_type());
+        let target = self.locate(path)?;
+        let type_ = entry.header().entry_type();
         let existing = match target.symlink_metadata() {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             found => Some(found?),
@@ -134,7 +135,8 @@ mod tests {
     #[test]
     fn packed_tree_arrives_under_its_new_name() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, long) = (dir.path().join("source"), format!("sub/{}", "x".repeat(150)));
+        let source = dir.path().join("source");
+        let long = format!("sub/{}", "x".repeat(150));
         fs::create_dir_all(source.join("sub")).unwrap();
         fs::write(source.join(&long), "text").unwrap();
         fs::set_permissions(source.join(&long), Permissions::from_mode(0o4755)).unwrap();
@@ -197,7 +199,8 @@ mod tests {
         header.set_size(0);
         let name = "x".repeat(2 * MAX_HEADER_BYTES as usize);
         archive.append_data(&mut header, name, io::empty()).unwrap();
-        let (archive, dir) = (archive.into_inner().unwrap(), tempfile::tempdir().unwrap());
+        let archive = archive.into_inner().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let error = read(&archive[..], Path::new("."), dir.path(), Path::new("")).unwrap_err();
         assert!(error.to_string().contains("exceeds 1 MiB"), "{error}");
     }

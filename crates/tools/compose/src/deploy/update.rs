@@ -98,7 +98,8 @@ impl Rolling {
 
     /// The values of `maxSurge` and `maxUnavailable`.
     pub fn limits(self) -> (Option<IntOrString>, Option<IntOrString>) {
-        let (at_once, zero) = (Some(self.parallelism), Some(IntOrString::Int(0)));
+        let at_once = Some(self.parallelism);
+        let zero = Some(IntOrString::Int(0));
         match self.order {
             Order::StartFirst => (at_once, zero),
             Order::StopFirst => (zero, at_once),

@@ -92,7 +92,9 @@ pub(super) struct Status {
 /// Waits for the services with a domain, and prints each of their URLs that has answered. `timeout`
 /// limits each wait. An error says nothing about the release, which is in place.
 pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> Result<()> {
-    let (mut progress, mut lines, mut failures) = (Progress::default(), Vec::new(), Vec::new());
+    let mut progress = Progress::default();
+    let mut lines = Vec::new();
+    let mut failures = Vec::new();
     let mut is_local_authority = false;
     for service in &project.services {
         let is_scaled_to_zero =
@@ -104,7 +106,8 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
         let own = (name, &service.workload);
         progress::wait(cluster, &mut progress, own, Condition::Healthy, timeout).await?;
         let results = {
-            let (progress, shown) = (RefCell::new(&mut progress), RefCell::new(BTreeSet::new()));
+            let progress = RefCell::new(&mut progress);
+            let shown = RefCell::new(BTreeSet::new());
             let note = |text: &str| {
                 if shown.borrow_mut().insert(text.to_owned()) {
                     progress.borrow_mut().note(text);
@@ -157,7 +160,8 @@ pub(super) async fn wait<T>(
     timeout: Duration,
     note: &impl Fn(&str),
 ) -> Result<T, Obstacle> {
-    let (started, mut current) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut current = None;
     loop {
         let obstacle = match attempt().await {
             Ok(found) => return Ok(found),
@@ -192,7 +196,8 @@ async fn observe(
 }
 
 async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Result<Status> {
-    let (objects, namespace) = (&cluster.objects, &cluster.namespace);
+    let objects = &cluster.objects;
+    let namespace = &cluster.namespace;
     let ingress = objects.get(&cluster.path(&json!(domain.ingress()))?).await?;
     let ingress = Ingress::decode(&ingress.context("its Ingress was deleted")?)?;
     let balancer = ingress.status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default();

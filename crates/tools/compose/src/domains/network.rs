@@ -57,11 +57,13 @@ impl Network for System {
             let response = match at {
                 Some(address) => get_at(address, &url, trust).await?,
                 None => {
-                    let (proxies, headers) = (Proxies::new(env_var), HeaderMap::new());
+                    let proxies = Proxies::new(env_var);
+                    let headers = HeaderMap::new();
                     direct::send(Method::GET, &url, trust, &proxies, headers, Bytes::new()).await?
                 }
             };
-            let (status, mut text) = (response.status(), String::new());
+            let status = response.status();
+            let mut text = String::new();
             if !status.is_success()
                 && let Ok(body) = read_body(response.into_body(), MAX_TEXT_BYTES).await
             {

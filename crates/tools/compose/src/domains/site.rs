@@ -116,7 +116,8 @@ pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Resu
 }
 
 async fn has_acme_issuer(cluster: &Cluster, domain: &Domain) -> Result<bool> {
-    let (namespace, name) = (cluster_settings::NAMESPACE, cluster_settings::NAME);
+    let namespace = cluster_settings::NAMESPACE;
+    let name = cluster_settings::NAME;
     let path = format!("/api/v1/namespaces/{namespace}/configmaps/{name}");
     let response = cluster.objects.send("GET", &path, None).await?;
     match response.code {

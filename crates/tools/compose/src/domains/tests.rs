@@ -143,8 +143,11 @@ fn objects_avoid_the_name_of_another_service() {
 
 #[test]
 fn order_of_an_update_follows_the_file_or_has_a_note() {
-    let (pair, first, last) = (json!([2, 0]), json!([1, 0]), json!([0, 1]));
-    let (volume, two) = ("volumes: ['data:/data']", "scale: 2");
+    let pair = json!([2, 0]);
+    let first = json!([1, 0]);
+    let last = json!([0, 1]);
+    let volume = "volumes: ['data:/data']";
+    let two = "scale: 2";
     let start_first = "deploy: {update_config: {order: start-first}}";
     for (keys, expected, has_note) in [
         (&[SHOP][..], &pair, false),
@@ -307,7 +310,9 @@ fn route(name: &str) -> Route {
 async fn only_a_pod_of_this_cluster_counts_as_an_answer() {
     let status =
         Status { addresses: vec![CLUSTER.into()], trust: Some(Trust::System), ..Status::default() };
-    let (here, elsewhere, refused) = (Some(CLUSTER), Some([192, 0, 2, 9]), (0, "refused"));
+    let here = Some(CLUSTER);
+    let elsewhere = Some([192, 0, 2, 9]);
+    let refused = (0, "refused");
     let no_route = (404, "no Ingress or route matches this host and path");
     for (network, expected) in [
         (FakeNetwork(here, refused, (200, "")), "https://a.io/"),
@@ -376,7 +381,8 @@ async fn local_url_has_the_port_of_the_proxy() {
 #[tokio::test(start_paused = true)]
 async fn wrong_dns_ends_the_wait_promptly_but_an_order_may_take_its_time() {
     for (stage, expected_s) in [(Stage::Dns, 10), (Stage::NotIssued, 10), (Stage::Issuing, 300)] {
-        let (started, notes) = (Instant::now(), RefCell::new(BTreeSet::new()));
+        let started = Instant::now();
+        let notes = RefCell::new(BTreeSet::new());
         let attempt = async || Err::<(), _>(Obstacle { stage, text: "why".to_owned() });
         let note = |text: &str| notes.borrow_mut().extend([text.to_owned()]);
         let obstacle = wait(attempt, Duration::from_secs(300), &note).await.unwrap_err();

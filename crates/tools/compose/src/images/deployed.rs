@@ -117,7 +117,8 @@ mod tests {
     }
 
     fn uploaded(id: &str) -> Workload {
-        let (mut workload, image) = (web(), ClusterImage::new("default", "shop", &id.repeat(64)));
+        let mut workload = web();
+        let image = ClusterImage::new("default", "shop", &id.repeat(64));
         set(&mut workload, "web", &image.unwrap(), Some("arm64")).unwrap();
         workload
     }
@@ -136,13 +137,15 @@ mod tests {
 
     #[test]
     fn a_computer_without_the_image_causes_no_rollout() {
-        let (stored, mut again) = (uploaded("a"), web());
+        let stored = uploaded("a");
+        let mut again = web();
         assert!(is_uploaded(&stored, "web", "app:dev"));
         assert!(!is_uploaded(&stored, "web", "app:2") && !is_uploaded(&again, "web", "app:dev"));
         keep(&mut again, &stored, "web").unwrap();
         assert_eq!(again, stored);
 
-        let (mut copied, mut again) = (web(), web());
+        let mut copied = web();
+        let mut again = web();
         set_copied_ids(&mut copied, None, &["sha256:1"]);
         assert_ne!(again, copied);
         set_copied_ids(&mut again, Some(&copied), &[]);

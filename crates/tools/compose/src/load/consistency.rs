@@ -102,7 +102,8 @@ fn check_service(service: &Value) -> Result<()> {
     ) {
         bail!("healthcheck.test must start with CMD, CMD-SHELL or NONE");
     }
-    let (scale, replicas) = (service["scale"].as_i64(), service["deploy"]["replicas"].as_i64());
+    let scale = service["scale"].as_i64();
+    let replicas = service["deploy"]["replicas"].as_i64();
     if scale.zip(replicas).is_some_and(|(scale, replicas)| scale != replicas) {
         bail!("scale and deploy.replicas differ");
     }
@@ -190,7 +191,8 @@ fn check_references(
 fn check_cycles(services: &Value) -> Result<()> {
     let dependencies =
         |name: &str| fields(&services[name]["depends_on"]).map(|(other, _)| other.as_str());
-    let (mut started, mut finished) = (BTreeSet::new(), BTreeSet::new());
+    let mut started = BTreeSet::new();
+    let mut finished = BTreeSet::new();
     for (root, _) in fields(services) {
         started.insert(root.as_str());
         let mut stack = vec![(root.as_str(), dependencies(root))];

@@ -126,7 +126,8 @@ fn statement<'a>(
 
 /// Splits a text at its closing quote. Only escaped quotes lose their backslash.
 fn quoted(text: &str, quote: char) -> Result<(String, &str)> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => match chars.next() {

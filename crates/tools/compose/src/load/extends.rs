@@ -104,7 +104,8 @@ impl Resolver<'_> {
 /// Reads a file of base services. It need not be a valid project, since only the merged services
 /// are checked.
 fn read(path: &Path, scope: Scope<'_>) -> Result<Source> {
-    let (mut model, mut last_resets) = (json!({}), Resets::default());
+    let mut model = json!({});
+    let mut last_resets = Resets::default();
     for Document { mut value, resets } in File::read(path, scope.reader)?.documents {
         resets.apply(&[], &mut model);
         interpolate::document(&mut value, "", scope.variables, scope.reader)

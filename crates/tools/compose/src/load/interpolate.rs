@@ -140,7 +140,9 @@ fn split_name(text: &str) -> (&str, &str) {
 /// The brace that ends a default value: the matching one, or else the last of the line. Like
 /// Compose, this does not count a brace that directly follows an opening one.
 fn closing_brace(text: &str) -> Option<usize> {
-    let (mut open, mut last, mut is_counted) = (1, None, true);
+    let mut open = 1;
+    let mut last = None;
+    let mut is_counted = true;
     for (idx, byte) in text.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {
         if byte == b'}' {
             last = Some(idx);

@@ -107,8 +107,9 @@ fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value>
             .map(|path| paths::local_file(scope.folder, Path::new(path)))
             .collect()
     };
-    let (files, folders, mut env_files) =
-        (locate("path")?, locate("project_directory")?, locate("env_file")?);
+    let files = locate("path")?;
+    let folders = locate("project_directory")?;
+    let mut env_files = locate("env_file")?;
     let folder = folders
         .first()
         .map(PathBuf::as_path)

@@ -307,7 +307,8 @@ fn check_object(fields: &[Field], value: &Value, path: &str) -> Result<()> {
 /// Whether a key differs from a known one in at most two adjacent letters.
 fn is_similar(known: &str, key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    let (known, key) = (known.as_bytes(), key.as_bytes());
+    let known = known.as_bytes();
+    let key = key.as_bytes();
     let start = known.iter().zip(key).take_while(|(a, b)| a == b).count();
     let end = known[start..]
         .iter()

@@ -101,7 +101,8 @@ pub fn mount(text: &str) -> Result<Value> {
 
 /// Splits at colons, except after a single letter, which is a drive of Windows.
 fn split_mount(text: &str) -> Vec<&str> {
-    let (mut parts, mut start) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
     for (idx, _) in text.match_indices(':') {
         let mut letters = text[start..idx].chars();
         if !(letters.next().is_some_and(char::is_alphabetic) && letters.next().is_none()) {

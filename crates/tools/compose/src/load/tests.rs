@@ -52,7 +52,8 @@ fn differences(path: &str, found: Option<&Value>, expected: Option<&Value>) -> V
 fn compare_cases(topic: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/load/tests").join(topic);
     let cases = Case::parse_all(&std::fs::read_to_string(path.with_extension("txt")).unwrap());
-    let (golden, oracle) = (path.with_extension("json"), Oracle::find());
+    let golden = path.with_extension("json");
+    let oracle = Oracle::find();
     let mut answers = Vec::new();
     for case in &cases {
         let folder = case.write();
@@ -122,10 +123,12 @@ fn other_projects_are_read_as_by_compose() {
     let mut projects: Vec<_> =
         std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect();
     projects.sort();
-    let (mut n_accepted, mut faults) = (0, Vec::new());
+    let mut n_accepted = 0;
+    let mut faults = Vec::new();
     for project in &projects {
         let options = case::isolated(project.canonicalize().unwrap());
-        let ((found, messages), expected) = (answer(&options), oracle.answer(&options));
+        let (found, messages) = answer(&options);
+        let expected = oracle.answer(&options);
         n_accepted += usize::from(expected != REFUSED);
         let name = project.file_name().unwrap().to_string_lossy();
         let found_faults = differences(&name, Some(&found), Some(&expected));

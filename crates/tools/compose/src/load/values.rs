@@ -60,8 +60,10 @@ enum Quote {
 /// is involved: Compose ends a command at an unquoted `;`, `&`, `|`, `<` or `>`, and keeps
 /// substitutions as they are written.
 pub fn words(command: &str) -> Result<(Vec<String>, Option<char>)> {
-    let (mut words, mut word) = (Vec::new(), None::<String>);
-    let (mut quote, mut chars) = (Quote::None, command.chars());
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = Quote::None;
+    let mut chars = command.chars();
     while let Some(mut c) = chars.next() {
         match (quote, c) {
             (Quote::None, ' ' | '\t' | '\r' | '\n') => {

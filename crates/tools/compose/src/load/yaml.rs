@@ -84,11 +84,14 @@ fn compose<'a>(text: &'a str, reader: &Reader<'_>) -> Result<(Vec<Node<'a>>, Vec
     let mut options = granit_parser::Options::default();
     options.block_scalar_eof_without_line_feed = true;
     options.emit_comments = false;
-    let (mut nodes, mut roots) = (Vec::<Node<'a>>::new(), Vec::new());
-    let (mut open, mut anchors) = (Vec::new(), HashMap::new());
+    let mut nodes = Vec::<Node<'a>>::new();
+    let mut roots = Vec::new();
+    let mut open = Vec::new();
+    let mut anchors = HashMap::new();
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(|error| {
-            let (line, column) = (error.marker().line(), error.marker().col() + 1);
+            let line = error.marker().line();
+            let column = error.marker().col() + 1;
             anyhow!("line {line}, column {column}: {}", error.info())
         })?;
         let line = span.start.line();
@@ -141,7 +144,8 @@ impl<'a> Expansion<'a> {
     fn value(&mut self, index: usize, depth: usize) -> Result<Option<Value>> {
         let nodes = self.nodes;
         let node = &nodes[index];
-        let (line, tag) = (node.line, node.tag.as_deref());
+        let line = node.line;
+        let tag = node.tag.as_deref();
         if depth > MAX_DEPTH {
             bail!("line {line}: values are nested more than {MAX_DEPTH} deep");
         }
@@ -180,7 +184,9 @@ impl<'a> Expansion<'a> {
 
     fn mapping(&mut self, children: &[usize], depth: usize) -> Result<Map<String, Value>> {
         let nodes = self.nodes;
-        let (mut fields, mut seen, mut bases) = (Map::new(), HashSet::new(), Vec::new());
+        let mut fields = Map::new();
+        let mut seen = HashSet::new();
+        let mut bases = Vec::new();
         for pair in children.chunks_exact(2) {
             let Node { content, tag, line } = &nodes[pair[0]];
             let Content::Scalar(key, style) = content else {

@@ -103,7 +103,8 @@ impl<'a> OneOff<'a> {
     /// Creates copies of the service's published Services that lead to this pod. `is_isolated`
     /// means that the project has NetworkPolicies, which would block their clients.
     pub async fn publish(&self, service: &Service, is_isolated: bool) -> Result<()> {
-        let (cluster, own_labels) = (self.cluster, labels(&[(ONE_OFF, &self.name)]));
+        let cluster = self.cluster;
+        let own_labels = labels(&[(ONE_OFF, &self.name)]);
         if let Some(mut spec) = isolation::open_published_ports(service).filter(|_| is_isolated) {
             spec.pod_selector = Some(selector(own_labels.clone()));
             let policy =
@@ -153,7 +154,8 @@ fn collection(cluster: &Cluster, resource: &str) -> String {
 /// Deletes the project's objects that match a selector, waits until they are gone, and returns
 /// their number.
 async fn delete(cluster: &Cluster, resource: &str, selector: &str) -> Result<usize> {
-    let (objects, collection) = (&cluster.objects, collection(cluster, resource));
+    let objects = &cluster.objects;
+    let collection = collection(cluster, resource);
     let label = &cluster.existing.label;
     let path = format!("{collection}?labelSelector={PART_OF}%3D{label},{selector}");
     let list = objects.send("GET", &path, None).await?.json()?;
@@ -192,8 +194,8 @@ fn random_name(project: &str, service: &str) -> String {
 /// workloads select the service's pods, so the policies of the service's networks apply to it.
 fn to_pod(workload: &Workload, name: &str, streams: Streams) -> Result<Pod> {
     let template = workload.template().clone();
-    let (mut metadata, mut spec) =
-        (template.metadata.unwrap_or_default(), template.spec.unwrap_or_default());
+    let mut metadata = template.metadata.unwrap_or_default();
+    let mut spec = template.spec.unwrap_or_default();
     metadata.name = Some(name.to_owned());
     metadata.labels.get_or_insert_default().remove(NAME);
     set_label(&mut metadata, ONE_OFF, name);
@@ -238,7 +240,8 @@ services:
   sidecar: {image: b, network_mode: 'service:web'}
 volumes: {data: {}, backup: {}}",
         );
-        let (args, warnings) = (parse_flags::<RunArgs>(words), Warnings::default());
+        let args = parse_flags::<RunArgs>(words);
+        let warnings = Warnings::default();
         let changed = args.overrides.apply(&loaded, args.service(), args.command(), &warnings);
         let existing = Existing::new("shop", "shop", Vec::new()).unwrap();
         let project = crate::convert(changed.unwrap(), &existing, &warnings).unwrap();

@@ -58,7 +58,9 @@ pub(super) async fn start(
 ) -> Result<Option<Connection>> {
     let path = one_off.path("attach");
     let starting = async {
-        let (mut n_polls, mut n_failures, mut reported) = (0, 0, BTreeSet::new());
+        let mut n_polls = 0;
+        let mut n_failures = 0;
+        let mut reported = BTreeSet::new();
         loop {
             let pod = one_off.get().await?;
             let has_started = !matches!(state(&pod)?, State::Pending);

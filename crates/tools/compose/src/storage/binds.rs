@@ -202,9 +202,11 @@ impl Resolver<'_> {
             return Ok(());
         }
         let found = self.claim_of(root.bind);
-        let (is_empty, has_claim) = (root.bind.is_empty, found.is_some());
+        let is_empty = root.bind.is_empty;
+        let has_claim = found.is_some();
         let (key, within) = found.unwrap_or_else(|| (root.bind.name(), PathBuf::new()));
-        let (claim, source) = (self.object_name(&key), &root.bind.source);
+        let claim = self.object_name(&key);
+        let source = &root.bind.source;
         // A local cluster may have filled a data directory since, but configuration is the user's.
         ensure!(
             is_empty || !has_claim || source.is_dir() && !is_configuration(root.bind),

@@ -74,7 +74,8 @@ pub async fn prepare(
     let Ok(engine) = images::engine().await else { return Ok(()) };
     match list(&engine, &cluster.project, project).await {
         Ok(found) => {
-            let (namespace, label) = (&cluster.namespace, &cluster.existing.label);
+            let namespace = &cluster.namespace;
+            let label = &cluster.existing.label;
             for Successor { volume, claim, .. } in found {
                 if unused.contains(claim.as_str()) {
                     // The pod of a one-off container keeps a claim even after it has exited.

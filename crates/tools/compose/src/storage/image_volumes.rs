@@ -124,7 +124,8 @@ impl Finder<'_> {
         container: &Container,
         timeout: Duration,
     ) -> Result<(String, ImageVolumes)> {
-        let (name, image) = (container.name.clone(), container.image.or_empty().to_owned());
+        let name = container.name.clone();
+        let image = container.image.or_empty().to_owned();
         let earlier = self.recorded.get(&name).cloned().unwrap_or_default();
         let is_recorded = earlier.image == image;
         let local = match self.engine {
@@ -245,7 +246,8 @@ async fn has_files(api: &ApiClient, replica: &Replica, path: &str) -> Result<boo
 type ClaimedPaths = BTreeMap<String, Vec<String>>;
 
 fn claimed_paths(existing: &Existing) -> ClaimedPaths {
-    let (mut claimed, recorded) = (ClaimedPaths::new(), recorded(existing));
+    let mut claimed = ClaimedPaths::new();
+    let recorded = recorded(existing);
     for (container, service) in existing.workloads.iter().flat_map(|it| Record::of(it).services) {
         let paths = recorded.get(&container).into_iter().flat_map(|it| it.paths.iter().cloned());
         let has_claim = |path: &String| {
@@ -337,7 +339,8 @@ fn add_mount(
         return Ok(false);
     }
     let mut options = workload.pod_options()?;
-    let (spec, source) = (workload.pod_spec_mut(), claim_source(claim));
+    let spec = workload.pod_spec_mut();
+    let source = claim_source(claim);
     // The name does not follow the claim, which `up -V` changes afterwards.
     let is_same_claim = |it: &&Volume| it.persistent_volume_claim == source.persistent_volume_claim;
     let volumes = spec.volumes.or_empty();

@@ -211,7 +211,8 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
     for path in &project.storage.node_paths {
         let shown = path.path.display().to_string();
         for service in project.services.iter().filter(|it| path.needs_pin(&it.workload)) {
-            let (name, nodes) = (&service.name, joined(path.nodes_of(service)));
+            let name = &service.name;
+            let nodes = joined(path.nodes_of(service));
             if nodes.is_empty() {
                 bail!(
                     "services.{name}.volumes: {shown} would be empty whenever the service moves to another node. Use a \

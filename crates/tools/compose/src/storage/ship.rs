@@ -33,7 +33,9 @@ impl Shipment {
     pub fn read(root: &Path) -> Result<Self> {
         let is_directory = root.is_dir();
         let mut pending = vec![(root.to_owned(), PathBuf::new())];
-        let (mut files, mut n_entries, mut n_bytes) = (Vec::new(), 0, 0);
+        let mut files = Vec::new();
+        let mut n_entries = 0;
+        let mut n_bytes = 0;
         while let Some((path, relative)) = pending.pop() {
             let failed = || format!("cannot read {}", path.display());
             let found = fs::metadata(&path).with_context(failed)?;
@@ -78,7 +80,8 @@ impl Shipment {
 
     pub fn into_secret(self, metadata: ObjectMeta, existing: &Existing) -> (Secret, Shipped) {
         let mounted = mounted_items(existing, metadata.name.or_empty());
-        let (mut items, mut data) = (Vec::new(), BTreeMap::new());
+        let mut items = Vec::new();
+        let mut data = BTreeMap::new();
         for (mut item, content) in self.files {
             item.key = key_of(&item.path, &mounted);
             data.insert(item.key.clone(), ByteString(content));

@@ -184,8 +184,10 @@ fn an_empty_data_directory_becomes_a_claim_for_all_that_bind_it() {
 
 #[test]
 fn a_new_mount_around_a_data_directory_is_refused() {
-    let (inner, both) = ("'./data/db:/db'", "'./data/db:/db', './data:/backup'");
-    let (servers, only) = (Site::Servers, Site::OnlyServer);
+    let inner = "'./data/db:/db'";
+    let both = "'./data/db:/db', './data:/backup'";
+    let servers = Site::Servers;
+    let only = Site::OnlyServer;
     for (before, now) in
         [(&servers, &servers), (&servers, &only), (&only, &servers), (&only, &only)]
     {
@@ -272,7 +274,8 @@ fn writable_paths_beside_those_of_the_system_count_as_data() {
 #[test]
 fn data_on_a_node_stays_there_also_after_down_and_from_another_checkout() {
     let compose = with_volumes("'./data:/data'");
-    let (first, second) = (Checkout::new(&compose, &[]), Checkout::new(&compose, &[]));
+    let first = Checkout::new(&compose, &[]);
+    let second = Checkout::new(&compose, &[]);
     let released = first.convert(Site::Local, Vec::new());
     let mut project = second.convert(Site::Servers, objects(&released));
     project.storage.node_paths[0].set_node("n2");

@@ -123,12 +123,14 @@ pub(super) async fn run(
     let watched = loaded.names(&args.services, !args.no_deps);
     let watcher = flags.watch.then(|| Watcher::new(target, loaded, &watched)).transpose()?;
     let earlier = target.open_loaded(loaded).await?.replicas(&[]).await?;
-    let (began, mut signals) = (Instant::now(), Signals::new()?);
+    let began = Instant::now();
+    let mut signals = Signals::new()?;
     let is_started = tokio::select! {
         started = super::start(target, loaded, args) => started.map(|_| true)?,
         _ = signals.recv() => false,
     };
-    let (cluster, api) = (target.open_loaded(loaded).await?, target.api().await?);
+    let cluster = target.open_loaded(loaded).await?;
+    let api = target.api().await?;
     let options = logs::Options {
         follow: true,
         tail: None,

@@ -25,7 +25,8 @@ pub(crate) struct PreviewArgs {
 /// Names a cluster of servers, so that a wrong context shows before the build.
 pub(super) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster) -> Result<()> {
     if !domains::is_local_cluster(cluster).await? {
-        let (context, server) = (kubeconfig.context_name()?, kubeconfig.server()?);
+        let context = kubeconfig.context_name()?;
+        let server = kubeconfig.server()?;
         println!(
             "Project {} on cluster {} ({}), namespace {}",
             cluster.project,

@@ -64,7 +64,8 @@ impl Tree {
     /// Watches a directory and those below it, and returns the matching paths in them. Each is read
     /// after its watch was added, so no new file is missed.
     fn scan(&mut self, root: &Path, rules: &[Rule]) -> Result<BTreeSet<PathBuf>> {
-        let (mut found, mut pending) = (BTreeSet::new(), vec![root.to_owned()]);
+        let mut found = BTreeSet::new();
+        let mut pending = vec![root.to_owned()];
         while let Some(directory) = pending.pop() {
             let entries = self.events.watches().add(&directory, EVENTS).and_then(|watch| {
                 self.directories.insert(watch, directory.clone());
@@ -144,7 +145,8 @@ impl Tree {
         let (Some(directory), Some(name)) = (self.directories.get(&event.wd), event.name) else {
             return Ok(false);
         };
-        let (path, mut changed) = (directory.join(name), BTreeSet::new());
+        let path = directory.join(name);
+        let mut changed = BTreeSet::new();
         if mask.contains(EventMask::ISDIR) {
             if mask.contains(EventMask::ATTRIB) {
                 return Ok(false);

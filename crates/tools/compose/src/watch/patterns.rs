@@ -104,7 +104,9 @@ impl Pattern {
 
 /// Escapes the braces that globset would read as alternatives. Docker takes them literally.
 fn escape_braces(pattern: &str) -> String {
-    let (mut glob, mut chars, mut is_in_class) = (String::new(), pattern.chars(), false);
+    let mut glob = String::new();
+    let mut chars = pattern.chars();
+    let mut is_in_class = false;
     while let Some(char) = chars.next() {
         match char {
             // Within a class, globset takes a backslash literally.

@@ -88,7 +88,8 @@ pub fn of_service(name: &str, service: &Value, warnings: &Warnings) -> Result<Ve
 
 fn parse(name: &str, service: &Value, mut keys: Mapping<'_>) -> Result<Option<Rule>> {
     let path = real(&keys.text("path")?.context("path is missing")?);
-    let (kind, build) = (keys.text("action")?.unwrap_or_default(), &service["build"]);
+    let kind = keys.text("action")?.unwrap_or_default();
+    let build = &service["build"];
     let action = match kind.as_str() {
         "sync" => Action::Sync,
         "restart" | "sync+restart" => Action::Restart,
@@ -108,7 +109,8 @@ fn parse(name: &str, service: &Value, mut keys: Mapping<'_>) -> Result<Option<Ru
     let mut patterns = |key: &str| -> Result<Patterns> {
         Patterns::new(&path, keys.strings(key)?.iter().map(String::as_str))
     };
-    let (include, ignore) = (patterns("include")?, patterns("ignore")?);
+    let include = patterns("include")?;
+    let ignore = patterns("ignore")?;
     let of_build = match text(&build["context"]) {
         context if context.starts_with('/') => {
             Patterns::of_build(&real(context), text(&build["dockerfile"]))?

@@ -49,7 +49,8 @@ async fn execute(
     command: &[String],
     input: &[u8],
 ) -> Result<()> {
-    let (path, program) = (replica.path("exec"), &command[0]);
+    let path = replica.path("exec");
+    let program = &command[0];
     let needed =
         || format!("failed to run {program} in {}; `sync` needs it in the image", replica.name());
     let (code, output) = exec::capture(api, &path, command, input).await.with_context(needed)?;
@@ -73,7 +74,8 @@ fn is_gone(error: &io::Error) -> bool {
 /// The commands that delete the files that no longer exist here.
 fn removals(files: &Files) -> Vec<Vec<String>> {
     let mut commands: Vec<Vec<String>> = Vec::new();
-    let (mut n_bytes, mut previous) = (0, None::<&PathBuf>);
+    let mut n_bytes = 0;
+    let mut previous = None::<&PathBuf>;
     for (target, source) in files {
         let is_covered = previous.is_some_and(|directory| target.starts_with(directory));
         if is_covered || !source.symlink_metadata().is_err_and(|error| is_gone(&error)) {
@@ -152,7 +154,8 @@ mod tests {
 
     #[test]
     fn existing_files_are_packed_and_the_others_deleted() {
-        let (local, container) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let local = tempfile::tempdir().unwrap();
+        let container = tempfile::tempdir().unwrap();
         let at = |path: &str| local.path().join(path);
         let long = format!("bin/{}", "x".repeat(150));
         fs::create_dir(at("bin")).unwrap();

@@ -47,7 +47,8 @@ impl DataDir {
     }
 
     async fn run(&self, opened: &File, table: &AsyncFd<File>, joined_file: &str) {
-        let (mut needs_record, mut has_warned) = (self.record_file.is_some(), false);
+        let mut needs_record = self.record_file.is_some();
+        let mut has_warned = false;
         loop {
             if is_replaced(opened, &self.path) {
                 abort(format_args!(

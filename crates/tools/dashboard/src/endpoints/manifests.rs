@@ -55,7 +55,8 @@ pub async fn plan(client: &ObjectClient, request: PlanRequest) -> Result<Value> 
 pub async fn apply(client: &ObjectClient, request: ApplyRequest) -> Result<Value> {
     let namespace = input::namespace(client, request.namespace)?;
     let manifests = input::parse_manifests(&request.text)?;
-    let (mut applied, mut errors) = (Vec::new(), Vec::new());
+    let mut applied = Vec::new();
+    let mut errors = Vec::new();
     let report = |Applied { name, outcome, .. }| match outcome {
         Ok(outcome) => applied.push(json!({"object": name, "outcome": outcome})),
         Err(error) => errors.push(format!("{name}: {error:#}")),

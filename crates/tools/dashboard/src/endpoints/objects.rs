@@ -129,7 +129,8 @@ pub async fn undo(client: &ObjectClient, request: UndoRequest) -> Result<Value> 
         let message = "the object has changed since its history was shown; look at it again";
         return Err(with_reason(Reason::Conflict, message));
     }
-    let (to, is_dry_run) = (request.to, request.dry_run);
+    let to = request.to;
+    let is_dry_run = request.dry_run;
     let undone = kontiki_actions::undo::undo(client, &object_ref, &history, to, is_dry_run).await?;
     let mut notes = undone.notes;
     for content in &undone.contents.objects {

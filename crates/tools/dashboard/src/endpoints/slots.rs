@@ -60,7 +60,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_user_cannot_take_all_slots() {
-        let (slots, mut held) = (Slots::default(), Vec::new());
+        let slots = Slots::default();
+        let mut held = Vec::new();
         for user in ["anna", "ben"] {
             for _ in 0..SLOTS_PER_USER {
                 held.push(slots.acquire(user).await.unwrap());

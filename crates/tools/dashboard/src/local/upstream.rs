@@ -152,8 +152,8 @@ impl Upstream {
         let replica = self.current();
         let mut incoming =
             replica.exchange(replica.api.forward(outgoing)).await.map_err(to_status)?;
-        let (code, mut headers) =
-            (incoming.status(), select(incoming.headers(), &RESPONSE_HEADERS));
+        let code = incoming.status();
+        let mut headers = select(incoming.headers(), &RESPONSE_HEADERS);
         let replaced = replica.replaced.clone();
         let body = match browser.filter(|_| code == StatusCode::SWITCHING_PROTOCOLS) {
             Some(browser) => {
@@ -193,7 +193,8 @@ fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
 
 async fn splice(browser: OnUpgrade, replica: OnUpgrade) {
     if let (Ok(browser), Ok(replica)) = (browser.await, replica.await) {
-        let (mut browser, mut replica) = (TokioIo::new(browser), TokioIo::new(replica));
+        let mut browser = TokioIo::new(browser);
+        let mut replica = TokioIo::new(replica);
         // The page sees the socket close, whatever the cause.
         let _ = tokio::io::copy_bidirectional(&mut browser, &mut replica).await;
     }

@@ -31,7 +31,8 @@ impl BackupStatus {
         };
         match &status.last {
             Some(last) => {
-                let (age, replica) = (age(status, last.unix_ms), &last.replica);
+                let age = age(status, last.unix_ms);
+                let replica = &last.replica;
                 println_styled!(format!("last backup {age} ago, by {replica}: {}", last.location));
             }
             None => println!("no backup has been completed yet"),
@@ -43,7 +44,8 @@ impl BackupStatus {
         if let Some(status) = &self.0
             && let Some(failure) = &status.failure
         {
-            let (age, replica) = (age(status, failure.unix_ms), &failure.replica);
+            let age = age(status, failure.unix_ms);
+            let replica = &failure.replica;
             let line = format!("backup failed {age} ago, on {replica}: {}", failure.message);
             println_styled!(Style::Bad.of(line));
         }

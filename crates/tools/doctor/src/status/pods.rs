@@ -18,8 +18,8 @@ const FINISHED: &str = "/api/v1/pods?includeObject=None&resourceVersion=0&fieldS
 
 /// Pods that have finished, such as those of Jobs, are not expected to run.
 pub async fn line(config: &ClientConfig, status: &GetStatusResponse, has_leader: bool) -> String {
-    let (n_running, n_others) =
-        (status.n_pods_running, status.n_pods.saturating_sub(status.n_pods_running));
+    let n_running = status.n_pods_running;
+    let n_others = status.n_pods.saturating_sub(status.n_pods_running);
     let n_finished = match n_others {
         0 => Some(0),
         _ if has_leader => count_finished(config).await.ok(),
@@ -33,7 +33,8 @@ pub async fn line(config: &ClientConfig, status: &GetStatusResponse, has_leader:
 }
 
 async fn count_finished(config: &ClientConfig) -> Result<u64> {
-    let (client, headers) = (ApiClient::new(config)?, [(ACCEPT, TABLE)]);
+    let client = ApiClient::new(config)?;
+    let headers = [(ACCEPT, TABLE)];
     let listing = client.send_with("GET", FINISHED, &headers, Bytes::new());
     let table = timeout(LIST_TIMEOUT, listing).await.context("cannot list pods")??.json()?;
     Ok(table["rows"].as_array().map_or(0, Vec::len) as u64)

@@ -173,7 +173,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn both_ends_of_a_copy_answer_pings() {
-        let ((from, mut source), (to, mut target)) = (duplex(64), duplex(64));
+        let (from, mut source) = duplex(64);
+        let (to, mut target) = duplex(64);
         let servers = async {
             source.write_all(b"\x82\x03\x01ab").await.unwrap();
             // The frames with the data and with the end of the input.

@@ -190,7 +190,8 @@ impl<'a> HelperPod<'a> {
 
     /// Runs as root, in order to read all files and to keep their owners.
     fn spec(&self, image: &str, is_read_only: bool) -> PodSpec {
-        let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+        let mut volumes = Vec::new();
+        let mut mounts = Vec::new();
         for (index, claim) in self.claims.iter().enumerate() {
             let name = format!("claim-{index}");
             mounts.push(VolumeMount {

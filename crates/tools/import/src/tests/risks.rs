@@ -21,7 +21,8 @@ fn claim(volume: Option<&str>) -> Object {
 fn retentions(source: Vec<Object>, existing: Vec<Object>) -> (Vec<bool>, Vec<String>) {
     let objects = existing.iter().map(|it| (it.key.clone(), it.clone())).collect();
     let target = Target { objects, ..Target::default() };
-    let (mut due, mut findings) = (Vec::new(), Findings::default());
+    let mut due = Vec::new();
+    let mut findings = Findings::default();
     with_plan(source, existing, &Options::default(), |source, plan| {
         let found = retention::plan(source, &plan.items, &target, &mut findings);
         due.extend(found.iter().map(|it| it.is_due));

@@ -82,7 +82,8 @@ pub fn node_beside(replica: &Draft<ServerConfig>, node: &Draft<AgentConfig>) -> 
             );
         }
     } else if config.join.is_none() {
-        let (pods, services) = (&config.cluster_cidr, &config.service_cidr);
+        let pods = &config.cluster_cidr;
+        let services = &config.service_cidr;
         UsedNetworks::read().choose(Some(pods), Some(services))?;
     }
     Ok(())

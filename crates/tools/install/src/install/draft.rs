@@ -143,7 +143,8 @@ impl<T: RoleConfig> Draft<T> {
         if let Some(token) = &self.token {
             machine.save_token(T::ROLE, &token.to_string())?;
         }
-        let (path, text) = (machine.config(T::ROLE), without_defaults(&self.config)?);
+        let path = machine.config(T::ROLE);
+        let text = without_defaults(&self.config)?;
         if let Some(installed) = &self.installed {
             if without_defaults(installed)? == text {
                 return Ok(false);

@@ -25,7 +25,8 @@ pub async fn replica(config: &ServerConfig) -> Result<String> {
         .find(|it| it.id == status.replica_id)
         .filter(|it| it.voter)
         .context("it has no vote yet")?;
-    let (name, endpoint) = (&own.name, &own.api_endpoint);
+    let name = &own.name;
+    let endpoint = &own.api_endpoint;
     Ok(format!("{name} serves at {endpoint}; {}", Quorum::of(&status.members)))
 }
 

@@ -45,7 +45,8 @@ pub async fn deploy(
         let response = access::send(&client, "POST", path, &object).await?;
         response.check_created().context("failed to create the sample")?;
     }
-    let (path, deadline) = (format!("{DEPLOYMENTS}/{NAME}"), Instant::now() + timeout);
+    let path = format!("{DEPLOYMENTS}/{NAME}");
+    let deadline = Instant::now() + timeout;
     let is_ready = |it: Deployment| it.status.and_then(|status| status.ready_replicas) > Some(0);
     while !access::get::<Deployment>(&client, &path).await.is_ok_and(is_ready) {
         if Instant::now() >= deadline {

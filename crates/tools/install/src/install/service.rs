@@ -42,7 +42,8 @@ impl<'a> Service<'a> {
     /// Saves the config and enables the unit. It is only restarted if the config has changed, or it
     /// does not run.
     pub async fn start<T: RoleConfig>(machine: &'a Machine, draft: &Draft<T>) -> Result<Self> {
-        let (systemd, unit) = (machine.systemd(), T::ROLE.unit());
+        let systemd = machine.systemd();
+        let unit = T::ROLE.unit();
         let since_unix_ms = SystemClock::shared().unix_ms();
         let mut state = systemd.state(&unit).await?;
         let has_changed = draft.save(machine)?;
@@ -70,7 +71,8 @@ impl<'a> Service<'a> {
         timeout: Duration,
         mut probe: impl AsyncFnMut() -> Result<String>,
     ) -> Result<()> {
-        let (systemd, unit) = (self.machine.systemd(), self.role.unit());
+        let systemd = self.machine.systemd();
+        let unit = self.role.unit();
         let deadline = Instant::now() + timeout;
         let mut next_note = Instant::now() + NOTE_INTERVAL;
         let mut noted = String::new();
@@ -112,7 +114,8 @@ impl<'a> Service<'a> {
     }
 
     async fn journal(&self) -> Vec<String> {
-        let (systemd, unit) = (self.machine.systemd(), self.role.unit());
+        let systemd = self.machine.systemd();
+        let unit = self.role.unit();
         systemd.journal(&unit, self.since_unix_ms).await
     }
 
@@ -139,7 +142,8 @@ impl<'a> Service<'a> {
 
     /// Leaves the machine in a state that works, if there was one, and describes it.
     async fn settle(&self) -> Result<String> {
-        let (systemd, unit) = (self.machine.systemd(), self.role.unit());
+        let systemd = self.machine.systemd();
+        let unit = self.role.unit();
         let config = self.machine.config(self.role);
         Ok(match self.after_exit {
             AfterExit::DisableAndStop => {

@@ -71,7 +71,8 @@ impl Node {
         progress: &mut Progress,
         left: &mut Vec<String>,
     ) -> Result<()> {
-        let (systemd, unit) = (machine.systemd(), Role::Agent.unit());
+        let systemd = machine.systemd();
+        let unit = Role::Agent.unit();
         let name = &self.config.node_name;
         // Without an agent, evicted pods would never end.
         if self.leaves_cluster() && systemd.state(&unit).await?.pid.is_some() {
@@ -194,8 +195,8 @@ fn certified_name(config: &AgentConfig) -> Option<String> {
 }
 
 pub async fn set_unschedulable(client: &ApiClient, node: &str, value: bool) -> Result<()> {
-    let (path, patch) =
-        (format!("/api/v1/nodes/{node}"), json!({"spec": {"unschedulable": value}}));
+    let path = format!("/api/v1/nodes/{node}");
+    let patch = json!({"spec": {"unschedulable": value}});
     access::send(client, "PATCH", &path, &patch).await?.check().map(drop)
 }
 
@@ -222,9 +223,11 @@ pub async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<
 async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
     let pods = Pod::decode_items(&access::with_timeout(client.get(&path)).await?.json()?)?;
-    let (mut refused, mut ending) = (None, None);
+    let mut refused = None;
+    let mut ending = None;
     for pod in pods.iter().filter(|pod| must_move(pod)) {
-        let (namespace, name) = (namespace_of(pod), name_of(pod));
+        let namespace = namespace_of(pod);
+        let name = name_of(pod);
         ending = Some(format!("the pod {namespace}/{name} has not ended"));
         if pod.metadata.deletion_timestamp.is_none() {
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");

@@ -127,7 +127,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_image_whose_id_is_known_is_not_saved() {
-        let (engine, id) = (Docker::new("/nonexistent.sock"), "a".repeat(64));
+        let engine = Docker::new("/nonexistent.sock");
+        let id = "a".repeat(64);
         let image = NamedImage { id: format!("sha256:{id}"), ..NamedImage::default() };
         let classic = NamedImage { is_config_id: true, ..image.clone() };
         assert_eq!(Outgoing::from_engine(&engine, &classic).await.unwrap().id, id);
@@ -142,7 +143,8 @@ mod tests {
         let plain = kontiki_runtime::images::build("web:1", "web", b"program", &[]);
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(&plain).unwrap();
-        let (file, mut ids) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut ids = Vec::new();
         for bytes in [plain.to_vec(), gzip.finish().unwrap(), zstd::encode_all(&*plain, 1).unwrap()]
         {
             std::fs::write(&file, bytes).unwrap();

@@ -65,7 +65,8 @@ impl Role {
 
     /// Fails if the config of this role has no such key or table.
     pub fn check_known(self, key: &Key) -> Result<()> {
-        let (name, known) = (key[0].as_str(), self.key_names());
+        let name = key[0].as_str();
+        let known = self.key_names();
         if known.contains(&name) {
             return Ok(());
         }

@@ -45,7 +45,8 @@ impl<T: Serialize + DeserializeOwned> Generated<T> {
         name: &str,
         defaults: &T,
     ) -> Result<Self> {
-        let (path, chosen) = (layout.config(name), file.keys(role, name));
+        let path = layout.config(name);
+        let chosen = file.keys(role, name);
         let defaults = keys::of(defaults)?;
         let invalid_edit = || {
             format!(
@@ -129,8 +130,10 @@ fn find_edits(layout: &Layout, role: Role, name: &str, defaults: &Keys) -> Resul
 
 fn notes(layout: &Layout, name: &str, kept: &Edits, dropped: &Edits) -> Vec<String> {
     let list = |edits: &Edits| edits.keys().map(|key| key.join(".")).collect::<Vec<_>>().join(", ");
-    let (path, file) = (layout.config(name), layout.config_file());
-    let (path, file) = (path.display(), file.display());
+    let path = layout.config(name);
+    let file = layout.config_file();
+    let path = path.display();
+    let file = file.display();
     let mut notes = Vec::new();
     if !kept.is_empty() {
         let keys = list(kept);

@@ -58,7 +58,8 @@ fn config_file_changes_single_keys_until_they_are_removed() {
     );
     assert_eq!(cluster.start(), "");
     assert_eq!(cluster.server().event_ttl.as_deref(), Some("5m"));
-    let (first, second) = (cluster.agent("node-1"), cluster.agent("node-2"));
+    let first = cluster.agent("node-1");
+    let second = cluster.agent("node-2");
     assert_eq!((first.log.as_str(), second.log.as_str()), ("warn", "debug"));
     assert_eq!(second.labels, ["a=b", LOCAL_CLUSTER_LABEL, "storage.kontiki.io/machine=c"]);
     assert_eq!(second.eviction_hard["nodefs.available"], "9Gi");

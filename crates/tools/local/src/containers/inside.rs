@@ -63,7 +63,8 @@ pub struct ContainerFiles {
 /// cgroups.
 pub fn enter_engine_file_system() -> Result<ContainerFiles> {
     let enter = || -> std::io::Result<ContainerFiles> {
-        let (root, namespace) = (File::open("/")?, File::open("/proc/self/ns/mnt")?);
+        let root = File::open("/")?;
+        let namespace = File::open("/proc/self/ns/mnt")?;
         // The parent is the engine's supervisor of this container, which sets up the mounts of all
         // containers.
         let engine = File::open(format!("/proc/{}/ns/mnt", nix::unistd::getppid()))?;

@@ -69,7 +69,9 @@ mod tests {
     #[test]
     fn only_listeners_that_localhost_reaches_count() {
         let hex = |ip: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(ip));
-        let (local, dns, any6) = (hex([127, 0, 0, 1]), hex([127, 0, 0, 11]), "0".repeat(32));
+        let local = hex([127, 0, 0, 1]);
+        let dns = hex([127, 0, 0, 11]);
+        let any6 = "0".repeat(32);
         let rows = [
             format!("0: {local}:7580 00000000:0000 0A"),
             format!("1: {dns}:0035 00000000:0000 0A"),

@@ -227,12 +227,15 @@ mod tests {
     #[test]
     fn read_only_and_generated_files_are_never_changed() {
         let dir = tempfile::tempdir().unwrap();
-        let (own, other) = (cluster(&dir.path().join("own")), cluster(&dir.path().join("other")));
-        let (read_only, spare) = (dir.path().join("read-only"), dir.path().join("spare"));
+        let own = cluster(&dir.path().join("own"));
+        let other = cluster(&dir.path().join("other"));
+        let read_only = dir.path().join("read-only");
+        let spare = dir.path().join("spare");
         fs::write(&read_only, WORK).unwrap();
         fs::set_permissions(&read_only, fs::Permissions::from_mode(0o444)).unwrap();
         for first in [&read_only, &other] {
-            let (before, files) = (fs::read(first).unwrap(), [first.clone(), spare.clone()]);
+            let before = fs::read(first).unwrap();
+            let files = [first.clone(), spare.clone()];
             assert!(add(&files[..1], &own, CONTEXT).is_err());
             let (name, file) = add(&files, &own, CONTEXT).unwrap().unwrap();
             assert_eq!(file, spare);

@@ -22,7 +22,8 @@ impl Lock {
     pub fn acquire(file: &Path, timeout: Duration) -> Result<Option<Self>> {
         let mut path = file.as_os_str().to_owned();
         path.push(".lock");
-        let (path, mut waited) = (PathBuf::from(path), Duration::ZERO);
+        let path = PathBuf::from(path);
+        let mut waited = Duration::ZERO;
         loop {
             let Err(error) = File::create_new(&path) else {
                 return Ok(Some(Self(path)));

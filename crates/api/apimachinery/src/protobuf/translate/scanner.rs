@@ -109,7 +109,8 @@ impl<'a> Scanner<'a> {
     #[inline]
     pub fn string(&mut self) -> Result<Text<'a>, Declined> {
         self.require(b'"')?;
-        let (start, mut is_escaped) = (self.position, false);
+        let start = self.position;
+        let mut is_escaped = false;
         loop {
             self.position += unescaped_prefix(self.rest());
             if self.eat(b'"') {
@@ -151,7 +152,8 @@ impl<'a> Scanner<'a> {
     fn skip(&mut self) -> Result<(), Declined> {
         match self.peek()? {
             b'{' => {
-                let (mut has_more, mut previous) = (self.open(b'{', b'}')?, None);
+                let mut has_more = self.open(b'{', b'}')?;
+                let mut previous = None;
                 while has_more {
                     self.sorted_key(&mut previous)?;
                     // Most values in managed fields are empty objects, so they are skipped without

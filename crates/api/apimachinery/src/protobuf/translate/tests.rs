@@ -20,7 +20,8 @@ fn assert_same(object: &Value) {
     let Ok(encoder) = Encoder::new(text("apiVersion"), text("kind")) else {
         return;
     };
-    let (mut expected, mut actual) = (b"head".to_vec(), b"head".to_vec());
+    let mut expected = b"head".to_vec();
+    let mut actual = b"head".to_vec();
     let written = encoder.write_item(object, &mut expected);
     let length = written.ok().map(|()| expected.len() - b"head".len());
     assert_eq!(encoder.translate_item(&json, &mut actual), length);
@@ -132,7 +133,8 @@ fn recent_values_of_pods_are_copied() {
 
 #[test]
 fn equal_text_in_other_fields_translates_like_its_tree() {
-    let (map, time) = (json!({"key": "a longer value"}), "2026-11-25T03:17:44Z");
+    let map = json!({"key": "a longer value"});
+    let time = "2026-11-25T03:17:44Z";
     let probe = json!({"httpGet": {"path": "/healthz", "port": 80}});
     let containers = json!([{"name": "app", "livenessProbe": probe, "readinessProbe": probe}]);
     assert_same(&json!({
@@ -161,7 +163,8 @@ fn credentials_are_not_remembered() {
         assert!(translate(object.to_string().as_bytes()).is_some(), "{object}");
         let index = table::root(api_version, kind).unwrap().index();
         let (_, field) = index.find(name).unwrap();
-        let (mut recent, text) = (RECENT.take(), value.to_string());
+        let mut recent = RECENT.take();
+        let text = value.to_string();
         assert!(recent.find(field, 1, text.as_bytes()).is_none(), "{object}");
     }
 }

@@ -55,7 +55,8 @@ fn validate_group_version(
 pub fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef) {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
     let name = param.name.or_empty();
-    let (has_name, has_selector) = (!name.is_empty(), param.selector.is_some());
+    let has_name = !name.is_empty();
+    let has_selector = param.selector.is_some();
     errors.invalid_each(path.child("name"), name, names::path_segment(name, false));
     if has_name && has_selector {
         errors.forbidden(path.child("name"), EXCLUSIVE);

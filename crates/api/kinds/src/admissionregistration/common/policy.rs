@@ -51,7 +51,8 @@ pub fn validate_policy(
     if let Some(kind) = shared.param_kind {
         params::validate_param_kind(errors, &SPEC.child("paramKind"), kind);
     }
-    let (path, constraints) = (SPEC.child("matchConstraints"), &spec["matchConstraints"]);
+    let path = SPEC.child("matchConstraints");
+    let constraints = &spec["matchConstraints"];
     if constraints.is_null() {
         errors.required(path, "");
     } else {
@@ -88,7 +89,8 @@ fn validate_variable(
     variable: &Variable,
     environment: Option<&mut Environment>,
 ) {
-    let (name, source) = (variable.name.as_str(), variable.expression.as_str());
+    let name = variable.name.as_str();
+    let source = variable.expression.as_str();
     if name.trim().is_empty() {
         errors.required(path.child("name"), "name is not specified");
     } else if !is_identifier(name) {

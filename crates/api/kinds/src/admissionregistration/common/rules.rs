@@ -70,7 +70,8 @@ fn validate_resources(errors: &mut Errors, path: &Path<'_>, resources: &[String]
         errors.required(*path, "");
     }
     // The `x` of each `x/*` and of each `*/x` seen so far.
-    let (mut all_subresources_of, mut on_all_resources) = (BTreeSet::new(), BTreeSet::new());
+    let mut all_subresources_of = BTreeSet::new();
+    let mut on_all_resources = BTreeSet::new();
     let mut has_plain_resource = false;
     for (path, resource) in path.items(resources) {
         let Some((name, subresource)) = resource.split_once('/') else {

@@ -30,7 +30,9 @@ pub fn expression_warnings(policy: &Value, kinds: &Kinds) -> Vec<Value> {
                 .iter()
                 .filter_map(|(kind, environment)| {
                     let message = Program::compile(source, environment).err()?;
-                    let (group, version, kind) = (kind.group(), kind.version(), kind.kind());
+                    let group = kind.group();
+                    let version = kind.version();
+                    let kind = kind.kind();
                     Some(format!("{group}/{version}, Kind={kind}: {message}\n"))
                 })
                 .collect();
@@ -51,7 +53,8 @@ fn matched_kinds<'k>(policy: &Value, kinds: &'k Kinds) -> Vec<&'k Kind> {
             let names: Vec<&str> = list(rule, pointer).iter().filter_map(Value::as_str).collect();
             if names.contains(&"*") { Vec::new() } else { names }
         };
-        let (groups, versions) = (names("/apiGroups"), names("/apiVersions"));
+        let groups = names("/apiGroups");
+        let versions = names("/apiVersions");
         let resources = names("/resources");
         let named = kinds.iter().filter(|kind| {
             groups.contains(&kind.group())

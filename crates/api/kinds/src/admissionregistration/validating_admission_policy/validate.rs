@@ -64,10 +64,10 @@ fn validate_validations_and_audit_annotations(
     name: &str,
     spec: &ValidatingAdmissionPolicySpec,
 ) {
-    let (validations, annotations) =
-        (spec.validations.or_empty(), spec.audit_annotations.or_empty());
-    let (validations_path, annotations_path) =
-        (SPEC.child("validations"), SPEC.child("auditAnnotations"));
+    let validations = spec.validations.or_empty();
+    let annotations = spec.audit_annotations.or_empty();
+    let validations_path = SPEC.child("validations");
+    let annotations_path = SPEC.child("auditAnnotations");
     if validations.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
         errors.required(validations_path, detail);
@@ -99,7 +99,8 @@ fn validate_validation(errors: &mut Errors, path: &Path<'_>, validation: &Valida
         let detail = "must be non-empty if specified";
         errors.invalid(path.child("messageExpression"), expression, detail);
     }
-    let (message, message_path) = (validation.message.or_empty(), path.child("message"));
+    let message = validation.message.or_empty();
+    let message_path = path.child("message");
     if !message.is_empty() && message.trim().is_empty() {
         let detail = "message must be non-empty if specified";
         errors.invalid(message_path, message, detail);

@@ -185,11 +185,13 @@ fn validate_conditions(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     let previous: Vec<&str> =
         old_conditions.iter().map(|condition| text(condition, "/type")).collect();
     let had_both = previous.contains(&"Approved") && previous.contains(&"Denied");
-    let (had_duplicates, had_empty_type) = (has_duplicates(&previous), previous.contains(&""));
+    let had_duplicates = has_duplicates(&previous);
+    let had_empty_type = previous.contains(&"");
     let list_path = STATUS.child("conditions");
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for (path, condition) in list_path.items(list(new, "/status/conditions")) {
-        let (kind, status) = (text(condition, "/type"), text(condition, "/status"));
+        let kind = text(condition, "/type");
+        let status = text(condition, "/status");
         if kind.is_empty() && !had_empty_type {
             errors.required(path.child("type"), "");
         }
@@ -247,7 +249,8 @@ fn validate_approval_unchanged(
 ) {
     let all =
         |request| -> Value { conditions_of_type(request, kind).into_iter().cloned().collect() };
-    let (new, old) = (all(new), all(old));
+    let new = all(new);
+    let old = all(old);
     let count = |conditions: &Value| conditions.as_array().map_or(0, Vec::len);
     if count(&new) > count(&old) {
         let detail = format!("updates may not add a condition of type \"{kind}\"");

@@ -59,8 +59,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     if !errors.0.is_empty() {
         return errors.0;
     }
-    let (status, only_conditions) =
-        (&new["status"], json!({"conditions": new["status"]["conditions"]}));
+    let status = &new["status"];
+    let only_conditions = json!({"conditions": new["status"]["conditions"]});
     let (expected, detail) = match (outcome(old), outcome(new)) {
         (None, Some("Issued")) => {
             validate_issued(&mut errors, new);
@@ -159,7 +159,8 @@ fn validate_times(errors: &mut Errors, request: &Value, leaf: &X509Certificate<'
     let status = &request["status"];
     let unix_s = |field: &str| i64::try_from(time::parse(status[field].as_str()?)? / 1000).ok();
     let validity = leaf.validity();
-    let (start_s, end_s) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let start_s = validity.not_before.timestamp();
+    let end_s = validity.not_after.timestamp();
     for (field, name, expected_s) in
         [("notBefore", "NotBefore", start_s), ("notAfter", "NotAfter", end_s)]
     {
@@ -176,7 +177,8 @@ fn validate_times(errors: &mut Errors, request: &Value, leaf: &X509Certificate<'
             }
         }
     }
-    let (lifetime_s, max_s) = (end_s - start_s, int(request, "/spec/maxExpirationSeconds"));
+    let lifetime_s = end_s - start_s;
+    let max_s = int(request, "/spec/maxExpirationSeconds");
     if lifetime_s < MIN_LIFETIME_S.into() {
         errors.invalid_without_value(CHAIN, "leaf certificate lifetime must be >= 1 hour");
     } else if lifetime_s > max_s {
@@ -184,7 +186,8 @@ fn validate_times(errors: &mut Errors, request: &Value, leaf: &X509Certificate<'
             format!("leaf certificate lifetime must be <= spec.maxExpirationSeconds ({max_s})");
         errors.invalid_without_value(CHAIN, detail);
     }
-    let (path, value) = (STATUS.child("beginRefreshAt"), status["beginRefreshAt"].clone());
+    let path = STATUS.child("beginRefreshAt");
+    let value = status["beginRefreshAt"].clone();
     match unix_s("beginRefreshAt") {
         None => errors
             .required(path, "must be present and in the range [notbefore+10min, notafter-10min]"),

@@ -52,7 +52,8 @@ fn request_errors_match_upstream() {
 #[rustfmt::skip]
 fn certificate_must_match_the_request_and_is_final() {
     let key = KeyPair::generate().unwrap();
-    let (pending, status) = (request(&key), issued(&key));
+    let pending = request(&key);
+    let status = issued(&key);
     let changed = |pointer, value| with(&status, pointer, &value);
     check_statuses(&KIND, &pending, &[
         ("/status", status.clone(), ""),

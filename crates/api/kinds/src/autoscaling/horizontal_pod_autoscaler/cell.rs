@@ -33,7 +33,8 @@ fn target(metric: &Value, status: &Value) -> String {
         "ContainerResource" => ("containerResource", true),
         _ => return "<unknown type>".to_owned(),
     };
-    let (target, current) = (&metric[source]["target"], &status[source]["current"]);
+    let target = &metric[source]["target"];
+    let current = &status[source]["current"];
     let quantity = |part: &Value, field: &str| part[field].as_str().map(str::to_owned);
     let percent =
         |part: &Value| part["averageUtilization"].as_i64().map(|percent| format!("{percent}%"));

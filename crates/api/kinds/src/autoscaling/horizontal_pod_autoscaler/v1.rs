@@ -101,8 +101,10 @@ fn to_stored(object: &mut Value) {
         let text = annotations.and_then(|annotations| annotations.get(name)?.as_str());
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     };
-    let (metrics, behavior) = (preserved(METRICS), preserved(BEHAVIOR));
-    let (current, conditions) = (preserved(CURRENT_METRICS), preserved(CONDITIONS));
+    let metrics = preserved(METRICS);
+    let behavior = preserved(BEHAVIOR);
+    let current = preserved(CURRENT_METRICS);
+    let conditions = preserved(CONDITIONS);
     drop_annotations(object);
     let spec = ensure_object(object_mut(object), "spec");
     let mut v2_metrics: Vec<Value> =
@@ -182,7 +184,8 @@ fn metric_to_v1(metric: &Value, part: &str) -> Value {
             Value::Null => json!("0"),
             amount => amount.clone(),
         };
-        let (value, average) = (&values["value"], &values["averageValue"]);
+        let value = &values["value"];
+        let average = &values["averageValue"];
         let is_status = part == "current";
         for field in ["name", "container"] {
             set(field.to_owned(), fields.get(field).unwrap_or(&empty));
@@ -240,7 +243,8 @@ fn metric_to_v2(metric: &Value, part: &str) -> Value {
             nested.insert("metric".to_owned(), id);
         }
         let mut values = Fields::new();
-        let (value, average) = (format!("{part}Value"), format!("{part}AverageValue"));
+        let value = format!("{part}Value");
+        let average = format!("{part}AverageValue");
         let percent = format!("{part}AverageUtilization");
         for (field, item) in [
             ("value", get(&value)),

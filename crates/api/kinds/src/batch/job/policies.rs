@@ -141,8 +141,8 @@ fn validate_success_policy(
         errors.too_many(list_path, policy.rules.len(), MAX_RULES);
     }
     for (path, rule) in list_path.items(&policy.rules) {
-        let (count_path, indexes_path) =
-            (path.child("succeededCount"), path.child("succeededIndexes"));
+        let count_path = path.child("succeededCount");
+        let indexes_path = path.child("succeededIndexes");
         if rule.succeeded_count.is_none() && rule.succeeded_indexes.is_none() {
             let detail = "at least one of succeededCount or succeededIndexes must be specified";
             errors.required(path, detail);

@@ -221,7 +221,8 @@ pub fn parse_indexes(text: &str, completions: i32) -> Result<i32, String> {
                  have at most two parts separated by '-'"
             ));
         }
-        let (from, to) = (number(from)?, number(to)?);
+        let from = number(from)?;
+        let to = number(to)?;
         if let Some(last) = last.filter(|last| *last >= from) {
             return Err(format!("non-increasing order, previous: {last}, current: {from}"));
         }
@@ -279,7 +280,8 @@ mod tests {
 
     #[test]
     fn start_time_only_changes_when_a_job_is_suspended_or_resumed() {
-        let (first, second) = (Some("2026-01-01T00:00:00Z"), Some("2026-01-02T00:00:00Z"));
+        let first = Some("2026-01-01T00:00:00Z");
+        let second = Some("2026-01-02T00:00:00Z");
         for (suspend, old, new, num_errors) in [
             (false, (None, "False"), (first, "False"), 0),
             (false, (first, "False"), (first, "False"), 0),

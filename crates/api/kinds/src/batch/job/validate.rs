@@ -213,7 +213,8 @@ fn validate_restart_policy(errors: &mut Errors, path: Path<'_>, spec: &JobSpec) 
 fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec) {
     let part = |object: &Value, field: &str| object["spec"][field].clone();
     let completions_path = SPEC.child("completions");
-    let (completions, old_completions) = (part(new, "completions"), part(old, "completions"));
+    let completions = part(new, "completions");
+    let old_completions = part(old, "completions");
     if !is_indexed(spec) {
         validate_immutable(errors, completions_path, &completions, &old_completions);
     } else if !semantic_eq(&completions, &old_completions)
@@ -236,7 +237,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec
 /// is suspended and has no pods.
 fn validate_template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
     let template = |object: &Value| object["spec"]["template"].clone();
-    let (new_template, mut old_template) = (template(new), template(old));
+    let new_template = template(new);
+    let mut old_template = template(old);
     let is_suspension =
         |condition: &Value| condition["type"] == "Suspended" && condition["status"] == "True";
     let is_idle = old["status"]["startTime"].is_null()

@@ -116,7 +116,8 @@ fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
         errors.required(path.child("volumeHandle"), "");
     }
     for field in CSI_SECRETS.iter().filter(|field| source[**field].is_object()) {
-        let (path, secret) = (path.child(field), &source[*field]);
+        let path = path.child(field);
+        let secret = &source[*field];
         errors.check_required(path.child("name"), text(secret, "/name"), names::dns1123_subdomain);
         errors.check_required(
             path.child("namespace"),

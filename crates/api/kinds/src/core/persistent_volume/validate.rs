@@ -146,14 +146,16 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         );
         errors.forbidden(SPEC.child("persistentvolumesource"), detail);
     }
-    let (new, old) = (&new["spec"], &old["spec"]);
+    let new = &new["spec"];
+    let old = &old["spec"];
     let path = Path::root("volumeMode");
     validate_immutable(errors, path, &new["volumeMode"], &old["volumeMode"]);
     if new["volumeAttributesClassName"].is_null() && !old["volumeAttributesClassName"].is_null() {
         let detail = "update from non-nil value to nil is forbidden";
         errors.forbidden(SPEC.child("volumeAttributesClassName"), detail);
     }
-    let (new, old) = (&new["nodeAffinity"], &old["nodeAffinity"]);
+    let new = &new["nodeAffinity"];
+    let old = &old["nodeAffinity"];
     if !may_move
         && !old.is_null()
         && !semantic_eq(&with_current_labels(old), &with_current_labels(new))

@@ -167,7 +167,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         }
     }
     let part = |object: &Value, pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
-    let (mode, old_mode) = (&new["spec"]["volumeMode"], &old["spec"]["volumeMode"]);
+    let mode = &new["spec"]["volumeMode"];
+    let old_mode = &old["spec"]["volumeMode"];
     validate_immutable(errors, Path::root("volumeMode"), mode, old_mode);
     // Once an attributes class is applied, it can be replaced but not removed.
     let has_attributes = !part(old, "/status/currentVolumeAttributesClassName").is_null();
@@ -190,7 +191,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
 fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     let annotation =
         |object: &Value| Meta::new(object).annotation(CLASS_ANNOTATION).map(str::to_owned);
-    let (class, previous) = (annotation(new), annotation(old));
+    let class = annotation(new);
+    let previous = annotation(old);
     let field = text(new, "/spec/storageClassName");
     let had_field = !text(old, "/spec/storageClassName").is_empty();
     let is_kept = class.is_none() || class == previous;

@@ -32,7 +32,8 @@ pub fn admit_tolerations(pod: &mut Value, admission: &AdmissionContext<'_>) {
     if admission.subresource.is_some() {
         return;
     }
-    let (namespace, name) = (cluster_settings::NAMESPACE, cluster_settings::NAME);
+    let namespace = cluster_settings::NAMESPACE;
+    let name = cluster_settings::NAME;
     let Some(config_map) = admission.objects.get(CONFIG_MAPS, namespace, name) else {
         return;
     };

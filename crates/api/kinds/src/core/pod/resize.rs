@@ -128,7 +128,8 @@ fn validate_same_containers(errors: &mut Errors, new: &Value, old: &Value) -> bo
     let mut are_same = true;
     for name in ["containers", "initContainers"] {
         let pointer = format!("/spec/{name}");
-        let (new, old) = (list(new, &pointer), list(old, &pointer));
+        let new = list(new, &pointer);
+        let old = list(old, &pointer);
         if new.len() != old.len() {
             are_same = false;
             let detail = format!("{name} may not be added or removed on resize");

@@ -119,7 +119,8 @@ fn covers(wide: &Toleration, narrow: &Toleration) -> bool {
         return true;
     }
     let exists = wide.operator.or_empty() == "Exists";
-    let (key, effect) = (wide.key.or_empty(), wide.effect.or_empty());
+    let key = wide.key.or_empty();
+    let effect = wide.effect.or_empty();
     if (narrow.key.or_empty() != key && !(key.is_empty() && exists))
         || (narrow.effect.or_empty() != effect && !effect.is_empty())
     {

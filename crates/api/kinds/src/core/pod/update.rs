@@ -184,7 +184,8 @@ fn validate_immutable_spec_fields(
     new_spec: &PodSpec,
     old_spec: &PodSpec,
 ) {
-    let (new, old) = (&new["spec"], &old["spec"]);
+    let new = &new["spec"];
+    let old = &old["spec"];
     if deep_equal(new, old) {
         return;
     }
@@ -243,7 +244,8 @@ fn validate_node_affinity_only_grows(
         let required = affinity?.required_during_scheduling_ignored_during_execution?;
         Some(required.node_selector_terms)
     };
-    let (new, old) = (terms(new).unwrap_or_default(), terms(old).unwrap_or_default());
+    let new = terms(new).unwrap_or_default();
+    let old = terms(old).unwrap_or_default();
     let path = SPEC.child(
         "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms",
     );
@@ -252,9 +254,10 @@ fn validate_node_affinity_only_grows(
         return errors.invalid(path, json!(new), detail);
     }
     for (i, (new, old)) in new.iter().zip(&old).enumerate() {
-        let (new_labels, old_labels) =
-            (new.match_expressions.or_empty(), old.match_expressions.or_empty());
-        let (new_fields, old_fields) = (new.match_fields.or_empty(), old.match_fields.or_empty());
+        let new_labels = new.match_expressions.or_empty();
+        let old_labels = old.match_expressions.or_empty();
+        let new_fields = new.match_fields.or_empty();
+        let old_fields = old.match_fields.or_empty();
         // A term without requirements matches nothing; adding one would widen it.
         let was_empty = old_labels.is_empty() && old_fields.is_empty();
         let is_empty = new_labels.is_empty() && new_fields.is_empty();

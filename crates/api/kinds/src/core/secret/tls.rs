@@ -34,7 +34,8 @@ fn blocks(base64: &str) -> Vec<Pem> {
 }
 
 fn check(certificates: &[Pem], keys: &[Pem]) -> Result<(), &'static str> {
-    let (certificate, key) = (certificate(certificates)?, key(keys)?);
+    let certificate = certificate(certificates)?;
+    let key = key(keys)?;
     let (_, certificate) = X509Certificate::from_der(&certificate.contents)
         .map_err(|_| "x509: malformed certificate")?;
     let key = EmbeddedPublicKey::from_private_key(&key.contents)
@@ -184,7 +185,8 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn missing_pem_blocks_produce_gos_warnings() {
-        let (certificate, key) = (block("CERTIFICATE", EC), block("PRIVATE KEY", EC_KEY));
+        let certificate = block("CERTIFICATE", EC);
+        let key = block("PRIVATE KEY", EC_KEY);
         assert_eq!(warning_for(TLS, &certificate, &key), "");
         assert_eq!(warning_for("Opaque", "a", "a"), "");
         for (certificate, key, warning) in [
@@ -219,7 +221,8 @@ mod tests {
             (EC, EC, "tls: failed to parse private key"),
             ("YQ==", "YQ==", "x509: malformed certificate"),
         ] {
-            let (certificate, key) = (block("CERTIFICATE", certificate), block("PRIVATE KEY", key));
+            let certificate = block("CERTIFICATE", certificate);
+            let key = block("PRIVATE KEY", key);
             assert_eq!(warning_for(TLS, &certificate, &key), warning);
         }
     }

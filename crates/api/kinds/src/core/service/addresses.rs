@@ -25,7 +25,8 @@ fn validate_spec(errors: &mut Errors, spec: &ServiceSpec) {
         return;
     }
     let path = SPEC.child("clusterIPs");
-    let (cluster_ip, ips) = (spec.cluster_ip.or_empty(), spec.cluster_ips.or_empty());
+    let cluster_ip = spec.cluster_ip.or_empty();
+    let ips = spec.cluster_ips.or_empty();
     match (cluster_ip, ips) {
         ("", []) => {}
         ("", ips) => {

@@ -26,7 +26,8 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
         return errors.0;
     }
     for (path, ingress_point) in INGRESS.items(ingress_points) {
-        let (address, host) = (ingress_point.ip.or_empty(), ingress_point.hostname.or_empty());
+        let address = ingress_point.ip.or_empty();
+        let host = ingress_point.hostname.or_empty();
         if !address.is_empty() {
             validate_ip(&mut errors, path.child("ip"), address);
         }

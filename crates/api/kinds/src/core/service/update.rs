@@ -48,7 +48,8 @@ fn validate_dual_stack_list(
     singular: &str,
 ) {
     let pointer = format!("/spec/{field}");
-    let (current, previous) = (list(new, &pointer), list(old, &pointer));
+    let current = list(new, &pointer);
+    let previous = list(old, &pointer);
     let path = SPEC.child(field);
     let changed = |errors: &mut Errors, i: usize| {
         errors.invalid(path.index(i), current, IMMUTABLE_ONCE_SET);

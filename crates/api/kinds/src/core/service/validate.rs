@@ -119,7 +119,8 @@ fn validate_port<'a>(
 
 fn validate_unique_ports(errors: &mut Errors, spec: &ServiceSpec) {
     let list_path = SPEC.child("ports");
-    let (mut node_ports, mut ports) = (BTreeSet::new(), BTreeSet::new());
+    let mut node_ports = BTreeSet::new();
+    let mut ports = BTreeSet::new();
     for (path, port) in list_path.items(spec.ports.or_empty()) {
         let protocol = port.protocol.or_empty();
         if let Some(node_port) = port.node_port.filter(|port| *port != 0) {

@@ -22,7 +22,8 @@ const CLIENT_CONFIG: Path<'static> = Path::root("spec.conversion.webhookClientCo
 const VERSIONS: Path<'static> = Path::root("spec.conversion.conversionReviewVersions");
 
 pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
-    let (conversion, mut errors) = (&spec["conversion"], Errors::default());
+    let conversion = &spec["conversion"];
+    let mut errors = Errors::default();
     let strategy = text(&conversion["strategy"]);
     errors.one_of(Path::root("spec.conversion.strategy"), strategy, &["None", "Webhook"]);
     let config = &conversion["webhook"]["clientConfig"];
@@ -92,7 +93,8 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let certificate = CertificateParams::default().self_signed(&key).unwrap();
         let valid = STANDARD.encode(pem_blocks::format("CERTIFICATE", certificate.der()));
-        let (valid, placeholder) = (valid.as_str(), "Cg==");
+        let valid = valid.as_str();
+        let placeholder = "Cg==";
         let definition = |bundle: &str, established: &str| {
             json!({
                 "spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": bundle}}}},
@@ -107,7 +109,8 @@ mod tests {
             (placeholder, "True", placeholder, 0),
             (valid, "False", placeholder, 0),
         ] {
-            let (new, old) = (definition(new, established), definition(old, established));
+            let new = definition(new, established);
+            let old = definition(old, established);
             assert_eq!(validate_ca_bundle(&new, &old).len(), error_count, "{old} to {new}");
         }
     }

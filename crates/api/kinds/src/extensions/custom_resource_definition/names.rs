@@ -63,7 +63,8 @@ pub(super) fn validate_format(path: &str, names: &Value) -> Vec<FieldError> {
             errors.extend(joined_error(path, name, &dns1035_label(name), ""));
         }
     }
-    let (kind, list_kind) = (text(&names["kind"]), text(&names["listKind"]));
+    let kind = text(&names["kind"]);
+    let list_kind = text(&names["listKind"]);
     if !kind.is_empty() && kind == list_kind {
         let detail = "kind and listKind may not be the same";
         let field = format!("{path}.listKind");

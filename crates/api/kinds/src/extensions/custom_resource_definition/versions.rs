@@ -80,10 +80,12 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
 }
 
 fn validate_names_and_storage(definition: &Value) -> Vec<FieldError> {
-    let (mut errors, versions) = (Vec::new(), versions_of(definition));
+    let mut errors = Vec::new();
+    let versions = versions_of(definition);
     let names: Vec<&str> = versions.iter().map(|version| text(&version["name"])).collect();
     for (idx, version) in versions.iter().enumerate() {
-        let (name, path) = (text(&version["name"]), format!("spec.versions[{idx}]"));
+        let name = text(&version["name"]);
+        let path = format!("spec.versions[{idx}]");
         errors.extend(joined_error(format!("{path}.name"), name, &dns1035_label(name), ""));
         errors.extend(validate_deprecation_warning(&path, version));
     }
@@ -199,7 +201,8 @@ fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldErro
     let schema = &Structural::from_json(schema);
     let mut seen: Vec<&str> = Vec::new();
     for (idx, field) in fields.iter().enumerate().take(MAX_SELECTABLE + 1) {
-        let (path, value) = (format!("{base_path}[{idx}].jsonPath"), text(&field["jsonPath"]));
+        let path = format!("{base_path}[{idx}].jsonPath");
+        let value = text(&field["jsonPath"]);
         if value.is_empty() {
             errors.push(FieldError::required(path, ""));
             continue;

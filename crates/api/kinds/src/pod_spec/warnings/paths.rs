@@ -44,8 +44,10 @@ pub(super) fn warn(warnings: &mut Vec<String>, volumes: &[Volume]) {
                 if is_full(warnings) {
                     return;
                 }
-                let (name, describe_source) = (go_quote(&volume.name), describe_source());
-                let (file, other) = (file.describe(), other.describe());
+                let name = go_quote(&volume.name);
+                let describe_source = describe_source();
+                let file = file.describe();
+                let other = other.describe();
                 let warning = format!(
                     "volume {name} ({describe_source}): overlapping paths: {file} with {other}"
                 );

@@ -37,13 +37,15 @@ pub(super) fn warn(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) 
         }
         let port = entry.port;
         if !port.host_ip.or_empty().is_empty() && host_port(port) == 0 {
-            let (path, port) = (entry.field_path(path), format_like_go(port));
+            let path = entry.field_path(path);
+            let port = format_like_go(port);
             warnings.push(format!("{path}: hostIP set without hostPort: {port}"));
         }
         let others = seen.entry((port.container_port, port.protocol.or_empty())).or_default();
         for other in others.iter() {
             if let Some(kind) = conflict(port, other.port) {
-                let (path, other) = (entry.field_path(path), other.field_path(path));
+                let other = other.field_path(path);
+                let path = entry.field_path(path);
                 warnings.push(format!("{path}: {kind} port definition with {other}"));
             }
         }
@@ -75,8 +77,10 @@ fn host_port(port: &ContainerPort) -> i32 {
 
 /// The conflict between two definitions with the same port and protocol, if any.
 fn conflict(port: &ContainerPort, other: &ContainerPort) -> Option<&'static str> {
-    let (number, other_number) = (host_port(port), host_port(other));
-    let (ip, other_ip) = (port.host_ip.or_empty(), other.host_ip.or_empty());
+    let number = host_port(port);
+    let other_number = host_port(other);
+    let ip = port.host_ip.or_empty();
+    let other_ip = other.host_ip.or_empty();
     if number == other_number && ip == other_ip {
         Some("duplicate")
     } else if number == 0 || other_number == 0 {
@@ -102,7 +106,8 @@ fn warn_duplicate_names(warnings: &mut Vec<String>, path: &Path<'_>, ports: &[Po
                 vacant.insert(entry);
             }
             Entry::Occupied(first) => {
-                let (path, first) = (entry.field_path(path), first.get().field_path(path));
+                let first = first.get().field_path(path);
+                let path = entry.field_path(path);
                 warnings.push(format!(
                     "{path}: duplicate port name {} with {first}, services and probes that select ports by name \
                      will use {first}",

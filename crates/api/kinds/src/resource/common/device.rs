@@ -43,8 +43,8 @@ pub fn drop_disabled(device: &mut Fields) {
 pub fn validate(errors: &mut Errors, path: &Path<'_>, device: &Device) {
     let name = device.name.as_str();
     errors.check(path.child("name"), name, names::dns1123_label);
-    let (attributes, capacity) =
-        (device.attributes.iter().flatten(), device.capacity.iter().flatten());
+    let attributes = device.attributes.iter().flatten();
+    let capacity = device.capacity.iter().flatten();
     let property_count = attributes.clone().count() + capacity.clone().count();
     if property_count > MAX_PROPERTIES {
         let detail = format!(
@@ -72,7 +72,8 @@ fn shortened(key: &str) -> String {
         return key.to_owned();
     }
     let rest = MAX_KEY_BYTES - 3;
-    let (mut head, mut tail) = (rest.div_ceil(2), key.len() - rest / 2);
+    let mut head = rest.div_ceil(2);
+    let mut tail = key.len() - rest / 2;
     while !key.is_char_boundary(head) {
         head -= 1;
     }

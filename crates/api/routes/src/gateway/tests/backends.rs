@@ -151,7 +151,8 @@ fn each_gateway_presents_its_own_certificate_and_passthrough_none() {
         rule.unwrap().backends[0].tls.clone()
     };
     assert_eq!(tls_at(445), None);
-    let (anonymous, identified) = (tls_at(444).unwrap(), tls_at(446).unwrap());
+    let anonymous = tls_at(444).unwrap();
+    let identified = tls_at(446).unwrap();
     assert!(anonymous.trusts_system && anonymous.client_certificate.is_none());
     assert_eq!(anonymous.subject_alt_names, [SubjectAltName::Uri("spiffe://a.io/web".to_owned())]);
     assert_eq!(identified.client_certificate.as_deref(), Some("infra/client"));

@@ -49,7 +49,8 @@ fn field_errors(schema: &Structural, path: &str, rule: &Value) -> Vec<FieldError
         FieldError::invalid(format!("{path}.{name}"), text(&rule[name]), detail)
     };
     let required = |name: &str, detail| FieldError::required(format!("{path}.{name}"), detail);
-    let (source, message) = (text(&rule["rule"]).trim(), text(&rule["message"]).trim());
+    let source = text(&rule["rule"]).trim();
+    let message = text(&rule["message"]).trim();
     let mut errors = Vec::new();
     if source.is_empty() {
         errors.push(required("rule", "rule is not specified"));

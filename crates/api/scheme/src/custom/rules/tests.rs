@@ -30,7 +30,8 @@ fn errors(rule: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
 
 #[test]
 fn rule_errors_match_upstream() {
-    let (low, high) = (json!({"min": 1, "max": 2}), json!({"min": 3, "max": 2}));
+    let low = json!({"min": 1, "max": 2});
+    let high = json!({"min": 3, "max": 2});
     let rule = json!({"rule": "self.min <= self.max"});
     assert_eq!(errors(&rule, &low, None), [""; 0]);
     assert_eq!(
@@ -54,7 +55,8 @@ fn rule_errors_match_upstream() {
 
 #[test]
 fn transition_rules_only_run_with_an_old_value() {
-    let (one, two) = (json!({"min": 1}), json!({"min": 2}));
+    let one = json!({"min": 1});
+    let two = json!({"min": 2});
     let rule = json!({"rule": "self.min == oldSelf.min", "message": "min is immutable"});
     assert_eq!(errors(&rule, &two, None), [""; 0]);
     assert_eq!(errors(&rule, &one, Some(&one)), [""; 0]);
@@ -148,7 +150,8 @@ fn rules_see_values_like_upstream() {
 fn immutability_covers_preserved_unknown_fields() {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true,
         "properties": {"b": {"type": "string"}}});
-    let (new, old) = (json!({"a": {"c": 1}}), json!({"a": {"c": 2}}));
+    let new = json!({"a": {"c": 1}});
+    let old = json!({"a": {"c": 2}});
     assert_eq!(
         value_errors(schema, "self == oldSelf", new, Some(old)),
         ["a: Invalid value: failed rule: self == oldSelf"]

@@ -58,7 +58,8 @@ pub async fn run(
         if *stopping.borrow() {
             break;
         }
-        let (replicas, version) = (replicas.clone(), VERSION.to_owned());
+        let replicas = replicas.clone();
+        let version = VERSION.to_owned();
         let node = node(idx, replicas, tls.clone(), version, host.clone());
         nodes.push(spawn(TaskKind::Agent, Agent::run(node, stopping.clone())));
         if (idx + 1).is_multiple_of(START_BATCH) {

@@ -41,7 +41,8 @@ impl IngressArgs {
 
 /// `None` unless both ports are set.
 pub fn config(config: &AgentConfig) -> Result<Option<IngressConfig>> {
-    let (http, https) = (config.ingress_http_port, config.ingress_https_port);
+    let http = config.ingress_http_port;
+    let https = config.ingress_https_port;
     if http == 0 || https == 0 {
         return Ok(None);
     }

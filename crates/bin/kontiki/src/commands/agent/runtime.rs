@@ -67,7 +67,8 @@ pub async fn prepare(config: &AgentConfig, kind: &RuntimeKind) -> Result<Option<
         RuntimeKind::Docker => docker::check(&config.docker_host).await.map(|()| None),
         RuntimeKind::Socket(path) => containerd::check(path).await.map(|()| None),
         RuntimeKind::Builtin => {
-            let (containerd, archive) = (Containerd::create(&config.data_dir)?, Archive::find()?);
+            let containerd = Containerd::create(&config.data_dir)?;
+            let archive = Archive::find()?;
             let daemon = containerd.prepare(archive.as_ref(), &settings(config)?)?;
             if archive.is_none() {
                 let versions = containerd.current_manifest()?;
@@ -143,7 +144,8 @@ pub fn open<'a>(
     kind: &'a RuntimeKind,
 ) -> LocalBoxFuture<'a, Result<Arc<dyn Runtime>>> {
     Box::pin(async move {
-        let (daemon, runtime) = (prepare(config, kind).await?, client(config, kind)?);
+        let daemon = prepare(config, kind).await?;
+        let runtime = client(config, kind)?;
         if let Some(mut daemon) = daemon {
             daemon.start_unless_running(&Checks(Arc::clone(&runtime))).await?;
         }

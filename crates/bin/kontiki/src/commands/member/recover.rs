@@ -34,7 +34,8 @@ const OLD_STORE: &str = "store.before-recovery";
 const EXCHANGE: [fn(&Path) -> std::io::Result<()>; 2] = [
     |dir| std::fs::rename(dir.join(NEW_STORE), dir.join(OLD_STORE)),
     |dir| {
-        let (new, store) = (dir.join(OLD_STORE), dir.join(STORE));
+        let new = dir.join(OLD_STORE);
+        let store = dir.join(STORE);
         let both = RenameFlags::RENAME_EXCHANGE;
         Ok(renameat2(AT_FDCWD, &new, AT_FDCWD, &store, both)?)
     },
@@ -127,7 +128,8 @@ fn replace(
     }
     remove_unfinished(dir)?;
     let cluster_id = next_cluster_id(&summary.cluster_id);
-    let (store, new) = (dir.join(STORE), dir.join(NEW_STORE));
+    let store = dir.join(STORE);
+    let new = dir.join(NEW_STORE);
     offline::recover_with(&store, encryption, &new, &cluster_id, on_damage)
         .context("failed to create the new store")?;
     for step in EXCHANGE {
@@ -206,8 +208,11 @@ fn last_write(store: &Path) -> Option<String> {
 
 fn print(summary: &DiskSummary, last_write: Option<String>) {
     let DiskSummary { last, members, .. } = summary;
-    let (id, index, committed) = (summary.replica_id, last.index, summary.committed_index);
-    let (revision, n_objects) = (summary.revision, summary.n_objects);
+    let id = summary.replica_id;
+    let index = last.index;
+    let committed = summary.committed_index;
+    let revision = summary.revision;
+    let n_objects = summary.n_objects;
     let last_write = last_write.as_deref().unwrap_or("unknown");
     println!("replica {id} of cluster {}", summary.cluster_id);
     println!("  last write      {last_write}");
@@ -217,7 +222,8 @@ fn print(summary: &DiskSummary, last_write: Option<String>) {
     println!("  state           revision {revision}, {n_objects} objects");
     let row = |member: &Member| {
         let role = if member.voter { "voter" } else { "learner" };
-        let (name, api) = (member.name.clone(), member.api_endpoint.clone());
+        let name = member.name.clone();
+        let api = member.api_endpoint.clone();
         vec![member.id.to_string(), role.into(), name, api]
     };
     let rows: Vec<_> = members.iter().map(row).collect();

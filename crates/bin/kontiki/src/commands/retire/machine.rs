@@ -107,7 +107,8 @@ mod tests {
         let status = json!({"addresses": [{"address": "10.0.0.2"}], "conditions": [ready]});
         let node = serde_json::from_value(json!({"metadata": {"name": "m2"}, "status": status}));
         let member = |id: u64, away| {
-            let (name, peer_endpoint) = (format!("cp{id}"), format!("10.0.0.{id}:6444"));
+            let name = format!("cp{id}");
+            let peer_endpoint = format!("10.0.0.{id}:6444");
             Member { id, name, peer_endpoint, away, ..Member::default() }
         };
         let members = vec![member(1, false), member(2, is_replica_away)];

@@ -134,7 +134,8 @@ impl Plan<'_> {
                 );
             }
             Action::Restore(target, backup) => {
-                let (id, time) = (short_id(backup), taken_at(backup));
+                let id = short_id(backup);
+                let time = taken_at(backup);
                 println!("  restore {name} on {target} from the backup {id} of {time}");
                 println!(
                     "    this loses up to {} of changes",

@@ -24,7 +24,8 @@ pub fn check(layout: &Layout, settings: &Settings, given: Option<&Path>) -> Resu
     let configs = Configs::new(layout, settings, &file, None)?;
     let path = given.map_or_else(|| layout.config_file(), Path::to_owned);
     let invalid = |name: &str| {
-        let (path, generated) = (path.display(), layout.config(name));
+        let path = path.display();
+        let generated = layout.config(name);
         format!("{name} cannot use a value of {path}, or an edit of {}", generated.display())
     };
     // Processes tolerate some values that they have run with, so unchanged configs are not checked.
@@ -47,7 +48,8 @@ impl CheckedConfig {
     /// Stores the file in the cluster's directory, and says what becomes of earlier changes.
     pub fn install(&self, layout: &Layout) -> Result<()> {
         if let Some(previous) = self.file.install(layout)? {
-            let (file, previous) = (layout.config_file(), previous.display());
+            let file = layout.config_file();
+            let previous = previous.display();
             output::warn(&format!(
                 "replaced {}; the old file is kept as {previous}",
                 file.display()
@@ -68,7 +70,8 @@ impl CheckedConfig {
             .map(|it| it.name.as_str())
             .collect();
         if !outdated.is_empty() {
-            let (names, flag) = (outdated.join(", "), clusters::flag(layout));
+            let names = outdated.join(", ");
+            let flag = clusters::flag(layout);
             println!(
                 "The config of {names} has changed. Run `kontiki stop{flag}`, then `kontiki start{flag}`, to apply it."
             );

@@ -56,7 +56,8 @@ impl ContainerArgs {
             docker::check(&docker::host()).await?;
             return Ok(None);
         };
-        let (host, cert_dir) = (&containers.docker_host, containers.docker_cert_dir.as_deref());
+        let host = &containers.docker_host;
+        let cert_dir = containers.docker_cert_dir.as_deref();
         let engine = docker::connect(host, cert_dir).await.context(if is_in_image {
             "cannot start nodes; add `-v /var/run/docker.sock:/var/run/docker.sock` to `docker run`"
         } else {

@@ -144,7 +144,8 @@ impl Start<'_> {
         self.keep(&mut replicas, &members, "was removed from the cluster").await?;
 
         let processes: Vec<Process> = replicas.iter().map(|it| it.process.clone()).collect();
-        let (shared, is_new) = (ApiClient::new(client)?, self.is_new);
+        let shared = ApiClient::new(client)?;
+        let is_new = self.is_new;
         wait_until(&processes, "the control plane", || async {
             for replica in &replicas {
                 if !is_found(&ApiClient::new(&replica.client).ok()?, "/readyz").await {

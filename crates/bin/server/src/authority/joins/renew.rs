@@ -40,7 +40,8 @@ impl JoinService {
             let is_admin = subject.groups.iter().any(|group| group == ADMIN_GROUP);
             let identity = self.reissue(&request, subject.clone())?;
             if is_admin && !is_current {
-                let (user, peer) = (&subject.name, request.peer);
+                let user = &subject.name;
+                let peer = request.peer;
                 tracing::info!(user, ?peer, "an administrator has moved to the new authority");
             }
             return Ok(identity);
@@ -98,7 +99,8 @@ impl JoinService {
         let target = Target { namespace: String::new(), ..target(NODES, name)? };
         let patch = json!({ "metadata": { "annotations": { AUTHORITIES_ANNOTATION: ca_digest } } });
         let options = WriteOptions::default();
-        let (context, patch) = (server_context(), patch.into());
+        let context = server_context();
+        let patch = patch.into();
         self.api.patch(&context, &target, PatchType::Merge, patch, &options).await.map(|_| ())
     }
 }

@@ -47,7 +47,8 @@ impl JoinService {
                 Some((secret.key.clone(), patch))
             })
             .collect();
-        let (context, options) = (server_context(), WriteOptions::default());
+        let context = server_context();
+        let options = WriteOptions::default();
         for (key, patch) in patches {
             let target =
                 Target { namespace: key.namespace.to_string(), ..target(SECRETS, &key.name)? };

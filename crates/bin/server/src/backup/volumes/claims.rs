@@ -55,7 +55,8 @@ impl LocalClaim {
             .typed::<PersistentVolume>()
             .ok()?;
         let (node, handle) = local_source(&volume)?;
-        let (node, handle) = (node.to_owned(), handle.to_owned());
+        let node = node.to_owned();
+        let handle = handle.to_owned();
         is_reserved_for(&volume, &claim).then_some(Self { claim, volume, node, handle })
     }
 

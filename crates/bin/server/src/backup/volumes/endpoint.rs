@@ -125,7 +125,8 @@ impl VolumeBackups {
         let (files, password) = self.key().await?.repository(&policy, namespace, name);
         let local = LocalClaim::find(&self.consensus.store().snapshot(), namespace, name);
         let last_id = local.as_ref().and_then(|local| self.last_id(local, &files));
-        let (files, now_ms) = (Arc::new(files), self.clock.unix_ms());
+        let files = Arc::new(files);
+        let now_ms = self.clock.unix_ms();
         let repository = Repository::new(
             files.clone(),
             &password,
@@ -158,7 +159,8 @@ impl VolumeBackups {
         request: BackupRequest,
     ) -> Result<Backup> {
         self.policy()?;
-        let (mut seen, mut changed_at) = (None, self.clock.monotonic());
+        let mut seen = None;
+        let mut changed_at = self.clock.monotonic();
         loop {
             let local = LocalClaim::find(&self.consensus.store().snapshot(), namespace, name)
                 .with_context(|| {

@@ -66,7 +66,8 @@ impl Backups for VolumeBackups {
     }
 
     async fn oldest_snapshot(&self) -> Result<Option<u64>> {
-        let (policy, series) = (self.snapshot_policy()?, self.last_snapshot().series);
+        let policy = self.snapshot_policy()?;
+        let series = self.last_snapshot().series;
         if policy.keep == 0 {
             return Ok(None);
         }

@@ -68,7 +68,8 @@ impl VolumeBackups {
             location: files.backup_location(&backup.id.chars().take(ID_CHARS).collect::<String>()),
             size_bytes: backup.size_bytes,
         });
-        let (namespace, claim) = (local.namespace(), local.name());
+        let namespace = local.namespace();
+        let claim = local.name();
         let result = into_result(outcome);
         let mut failure = None;
         match &result {
@@ -92,7 +93,8 @@ impl VolumeBackups {
         is_final: bool,
     ) -> Result<(Outcome, StoredFiles)> {
         local.check_annotations()?;
-        let (policy, key) = (self.policy()?, self.key().await?);
+        let policy = self.policy()?;
+        let key = self.key().await?;
         let (files, password) = key.repository(&policy, local.namespace(), local.name());
         let snapshots = self.snapshot_policy()?;
         self.checker(&snapshots).ensure_not_emptied().await?;

@@ -55,7 +55,8 @@ impl Key {
 
     /// Writes the copy and reads it back. A replica cannot decrypt an earlier one to check it.
     pub(super) async fn store_copy(&self, policy: &VolumePolicy) -> Result<()> {
-        let (plain, mut encrypted) = (Bytes::from(self.manifest().to_string()), Vec::new());
+        let plain = Bytes::from(self.manifest().to_string());
+        let mut encrypted = Vec::new();
         (policy.recipients).write(std::iter::once(Ok(plain)), &mut encrypted)?;
         let name = format!("{}key.age", self.prefix());
         let encrypted = Bytes::from(encrypted);
@@ -89,7 +90,8 @@ impl VolumeBackups {
         let find = || (self.consensus.store().snapshot()).find(SECRETS, NAMESPACE, NAME);
         let unusable = || format!("cannot use the Secret {NAMESPACE}/{NAME}");
         if find().is_none() {
-            let (id, secret) = (random_hex(6), random_hex(32));
+            let id = random_hex(6);
+            let secret = random_hex(32);
             let creating = crate::local_requests::create(
                 &self.api,
                 SECRETS,

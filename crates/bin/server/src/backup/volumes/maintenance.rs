@@ -41,7 +41,8 @@ impl VolumeBackups {
         if self.policy().is_err() && self.statuses()?.is_empty() {
             return Ok(claims);
         }
-        let (store, prefix) = (self.policy()?.store.clone(), self.key().await?.prefix());
+        let store = self.policy()?.store.clone();
+        let prefix = self.key().await?.prefix();
         let namespaces = match store.list_shallow(&prefix).await {
             Err(error) if is_not_found(&error) => Vec::new(),
             listing => listing?.folders,
@@ -68,7 +69,8 @@ impl VolumeBackups {
         name: &str,
         request: VerifyRequest,
     ) -> Result<Verification> {
-        let (policy, key) = (self.policy()?, self.key().await?);
+        let policy = self.policy()?;
+        let key = self.key().await?;
         let (files, password) = key.repository(&policy, namespace, name);
         let local = LocalClaim::find(&self.consensus.store().snapshot(), namespace, name);
         if let Some(local) = &local
@@ -176,7 +178,8 @@ impl VolumeBackups {
     /// Forgets the backups that the destination has lost, and returns where they were.
     pub(super) async fn reset(&self) -> Result<Vec<String>> {
         let snapshots = self.snapshot_policy()?;
-        let (checker, mut locations) = (self.checker(&snapshots), Vec::new());
+        let checker = self.checker(&snapshots);
+        let mut locations = Vec::new();
         if checker.reset().await? {
             locations.push(checker.store.root());
         }

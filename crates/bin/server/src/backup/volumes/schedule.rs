@@ -57,8 +57,10 @@ impl VolumeBackups {
     /// Returns once volumes are no longer backed up. A change of the settings does not cancel the
     /// running backups, because their pods may be waiting for a hook.
     async fn take_backups(&self) {
-        let (mut timers, mut interval) = (BTreeMap::new(), None);
-        let (mut running, mut busy_namespaces) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut timers = BTreeMap::new();
+        let mut interval = None;
+        let mut running = FuturesUnordered::new();
+        let mut busy_namespaces = BTreeSet::new();
         loop {
             let current = self.interval();
             if current != interval {
@@ -92,7 +94,9 @@ impl VolumeBackups {
         interval: Duration,
         timers: &mut BTreeMap<String, Timer>,
     ) -> Vec<(LocalClaim, Record)> {
-        let (clock, mut earlier, mut due) = (&*self.clock, std::mem::take(timers), Vec::new());
+        let clock = &*self.clock;
+        let mut earlier = std::mem::take(timers);
+        let mut due = Vec::new();
         for claim in LocalClaim::all(&self.consensus.store().snapshot()) {
             let age = Duration::from_millis(clock.unix_ms().abs_diff(claim.created_unix_ms()));
             if !claim.is_scheduled() || age < FIRST_BACKUP_DELAY.min(interval) {

@@ -117,7 +117,8 @@ impl<K: Ord + Clone, T: Send + Sync + 'static> Poller<K, T> {
 
     /// Marks the machines that have waited longest as being asked, and returns them.
     fn next_turn(&self, keys: Vec<K>) -> Vec<(K, Arc<Mutex<Machine<T>>>)> {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let idle = state.last_turn.map_or(Duration::MAX, |at| now - at);
         let mut known = std::mem::take(&mut state.machines);
         if idle > MAX_IDLE {
@@ -173,7 +174,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hanging_machine_is_asked_once_at_a_time_and_then_fails() {
-        let (poller, n_asked) = (Poller::<u8, ()>::new(SystemClock::shared()), Mutex::new(0));
+        let poller = Poller::<u8, ()>::new(SystemClock::shared());
+        let n_asked = Mutex::new(0);
         let ask = |_: &u8, _| {
             *n_asked.lock() += 1;
             pending().boxed()

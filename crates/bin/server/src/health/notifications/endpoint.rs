@@ -283,7 +283,8 @@ struct Callee {
 
 impl CallHandler for Callee {
     fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let (method, _runtime) = (self.method, self.runtime.enter());
+        let method = self.method;
+        let _runtime = self.runtime.enter();
         let responding = self.shared.upgrade().map(|shared| {
             spawn(TaskKind::Request, async move {
                 if method == CHECKS_METHOD {

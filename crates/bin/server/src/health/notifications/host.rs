@@ -33,7 +33,8 @@ impl Host for Leader<'_> {
     }
 
     async fn save(&self, record: &Record) -> bool {
-        let (snapshot, fence) = (self.consensus.store().snapshot(), Some(self.term));
+        let snapshot = self.consensus.store().snapshot();
+        let fence = Some(self.term);
         let written =
             crate::setting::replace(self.consensus, &snapshot, records::SENT, record, fence).await;
         written.unwrap_or_else(|error| {

@@ -175,7 +175,8 @@ impl Invocation {
                 return Ok(false);
             }
         }
-        let (mut is_patched, mut is_changed) = (false, false);
+        let mut is_patched = false;
+        let mut is_changed = false;
         for idx in 0..self.policy.mutations.len() {
             let patched = self
                 .with_variables(request, object, |policy, variables, versioned| {

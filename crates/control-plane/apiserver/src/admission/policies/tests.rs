@@ -226,7 +226,8 @@ async fn all_audited_failures_share_one_annotation() {
     let server = server().await;
     let spec = json!({"validations": [{"expression": "false"}, {"expression": "1 == 2"}]});
     bind(&server, spec, json!({"validationActions": ["Audit"]})).await;
-    let (context, target) = (admin(), collection("configmaps", "default"));
+    let context = admin();
+    let target = collection("configmaps", "default");
     let request = Request {
         server: &server,
         context: &context,

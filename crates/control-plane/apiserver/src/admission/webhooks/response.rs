@@ -107,7 +107,8 @@ fn check_identity(review: &Value, response: &Response, uid: &str) -> Result<(), 
         return Err(format!("expected response.uid={uid:?}, got {found:?}"));
     }
     if text("apiVersion") != "admission.k8s.io/v1" || text("kind") != "AdmissionReview" {
-        let (version, kind) = (text("apiVersion"), text("kind"));
+        let version = text("apiVersion");
+        let kind = text("kind");
         return Err(format!(
             "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {version}, Kind={kind}"
         ));

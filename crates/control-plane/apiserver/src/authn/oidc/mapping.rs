@@ -250,7 +250,8 @@ impl Attribute {
     fn compile(name: &str, given: ClaimOrExpression) -> Result<Option<Self>, ConfigError> {
         let parent = format!("claimMappings.{name}");
         let invalid_prefix = |error| Err(invalid(format!("{parent}.prefix"), error));
-        let (has_claim, has_expression) = (!given.claim.is_empty(), !given.expression.is_empty());
+        let has_claim = !given.claim.is_empty();
+        let has_expression = !given.expression.is_empty();
         match (has_claim, has_expression, given.prefix) {
             (true, true, _) => Err(invalid(&parent, "claim and expression are mutually exclusive")),
             (true, false, Some(prefix)) => {

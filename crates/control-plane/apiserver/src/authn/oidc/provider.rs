@@ -115,7 +115,8 @@ async fn keep_fetching(
         let fetched = timeout(FETCH_TIMEOUT, fetch_keys(&source)).await;
         let period = match fetched.unwrap_or(Err(FetchError::Timeout)) {
             Ok(keys) => {
-                let (n_keys, keys) = (keys.len(), Arc::new(keys));
+                let n_keys = keys.len();
+                let keys = Arc::new(keys);
                 let before = state.send_replace(State { keys, error: None });
                 if before.keys.is_empty() || before.error.is_some() {
                     tracing::info!(issuer, n_keys, "fetched the OIDC provider's keys");

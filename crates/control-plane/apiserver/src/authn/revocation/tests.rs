@@ -36,7 +36,8 @@ fn write(api: &ApiServer, record: &Record) -> Revision {
     let snapshot = api.store().snapshot();
     let op = record.replacing(Record::find(&snapshot, &record.name).as_deref());
     let proposals = vec![Proposal::batch(vec![op])];
-    let (index, term) = (snapshot.index() + 1, snapshot.term());
+    let index = snapshot.index() + 1;
+    let term = snapshot.term();
     api.store().apply(index, term, Command::Batch { proposals });
     api.store().revision()
 }
@@ -74,7 +75,8 @@ async fn revocation_voids_earlier_certificates() {
 #[test]
 fn join_voids_certificates_of_other_keys() {
     const NAME: &str = "system:node:n";
-    let (winner, loser) = (key(), key());
+    let winner = key();
+    let loser = key();
     let joined = |unix_s| Record {
         name: NAME.into(),
         revision: 10,
@@ -110,7 +112,8 @@ async fn closing_wakes_the_reader_and_spares_other_connections() {
         near.track(&connections, cert(name, &key(), None));
         (near, far)
     };
-    let ((mut ann, _ann_far), (mut bob, _bob_far)) = (open("ann"), open("bob"));
+    let (mut ann, _ann_far) = open("ann");
+    let (mut bob, _bob_far) = open("bob");
     let mut reading = Box::pin(ann.read_u8());
     assert!((&mut reading).now_or_never().is_none());
     connections.close_if(|cert| cert.name() == Some("ann"));

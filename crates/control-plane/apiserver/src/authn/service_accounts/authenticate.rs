@@ -68,7 +68,8 @@ struct BoundObjects {
 impl BoundObjects {
     fn user(&self, claims: &Claims) -> Option<User> {
         let bound = &claims.bound;
-        let (namespace, account) = (&bound.namespace, &bound.serviceaccount);
+        let namespace = &bound.namespace;
+        let account = &bound.serviceaccount;
         if claims.sub != username(namespace, &account.name) {
             return None;
         }

@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn rejects_tampered_and_foreign_tokens() {
-        let (key, other) = (Key::generate().unwrap(), Key::generate().unwrap());
+        let key = Key::generate().unwrap();
+        let other = Key::generate().unwrap();
         let token = key.sign(&json!({"sub": "x"})).unwrap();
         for _ in 0..2 {
             assert_eq!(key.verify::<Value>(&token).unwrap(), json!({"sub": "x"}));

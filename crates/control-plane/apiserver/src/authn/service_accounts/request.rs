@@ -256,7 +256,8 @@ fn check_type(request: &Value) -> Result<(), Status> {
 
 fn check_name(target: &Target, request: &Value) -> Result<(), Status> {
     let text = |field: &str| request["metadata"][field].as_str().unwrap_or_default();
-    let (name, namespace) = (text("name"), text("namespace"));
+    let name = text("name");
+    let namespace = text("namespace");
     let refuse = |what: &str, sent: &str, requested: &str| {
         let message = format!(
             "{what} in the request body ({sent:?}) does not match the one of the service account in the URL ({requested:?})"

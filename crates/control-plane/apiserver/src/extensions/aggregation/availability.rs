@@ -187,7 +187,8 @@ impl ApiServer {
             user: User { name: USER.to_owned(), ..User::default() },
             ..Context::default()
         };
-        let (now, options) = (self.now_rfc3339(), WriteOptions::default());
+        let now = self.now_rfc3339();
+        let options = WriteOptions::default();
         let written = self.modify(&context, &target, &options, |old, _| {
             Ok(Change {
                 skips_admission: true,

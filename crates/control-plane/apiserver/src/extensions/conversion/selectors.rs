@@ -35,7 +35,8 @@ impl ApiServer {
         let single = selection.single(target);
         let mut last = token.map(|token| (token.namespace.clone(), token.name.clone()));
         let mut items: Vec<Arc<Object>> = Vec::new();
-        let (mut n_bytes, mut more) = (0, false);
+        let mut n_bytes = 0;
+        let mut more = false;
         loop {
             let objects: Vec<Arc<Object>> = if let Some((namespace, name)) = &single {
                 view.find(resource, namespace, name).into_iter().collect()
@@ -60,7 +61,8 @@ impl ApiServer {
             let revision = view.revision();
             let next = items.last().filter(|_| more).map(|last| {
                 let (namespace, name) = key_parts(last);
-                let (revision, left) = (Some(revision), None);
+                let revision = Some(revision);
+                let left = None;
                 let token = PageToken {
                     revision,
                     namespace,
@@ -82,7 +84,8 @@ impl ApiServer {
     /// The events of a watch. The previous state of each object is converted too, to know whether
     /// it matched.
     pub(crate) fn converted_events(&self, kind: &Kind, started: StartedWatch) -> WatchStream {
-        let (server, kind) = (self.clone(), kind.clone());
+        let server = self.clone();
+        let kind = kind.clone();
         let StartedWatch { permit, reader, cursor, hold, plan } = started;
         let end = tokio::time::sleep(plan.timeout);
         let events = async_stream::try_stream! {
@@ -107,7 +110,8 @@ impl ApiServer {
             let mut feed = server.feed(&kind, Start::After(cursor)).await?;
             // The feed has its own hold.
             drop(hold);
-            let (mut last_bookmark, mut marked) = (Instant::now(), cursor);
+            let mut last_bookmark = Instant::now();
+            let mut marked = cursor;
             while let Some(chunk) = feed.chunks.next().await {
                 let chunk = chunk?;
                 for event in chunk.events.iter().filter_map(|event| reader.translate(event)) {

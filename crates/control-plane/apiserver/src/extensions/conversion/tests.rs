@@ -42,7 +42,8 @@ fn convert(review: &Value) -> Reply {
     let requested = request["desiredAPIVersion"].as_str().unwrap_or_default();
     let objects = request["objects"].as_array().into_iter().flatten();
     let one = |object: &Value| {
-        let (mut object, spec) = (object.clone(), &object["spec"]);
+        let spec = &object["spec"];
+        let mut object = object.clone();
         let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
         object["spec"] = if requested.ends_with("v1") {
             json!({"name": format!("{} {}", text("first"), text("last"))})
@@ -67,7 +68,8 @@ fn convert(review: &Value) -> Reply {
 async fn create_ada(server: &ApiServer) -> Result<Value, Status> {
     let ada = json!({"apiVersion": "example.com/v2", "kind": "Person",
 "metadata": {"name": "ada"}, "spec": {"first": "Ada", "last": "Lovelace"}});
-    let (people, options) = (target(server, "v2", ""), WriteOptions::default());
+    let people = target(server, "v2", "");
+    let options = WriteOptions::default();
     let written = server.create(&admin(), &people, ada.into(), &options).await?;
     Ok(written.object.value())
 }
@@ -321,7 +323,8 @@ fn webhook_can_only_change_labels_and_annotations() {
 #[tokio::test]
 async fn result_of_a_webhook_gets_no_defaults_when_it_is_read() {
     let extension = Extension::start(&[NAME], |_, review| convert(&review)).await;
-    let (server, mut definition) = (extension.server().await, definition(&extension));
+    let server = extension.server().await;
+    let mut definition = definition(&extension);
     let schema = &mut definition["spec"]["versions"][1]["schema"]["openAPIV3Schema"];
     schema["properties"]["spec"]["properties"]["title"] =
         json!({"type": "string", "default": "Dr"});

@@ -63,7 +63,8 @@ impl Client {
 
     async fn dial(&self, address: Address) -> Result<Box<dyn Io>, Error> {
         self.options.dialer.dial(&address).await.map_err(|error| {
-            let (ip, port) = (address.ip, address.port);
+            let ip = address.ip;
+            let port = address.port;
             Error::Unreachable(format!("dial tcp {ip}:{port}: connect: {error}"))
         })
     }

@@ -79,7 +79,8 @@ impl Extension {
         spawn(TaskKind::Listener, async move {
             while let Ok((stream, _)) = listener.accept().await {
                 *counter.lock() += 1;
-                let (acceptor, handler) = (acceptor.clone(), Arc::clone(&handler));
+                let acceptor = acceptor.clone();
+                let handler = Arc::clone(&handler);
                 spawn(TaskKind::Connection, async move {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;
@@ -283,7 +284,8 @@ async fn accepts_self_signed_ca_certificate_with_matching_name() {
     let certificate = params.self_signed(&key).expect("a certificate");
     let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
     let handler = Arc::new(|_: &str, _: Value| Reply::Json(json!({})));
-    let (pem, der) = (certificate.pem(), certificate.der().clone());
+    let pem = certificate.pem();
+    let der = certificate.der().clone();
     let extension = Extension::serve(pem, der, key, handler).await;
     let server = extension.server().await;
     assert!(post(&server, &peer(&extension)).await.is_ok());

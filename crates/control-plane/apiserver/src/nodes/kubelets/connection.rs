@@ -54,7 +54,8 @@ impl Kubelet {
     }
 
     pub(super) async fn upgrade(&self, path: &str, protocol: &str) -> Result<Upgraded, Status> {
-        let (io, host) = (self.connect().await?, self.address.to_string());
+        let io = self.connect().await?;
+        let host = self.address.to_string();
         client::upgrade(io, &host, path, protocol).await
     }
 

@@ -82,7 +82,8 @@ mod tests {
 
     #[tokio::test]
     async fn namespace_that_has_used_up_its_tunnels_leaves_some_to_others() {
-        let (server, nodes) = (server().await, ["a", "b", "c", "d", "e"]);
+        let server = server().await;
+        let nodes = ["a", "b", "c", "d", "e"];
         create(&server, "namespaces", "", serde_json::json!({"metadata": {"name": "other"}})).await;
         let account = serde_json::json!({"metadata": {"name": "default"}});
         create(&server, "serviceaccounts", "other", account).await;
@@ -92,7 +93,8 @@ mod tests {
             pod["spec"]["nodeName"] = node.into();
             create(&server, "pods", namespace, pod).await;
         }
-        let (shares, snapshot) = (TunnelShares::default(), server.store().snapshot());
+        let shares = TunnelShares::default();
+        let snapshot = server.store().snapshot();
         let open = |namespace, node, user| {
             let pod = snapshot.find(PODS, namespace, node).unwrap();
             shares.try_acquire(&snapshot, node, user, Some(&pod.header.uid))

@@ -144,7 +144,8 @@ fn with_revision(answer: ResponseObject, revision: Revision) -> ResponseObject {
         ResponseObject::Object(object) if object.revision == PENDING => {
             let created = object.created;
             let created = if created == PENDING { revision } else { created };
-            let (key, header) = (object.key.clone(), object.header.clone());
+            let key = object.key.clone();
+            let header = object.header.clone();
             ResponseObject::Object(Arc::new(Object::new(
                 key,
                 revision,

@@ -128,7 +128,8 @@ impl View {
         if snapshot.revision() == revision {
             return Some(Self::now(snapshot));
         }
-        let (mut reverted, mut cursor) = (BTreeMap::new(), revision);
+        let mut reverted = BTreeMap::new();
+        let mut cursor = revision;
         while cursor < snapshot.revision() {
             // Read in batches, because reading events delays the application of log entries.
             let events = store.events_since(resource, cursor, limits::WATCH_BATCH).ok()?;

@@ -37,8 +37,8 @@ impl ApiServer {
         errors.extend(validate_metadata(target, object));
         let namespace = text(&spec[RESOURCE]["namespace"]);
         if spec[RESOURCE].is_object() && namespace != target.namespace {
-            let (path, detail) =
-                ("spec.resourceAttributes.namespace", "must match metadata.namespace");
+            let path = "spec.resourceAttributes.namespace";
+            let detail = "must match metadata.namespace";
             errors.push(FieldError::invalid(path, namespace, detail));
         }
         if spec[PATH].is_object() {
@@ -85,7 +85,8 @@ impl ApiServer {
 
 /// The attributes that a review's spec asks about.
 fn attributes<'a>(user: &'a User, spec: &'a Value, node_name: Option<&'a str>) -> Attributes<'a> {
-    let (resource, path) = (&spec[RESOURCE], &spec[PATH]);
+    let resource = &spec[RESOURCE];
+    let path = &spec[PATH];
     if path.is_object() {
         let ask = RequestAttributes {
             verb: text(&path["verb"]),
@@ -176,6 +177,7 @@ fn reject_invalid(target: &Target, object: &Value, errors: &[FieldError]) -> Res
     if errors.is_empty() {
         return Ok(());
     }
-    let (group, kind) = (target.kind.group(), target.kind.kind());
+    let group = target.kind.group();
+    let kind = target.kind.kind();
     Err(invalid_status(group, kind, Meta::new(object).name(), errors))
 }

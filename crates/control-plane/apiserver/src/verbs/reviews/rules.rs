@@ -23,7 +23,8 @@ impl ApiServer {
         let user = &context.user;
         let policies = self.0.policies.current();
         let (rules, mut errors) = rbac::rules_for(&policies, user, namespace);
-        let (mut resources, mut paths) = (Vec::new(), Vec::new());
+        let mut resources = Vec::new();
+        let mut paths = Vec::new();
         if user.is_in(MASTERS) {
             resources.push(json!({"verbs": [ALL], "apiGroups": [ALL], "resources": [ALL]}));
             paths.push(json!({"verbs": [ALL], "nonResourceURLs": [ALL]}));

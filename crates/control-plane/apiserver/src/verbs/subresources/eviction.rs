@@ -176,7 +176,8 @@ fn take_disruption(budget: &mut Value, pod: &str, now: &str) -> Result<(), Statu
 fn why_exhausted(status: &Value) -> String {
     const REFUSES: &str = "does not allow evicting pods currently";
     let number = |field: &str| status[field].as_i64().unwrap_or_default();
-    let (needs, has) = (number("desiredHealthy"), number("currentHealthy"));
+    let needs = number("desiredHealthy");
+    let has = number("currentHealthy");
     let explanation = items(&status["conditions"])
         .iter()
         .find(|it| it["type"] == "DisruptionAllowed" && it["status"] == "False")

@@ -72,7 +72,8 @@ impl LocalStore {
 
 /// Runs a scenario that begins with one ready pod behind the Service `blue/web`.
 async fn with_application(scenario: impl AsyncFnOnce(&LocalStore, &Options)) {
-    let (backend, options) = (LocalStore::default(), Options { only: Some(&RUNNING), ..options() });
+    let backend = LocalStore::default();
+    let options = Options { only: Some(&RUNNING), ..options() };
     for name in ["red", "blue"] {
         backend.create("namespaces", json!({"metadata": {"name": name}})).await;
     }

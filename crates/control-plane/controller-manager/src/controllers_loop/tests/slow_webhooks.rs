@@ -50,7 +50,8 @@ async fn create_replica_sets(backend: &LocalStore, namespace: &str, count: usize
 
 #[tokio::test(start_paused = true)]
 async fn slow_webhook_of_one_namespace_holds_up_no_controller_in_another() {
-    let (backend, answers) = (LocalStore::default(), watch::Sender::new(false));
+    let backend = LocalStore::default();
+    let answers = watch::Sender::new(false);
     let n_pods = |namespace| backend.store.snapshot().list(PODS, Some(namespace), None).count();
     let scenario = async {
         create_replica_sets(&backend, "red", MAX_ADMITTING).await;

@@ -88,7 +88,8 @@ impl SharedList {
             entry[self.reference] = reference;
             entry
         };
-        let (old, mut new) = (items(&value["status"][self.field]), Vec::new());
+        let old = items(&value["status"][self.field]);
+        let mut new = Vec::new();
         for stored in old {
             if stored["controllerName"] != CONTROLLER {
                 new.push(stored.clone());

@@ -134,7 +134,8 @@ struct Statuses<'a> {
 
 impl<'a> Statuses<'a> {
     fn new(view: &'a View<'a>, index: &'a GatewayIndex) -> Self {
-        let (mut attached_routes, mut attached_sets) = (BTreeMap::new(), BTreeMap::new());
+        let mut attached_routes = BTreeMap::new();
+        let mut attached_sets = BTreeMap::new();
         for route in index.routes() {
             // Two references of a route may select the same listener.
             let mut listeners = BTreeSet::new();
@@ -157,7 +158,8 @@ impl<'a> Statuses<'a> {
 
     /// Updates the status in a Gateway's or a ListenerSet's `value`.
     fn write(&self, parent: &'a Parent, value: &mut Value) {
-        let (writer, old) = (ConditionWriter::new(self.view, value), &value["status"]);
+        let writer = ConditionWriter::new(self.view, value);
+        let old = &value["status"];
         let listeners: Vec<Value> = parent
             .listeners
             .iter()

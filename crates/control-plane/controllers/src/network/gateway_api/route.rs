@@ -76,7 +76,8 @@ fn routes_to_targets(view: &View<'_>, policy: &Object) -> Vec<WorkKey> {
     let Ok(decoded) = policy.typed::<BackendTlsPolicy>() else {
         return Vec::new();
     };
-    let (index, mut keys) = (view.gateway_api(), Vec::new());
+    let index = view.gateway_api();
+    let mut keys = Vec::new();
     for target in &decoded.spec.target_refs {
         let service = Key::new(SERVICES, &*policy.key.namespace, target.name.as_str());
         keys.extend(index.readers(&service).map(|route| WorkKey::for_object(&route.object)));

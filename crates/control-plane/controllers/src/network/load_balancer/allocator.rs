@@ -106,7 +106,8 @@ impl<'a> Allocator<'a> {
         let of_nodes = statuses.flat_map(|it| it.addresses.iter().flatten()).map(|it| &it.address);
         let of_replicas = view.settings.api_endpoints.iter().map(|(address, _)| address);
         let machines = of_nodes.chain(of_replicas).filter_map(|it| it.parse().ok()).collect();
-        let (pods, services) = (view.settings.cluster_cidr, view.settings.service_cidr);
+        let pods = view.settings.cluster_cidr;
+        let services = view.settings.service_cidr;
         Self::new(pool, machines, pods.networks().chain(services.networks()).collect())
     }
 
@@ -191,7 +192,8 @@ impl<'a> Allocator<'a> {
 
     /// Why a namespace may not have one more of the free addresses, if so.
     fn refusal(&self, owner: Option<&str>, is_ipv6: bool) -> Option<String> {
-        let (owner, family) = (owner?, usize::from(is_ipv6));
+        let owner = owner?;
+        let family = usize::from(is_ipv6);
         let n_free = self.free[family].len().min(MAX_ADDRESSES.saturating_sub(self.used.len()));
         let n_left = n_free.checked_sub(1)? as u64;
         let share = MIN_SHARE.max(n_left * Limits::default().namespace);

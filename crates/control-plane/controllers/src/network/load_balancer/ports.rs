@@ -95,7 +95,8 @@ impl<'a> PortArbiter<'a> {
         service: &Service,
         Holding { scopes, held }: &Holding,
     ) -> (Ports, Option<String>) {
-        let (mut granted, node_ports) = (requested_ports(service), node_ports(service));
+        let mut granted = requested_ports(service);
+        let node_ports = node_ports(service);
         let is_foreign_node_port = |number: i32| {
             let claim = view.snapshot.find(NODE_PORT_CLAIMS, "", &number.to_string());
             claim.is_some() && !node_ports.contains(&number)

@@ -54,7 +54,8 @@ impl Proxies {
         if cluster_settings(view.snapshot).disabled.ingress {
             return proxies;
         }
-        let (index, resolver) = (view.gateway_api(), SnapshotResolver(view.snapshot));
+        let index = view.gateway_api();
+        let resolver = SnapshotResolver(view.snapshot);
         let ingresses = || {
             let all = view.snapshot.list(INGRESSES, None, None);
             let decoded = all.filter_map(|it| view.try_decode::<Ingress>(it));
@@ -104,7 +105,8 @@ impl Proxies {
         for GatewayRequest { request, object, served } in &self.gateways {
             held.extend(request.assigned.iter().filter(|address| served.contains(address)));
             if let Some(cause) = request.failures.first().cloned() {
-                let (namespace, name) = (&object.key.namespace, &object.key.name);
+                let namespace = &object.key.namespace;
+                let name = &object.key.name;
                 let object = ObjectRef::new(GATEWAYS.as_str(), "Gateway", namespace, name);
                 refusals.push(Refusal { object, cause, is_served: !served.is_empty() });
             }
@@ -134,7 +136,8 @@ impl GatewayRequest {
             let parsed = items(list).iter().filter_map(|it| text(&it["value"]).parse().ok());
             parsed.map(|address: IpAddr| address.to_canonical()).collect()
         };
-        let (listed, named) = (&value["spec"]["addresses"], parse(&value["spec"]["addresses"]));
+        let listed = &value["spec"]["addresses"];
+        let named = parse(&value["spec"]["addresses"]);
         let current = parse(&value["status"]["addresses"]).into_iter();
         let mut request =
             Request::for_object(&value, current.filter(|it| allocator.contains(*it)).collect());

@@ -73,7 +73,8 @@ impl Balancer {
         for message in self.request.failures.iter().chain(&refusal) {
             plan.warn(&self.service, FAILED, message);
         }
-        let (mut of_pool, mut addresses) = (Vec::<IpAddr>::new(), Vec::<String>::new());
+        let mut of_pool = Vec::<IpAddr>::new();
+        let mut addresses = Vec::<String>::new();
         if let Some(n_fitting) = MAX_STATUS_PORTS.checked_div(granted.len()) {
             if self.uses_pool {
                 of_pool.extend(self.request.assigned.iter().copied());
@@ -94,7 +95,8 @@ impl Balancer {
         if let Some(cause) =
             self.request.failures.last().or(refusal.as_ref().filter(|_| !is_served))
         {
-            let (namespace, name) = (self.service.namespace(), self.service.name());
+            let namespace = self.service.namespace();
+            let name = self.service.name();
             let object = ObjectRef::new(SERVICES.as_str(), "Service", namespace, name);
             refusals.push(Refusal { object, cause: cause.clone(), is_served });
         }

@@ -122,7 +122,8 @@ impl Reconciler<'_> {
             "secrets": secrets,
             "volume_context": source.volume_attributes.clone().unwrap_or_default(),
         });
-        let (node, uid) = (self.node().to_owned(), self.attachment.uid());
+        let node = self.node().to_owned();
+        let uid = self.attachment.uid();
         let method = "ControllerPublishVolume";
         let call = self.driver.call(&mut self.plan, &node, method, uid, &request);
         let context = match call {

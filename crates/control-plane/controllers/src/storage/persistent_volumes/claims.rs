@@ -258,7 +258,8 @@ impl Reconciler<'_> {
     /// Binds the claim and the volume to each other in one transaction.
     fn bind(&mut self, volume: &Stored<PersistentVolume>) {
         let chosen = claim_volume_name(&self.claim).is_empty();
-        let (claim, spec) = (&self.claim, volume.spec.clone().unwrap_or_default());
+        let claim = &self.claim;
+        let spec = volume.spec.clone().unwrap_or_default();
         let reserved = spec.claim_ref.is_some();
         let reference = json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim",

@@ -59,7 +59,8 @@ impl Controller for VolumeCopies {
         };
         for node in choice.copies().map(|it| &it.node).collect::<BTreeSet<_>>() {
             if view.get::<Node>("", node)?.is_some_and(|node| has_connected_agent(&node)) {
-                let (cache_key, request) = (format!("{}/{node}", volume.uid()), json!(choice));
+                let cache_key = format!("{}/{node}", volume.uid());
+                let request = json!(choice);
                 // A failed call is repeated.
                 let driver = Driver::new(view, LOCAL_PATH);
                 driver.call(&mut plan, node, RECORD_CHOICE, &cache_key, &request);
@@ -123,7 +124,8 @@ fn add_reported_choice(
     choices: &[Choice],
     plan: &mut Plan,
 ) {
-    let (claim, location) = (claim_of(volume), Location::of(volume));
+    let claim = claim_of(volume);
+    let location = Location::of(volume);
     let Some(reported) = choices.iter().find(|choice| {
         Some(&choice.claim) == claim.as_ref()
             && choice.copies().any(|copy| copy.node == node)

@@ -44,7 +44,8 @@ fn volume_uses(volume: &PersistentVolume, class: &str) -> bool {
 }
 
 fn claim_uses(claim: &PersistentVolumeClaim, class: &str) -> bool {
-    let (spec, status) = (claim.spec.as_ref(), claim.status.as_ref());
+    let spec = claim.spec.as_ref();
+    let status = claim.status.as_ref();
     let desired = spec.and_then(|spec| spec.volume_attributes_class_name.as_deref());
     let current = status.and_then(|it| it.current_volume_attributes_class_name.as_deref());
     let change = status.and_then(|it| it.modify_volume_status.as_ref());

@@ -105,7 +105,8 @@ impl Reconciler<'_> {
     /// surge.
     fn prune(&mut self, node: &str, pods: &[Stored<Pod>], should_run: bool) {
         let mut running: Vec<&Stored<Pod>> = Vec::new();
-        let (mut ended, mut num_failures) = (Vec::new(), None);
+        let mut ended = Vec::new();
+        let mut num_failures = None;
         for pod in pods.iter().filter(|pod| !is_deleting(pod)) {
             let description = format!("{}/{} on node {node}", pod.namespace(), pod.name());
             match pod.phase() {
@@ -148,7 +149,8 @@ impl Reconciler<'_> {
             running[1..].iter().for_each(|pod| self.delete(pod));
             return;
         }
-        let (mut new, mut old) = (None, None);
+        let mut new = None;
+        let mut old = None;
         for pod in running {
             let slot = if self.is_updated(pod) { &mut new } else { &mut old };
             match slot {

@@ -51,7 +51,8 @@ pub fn choose(
     let (current, old): (Vec<_>, Vec<_>) = revisions.iter().cloned().partition(is_current);
     let number = history::next_number(&old);
     if let Some((last, duplicates)) = current.split_last() {
-        let (hash, duplicates) = (hash_of(last), duplicates.to_vec());
+        let hash = hash_of(last);
+        let duplicates = duplicates.to_vec();
         plan.edit(&last.object, |value| {
             if last.revision.unwrap_or(0) < number {
                 value["revision"] = json!(number);

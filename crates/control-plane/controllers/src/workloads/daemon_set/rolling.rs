@@ -57,7 +57,8 @@ impl Reconciler<'_> {
 
     fn delete_old_pods(&mut self, pairs: BTreeMap<String, PodPair>, limit: i32) {
         let mut unavailable = 0;
-        let (mut broken, mut candidates) = (Vec::new(), Vec::new());
+        let mut broken = Vec::new();
+        let mut candidates = Vec::new();
         for pair in pairs.into_values() {
             match (pair.new, pair.old, pair.has_duplicates) {
                 (Some(new), None, false) => unavailable += i32::from(!self.is_available(&new)),
@@ -77,9 +78,12 @@ impl Reconciler<'_> {
     }
 
     fn surge(&mut self, pairs: BTreeMap<String, PodPair>, limit: i32, min_available: i32) {
-        let (mut surging, mut available) = (0, 0);
-        let (mut replaced, mut unwanted) = (Vec::new(), Vec::new());
-        let (mut urgent, mut candidates) = (Vec::new(), Vec::new());
+        let mut surging = 0;
+        let mut available = 0;
+        let mut replaced = Vec::new();
+        let mut unwanted = Vec::new();
+        let mut urgent = Vec::new();
+        let mut candidates = Vec::new();
         for (node, pair) in pairs {
             if pair.has_duplicates {
                 surging += 1;

@@ -6,8 +6,12 @@ use crate::framework::pods::is_ready;
 
 impl Reconciler<'_> {
     pub fn write_status(&mut self) {
-        let (mut desired, mut scheduled, mut misscheduled) = (0, 0, 0);
-        let (mut ready, mut available, mut updated) = (0, 0, 0);
+        let mut desired = 0;
+        let mut scheduled = 0;
+        let mut misscheduled = 0;
+        let mut ready = 0;
+        let mut available = 0;
+        let mut updated = 0;
         for (node, fit) in self.nodes.clone() {
             let oldest = self.pods.on_node(node.name()).first().cloned();
             desired += i32::from(fit.run);
@@ -31,7 +35,8 @@ impl Reconciler<'_> {
         status.updated_number_scheduled = some(updated);
         status.number_available = some(available);
         status.number_unavailable = some(desired - available);
-        let (object, status) = (self.set.object.clone(), self.status.clone());
+        let object = self.set.object.clone();
+        let status = self.status.clone();
         self.plan.set_status(&object, &status);
     }
 }

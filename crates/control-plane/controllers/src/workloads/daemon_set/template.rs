@@ -61,7 +61,8 @@ fn pin(spec: &mut PodSpec, node: &str) {
 impl Reconciler<'_> {
     /// The pod for a node, after `num_failures` consecutive failures.
     pub fn new_pod(&self, node: &str, num_failures: u32) -> Pod {
-        let (set, prefix) = (&self.set, name_prefix(self.set.name()));
+        let set = &self.set;
+        let prefix = name_prefix(self.set.name());
         let owner = controller_ref(set);
         let mut pod = from_template(&self.spec.template, set.namespace(), &prefix, owner);
         let labels: &mut BTreeMap<_, _> = pod.metadata.labels.get_or_insert_default();

@@ -127,7 +127,8 @@ impl WorkingSet {
     pub fn write(self, deployment: &Stored<Deployment>, plan: &mut Plan) {
         match &self.stored {
             None => {
-                let (name, replicas) = (self.name(), self.replicas());
+                let name = self.name();
+                let replicas = self.replicas();
                 let success = match replicas {
                     0 => String::new(),
                     _ => format!("Scaled up replica set {name} from 0 to {replicas}"),
@@ -142,7 +143,8 @@ impl WorkingSet {
             Some(stored) if self.deleted => plan.delete(&stored.object),
             Some(stored) if **stored == self.set => {}
             Some(stored) => plan.change(&stored.object, None, |value| {
-                let (annotations, spec) = (&self.set.metadata.annotations, &self.set.spec);
+                let annotations = &self.set.metadata.annotations;
+                let spec = &self.set.spec;
                 if let Some(annotations) = annotations {
                     value["metadata"]["annotations"] = json!(annotations);
                 }
@@ -276,7 +278,8 @@ impl Reconciler<'_> {
             }
         }
         if !exists {
-            let (desired, surge) = (self.replicas(), self.max_surge());
+            let desired = self.replicas();
+            let surge = self.max_surge();
             set.annotate(DESIRED, desired.to_string());
             set.annotate(MAX, (desired + surge).to_string());
         }
@@ -285,7 +288,8 @@ impl Reconciler<'_> {
     /// Scales a ReplicaSet and sets the annotations that proportional scaling reads. Returns
     /// whether the size changed.
     pub fn scale_set(&mut self, new: bool, idx: usize, replicas: i32) -> bool {
-        let (desired, max) = (self.replicas(), self.replicas().saturating_add(self.max_surge()));
+        let desired = self.replicas();
+        let max = self.replicas().saturating_add(self.max_surge());
         let set = if new { self.new.as_mut() } else { self.old.get_mut(idx) };
         let Some(set) = set else { return false };
         let before = set.replicas();

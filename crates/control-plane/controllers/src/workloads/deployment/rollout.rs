@@ -85,7 +85,8 @@ impl Reconciler<'_> {
 
     fn reconcile_new(&mut self) -> bool {
         let Some(new) = &self.new else { return false };
-        let (current, desired) = (new.replicas(), self.replicas());
+        let current = new.replicas();
+        let desired = self.replicas();
         if current == desired {
             return false;
         }
@@ -113,7 +114,8 @@ impl Reconciler<'_> {
     fn clean_up_unhealthy(&mut self, max_scale_down: i32) -> i32 {
         let mut total = 0;
         for idx in 0..self.old.len() {
-            let (replicas, available) = (self.old[idx].replicas(), self.old[idx].available());
+            let replicas = self.old[idx].replicas();
+            let available = self.old[idx].available();
             if total >= max_scale_down {
                 break;
             }
@@ -178,7 +180,8 @@ mod tests {
     #[test]
     fn only_the_first_step_to_a_new_template_may_be_put_off() {
         for strategy in ["RollingUpdate", "Recreate"] {
-            let (store, key) = (TestStore::default(), WorkKey::new("default", "web"));
+            let store = TestStore::default();
+            let key = WorkKey::new("default", "web");
             let labels = json!({"app": "web"});
             let template = json!({"metadata": {"labels": labels},
                 "spec": {"containers": [{"name": "c", "image": "none"}]}});

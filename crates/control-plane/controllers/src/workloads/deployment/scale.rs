@@ -115,7 +115,8 @@ impl Reconciler<'_> {
         if set.replicas() == 0 || to_add == added {
             return 0;
         }
-        let (fraction, allowed) = (self.fraction(set), to_add - added);
+        let fraction = self.fraction(set);
+        let allowed = to_add - added;
         if to_add > 0 { fraction.min(allowed) } else { fraction.max(allowed) }
     }
 

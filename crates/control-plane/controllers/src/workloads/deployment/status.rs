@@ -86,7 +86,8 @@ impl Reconciler<'_> {
         if reason == Some(TIMED_OUT) {
             return;
         }
-        let (paused, was_paused) = (self.spec.paused == Some(true), reason == Some(PAUSED));
+        let paused = self.spec.paused == Some(true);
+        let was_paused = reason == Some(PAUSED);
         if paused && !was_paused {
             self.progressing(false, PAUSED, "Deployment is paused".into());
         } else if !paused && was_paused {

@@ -126,7 +126,8 @@ impl<'a> MetricsClient<'a> {
             } else {
                 String::new()
             };
-            let (resource, name) = (kind.resource(), &object.name);
+            let resource = kind.resource();
+            let name = &object.name;
             format!("{}{context}/{resource}/{name}/{}", self.custom(), metric.name)
         };
         let query = selector_param("metricLabelSelector", metric)?.into_iter().collect();
@@ -137,7 +138,8 @@ impl<'a> MetricsClient<'a> {
 
     /// The sum of the values of an external metric.
     pub fn external(&self, metric: &MetricIdentifier) -> Result<i64, MetricError> {
-        let (namespace, name) = (self.namespace, &metric.name);
+        let namespace = self.namespace;
+        let name = &metric.name;
         let path = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{name}");
         let selector = selector_param("labelSelector", metric)?;
         let selector_text = selector.as_ref().map_or("", |(_, text)| text.as_str()).to_owned();

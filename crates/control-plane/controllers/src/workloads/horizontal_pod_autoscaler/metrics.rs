@@ -147,7 +147,8 @@ impl<'a> Evaluator<'a> {
             return all;
         }
         let specs = self.spec.metrics.as_deref().unwrap_or_default();
-        let (mut num_failed, mut first) = (0, None);
+        let mut num_failed = 0;
+        let mut first = None;
         for spec in specs {
             match self.propose_one(spec) {
                 Ok(propose_one) => {
@@ -343,8 +344,10 @@ impl<'a> Evaluator<'a> {
         goal: impl FnOnce() -> Result<UsageTarget, String>,
         resource: &str,
     ) -> Result<(i32, Usage), MetricError> {
-        let (is_cpu, current) = (resource == "cpu", self.target.replicas);
-        let (pods, now_ms) = (&self.pods, self.view.now_ms);
+        let is_cpu = resource == "cpu";
+        let current = self.target.replicas;
+        let pods = &self.pods;
+        let now_ms = self.view.now_ms;
         let found = replicas::by_pods(pods, samples, goal, is_cpu, current, self.tolerance, now_ms);
         Ok(found?)
     }
@@ -368,7 +371,8 @@ impl<'a> Evaluator<'a> {
                 "invalid {source} metric source: neither a value target nor an average value target was set"
             )));
         };
-        let (ratio, current) = (value as f64 / goal as f64, self.target.replicas);
+        let ratio = value as f64 / goal as f64;
+        let current = self.target.replicas;
         let replicas = replicas::by_value(&self.pods, ratio, current, self.tolerance)?;
         let current =
             MetricValueStatus { value: Some(to_quantity(value)), ..MetricValueStatus::default() };

@@ -28,7 +28,8 @@ pub struct Target {
 impl Target {
     /// The object with `spec.replicas` of its scale changed.
     pub fn scaled_to(&self, replicas: i32) -> Result<Value, String> {
-        let (mut object, mut scale) = (self.object.value(), self.scale.clone());
+        let mut object = self.object.value();
+        let mut scale = self.scale.clone();
         scale["spec"]["replicas"] = json!(replicas);
         self.kind.apply_scale(&mut object, &scale).map_err(|errors| {
             let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
@@ -46,7 +47,8 @@ pub fn resolve(
 ) -> Result<Target, String> {
     let reference = &spec.scale_target_ref;
     let version = reference.api_version.as_deref().unwrap_or("v1");
-    let (kind, name) = (&reference.kind, &reference.name);
+    let kind = &reference.kind;
+    let name = &reference.name;
     let served = view
         .kinds
         .by_gvk(version, kind)

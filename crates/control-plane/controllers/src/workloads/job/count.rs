@@ -55,7 +55,8 @@ impl Reconciler<'_> {
         let num_indexes = self.spec.completions.unwrap_or(0);
         completed.truncate(num_indexes);
         let mut policy_failure = None;
-        let (mut succeeded, mut failed) = (0, 0);
+        let mut succeeded = 0;
+        let mut failed = 0;
         for pod in self.pods.clone() {
             let has_succeeded = pod.phase() == PodPhase::Succeeded;
             if !tracked(&pod) {

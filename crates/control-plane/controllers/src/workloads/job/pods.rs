@@ -136,7 +136,8 @@ impl Reconciler<'_> {
     }
 
     fn create_pod(&mut self, index: Option<i32>) {
-        let (owner, name) = (controller_ref(&self.job), self.job.name());
+        let owner = controller_ref(&self.job);
+        let name = self.job.name();
         let prefix = match index {
             Some(index) => name_prefix_with(name, &format!("-{index}-")),
             None => name_prefix(name),

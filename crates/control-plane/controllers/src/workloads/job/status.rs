@@ -34,7 +34,8 @@ pub fn is_ending(status: &JobStatus) -> bool {
 
 impl Reconciler<'_> {
     fn set_condition(&mut self, type_: &str, status: bool, reason: &str, message: &str) {
-        let (now, conditions) = (self.view.now(), self.status.conditions.get_or_insert_default());
+        let now = self.view.now();
+        let conditions = self.status.conditions.get_or_insert_default();
         let status = if status { "True" } else { "False" };
         let condition = JobCondition {
             type_: type_.into(),

@@ -169,14 +169,15 @@ impl Reconciler<'_> {
             return Ok(false);
         };
         let desired = self.owners(ordinal);
-        let (set_uid, pod_uid) = (self.set.uid().to_owned(), pod.uid().to_owned());
+        let set_uid = self.set.uid().to_owned();
+        let pod_uid = pod.uid().to_owned();
         let mut changed = false;
         for (_, name) in self.claim_names(ordinal) {
             let Some(claim) = self.claim(&name)? else {
                 continue;
             };
-            let (of_set, of_pod) =
-                (belongs_to::<StatefulSet>(&claim, &set_uid), belongs_to::<Pod>(&claim, &pod_uid));
+            let of_set = belongs_to::<StatefulSet>(&claim, &set_uid);
+            let of_pod = belongs_to::<Pod>(&claim, &pod_uid);
             let foreign = controller_of(claim.metadata())
                 .is_some_and(|owner| owner.uid != set_uid && owner.uid != pod_uid);
             // A claim that another controller manages must not be deleted with the set or the pod.

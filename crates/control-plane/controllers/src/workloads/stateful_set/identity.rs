@@ -72,7 +72,8 @@ impl Reconciler<'_> {
         let kept = self.is_rolling_update()
             && i64::from(ordinal) < i64::from(self.start()) + i64::from(kept);
         let revision = if kept { &self.current } else { &self.update };
-        let (set, name) = (&self.set, format!("{}-{ordinal}", self.set.name()));
+        let set = &self.set;
+        let name = format!("{}-{ordinal}", self.set.name());
         let owner = controller_ref(set);
         let mut pod = from_template(&revision.template, set.namespace(), "", owner);
         pod.metadata.generate_name = Some(format!("{}-", set.name()));

@@ -28,7 +28,10 @@ impl Reconciler<'_> {
 
     /// Computes the status from the existing pods.
     pub fn count(&mut self, pods: &[Stored<Pod>]) -> StatefulSetStatus {
-        let (mut ready, mut available, mut current, mut updated) = (0, 0, 0, 0);
+        let mut ready = 0;
+        let mut available = 0;
+        let mut current = 0;
+        let mut updated = 0;
         for pod in pods {
             ready += i32::from(is_running_and_ready(pod));
             available += i32::from(self.is_available(pod));

@@ -97,8 +97,10 @@ fn of_everything(world: &World) -> [String; 4] {
 
 #[test]
 fn mistake_in_the_pool_moves_no_address_to_another_object() {
-    let (other, third) = ("203.0.113.1-203.0.113.8", "203.0.113.11-203.0.113.18");
-    let (smaller, single) = ("198.51.100.1-198.51.100.3", "198.51.100.2");
+    let other = "203.0.113.1-203.0.113.8";
+    let third = "203.0.113.11-203.0.113.18";
+    let smaller = "198.51.100.1-198.51.100.3";
+    let single = "198.51.100.2";
     for mistakes in [&[other][..], &[""], &[smaller], &[single], &[other, "", third]] {
         let mut world = with_gaps();
         let before = of_everything(&world);
@@ -118,7 +120,8 @@ fn mistake_in_the_pool_moves_no_address_to_another_object() {
 
 #[test]
 fn old_address_only_returns_to_an_object_that_needs_one() {
-    let (mut world, other) = (with_gaps(), "203.0.113.1-203.0.113.8");
+    let mut world = with_gaps();
+    let other = "203.0.113.1-203.0.113.8";
     let before = of_everything(&world);
     set(&mut world, "address-pool", other);
     let moved = of_everything(&world);

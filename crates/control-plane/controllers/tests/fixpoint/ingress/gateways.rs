@@ -49,7 +49,8 @@ pub(super) fn write_status(
     let stored = world.snapshot().find(resource, "default", name).unwrap();
     let mut object = stored.value();
     object["status"][field] = value;
-    let (key, revision) = (stored.key.clone(), stored.revision);
+    let key = stored.key.clone();
+    let revision = stored.revision;
     let subresource = Some(Subresource::Status);
     world.commit(vec![Write::Update { key, revision, object, subresource }], false);
     world.settle();
@@ -67,7 +68,8 @@ fn listener_set_and_its_routes_follow_their_gateway() {
     world.create(LISTENER_SETS, object("set", spec));
     world.create(GRPC_ROUTES, route(json!([{"name": "gate"}])));
     world.create_and_settle(TCP_ROUTES, route(json!([{"kind": "ListenerSet", "name": "set"}])));
-    let (gate, set) = (status(&world, GATEWAYS, "gate"), status(&world, LISTENER_SETS, "set"));
+    let gate = status(&world, GATEWAYS, "gate");
+    let set = status(&world, LISTENER_SETS, "set");
     assert_eq!(gate["attachedListenerSets"], 1);
     assert_eq!(summary(&set["conditions"]), "Accepted=True(Accepted) Programmed=True(Programmed)");
     assert_eq!(set["listeners"][0]["supportedKinds"][0]["kind"], "TCPRoute");

@@ -66,7 +66,8 @@ fn service_json(object: &Object) -> Bytes {
         let ports = ports.iter().map(|it| Value::Object(pick(it, &PORT_FIELDS)));
         spec.insert("ports".to_owned(), ports.collect());
     }
-    let (namespace, name) = (&*object.key.namespace, &*object.key.name);
+    let namespace = &*object.key.namespace;
+    let name = &*object.key.name;
     let mut service = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
     for name in SERVICE_ANNOTATIONS {
         if let Some(text) = stored["metadata"]["annotations"].get(name) {

@@ -66,7 +66,8 @@ fn encode<'a>(
     known: Revision,
     max_bytes: usize,
 ) -> Vec<Vec<u8>> {
-    let (mut updates, mut update) = (Vec::new(), Vec::new());
+    let mut updates = Vec::new();
+    let mut update = Vec::new();
     for entry in entries {
         let start = update.len();
         entry.encode_since(known, &mut update);

@@ -71,7 +71,8 @@ impl Reader {
     pub(super) fn new(table: Arc<Table>, epoch: u64, request: FeedRequest) -> Self {
         table.catch_up();
         let state = table.read();
-        let (start, resumable) = (state.revision, state.floor..=state.revision);
+        let start = state.revision;
+        let resumable = state.floor..=state.revision;
         drop(state);
         let known = request
             .position
@@ -175,7 +176,9 @@ impl Reader {
         if state.floor > self.cursor.0.max(self.start) {
             return Err(Outdated);
         }
-        let (mut changes, mut update, mut n_bytes) = (Vec::new(), Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut update = Vec::new();
+        let mut n_bytes = 0;
         let mut is_last = true;
         for (place, entry) in state.entries_after(self.cursor) {
             if n_bytes >= PART_BYTES {

@@ -34,7 +34,8 @@ struct SliceEndpoint {
 
 impl Slice {
     pub(super) fn new(object: &Object) -> Self {
-        let (namespace, name) = (object.key.namespace.to_string(), object.key.name.to_string());
+        let namespace = object.key.namespace.to_string();
+        let name = object.key.name.to_string();
         let json = object.json_without_managed_fields();
         let slice = CompactSlice::from_json(&namespace, &name, &json);
         let name = FeedSlice { namespace, name, ..FeedSlice::default() };

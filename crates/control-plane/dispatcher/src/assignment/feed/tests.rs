@@ -192,7 +192,8 @@ fn change_something(cluster: &TestCluster, random: &SeededRandom) {
 #[test]
 fn node_ends_with_what_a_fresh_one_gets_after_any_changes_and_resumes() {
     for (seed, form) in (0..8).zip([Form::Compact, Form::Compact, Form::Whole].iter().cycle()) {
-        let (cluster, random) = (TestCluster::new(), SeededRandom::new(seed));
+        let cluster = TestCluster::new();
+        let random = SeededRandom::new(seed);
         let new_table = || Arc::new(Table::new(cluster.store.clone(), *form));
         let mut tables = [new_table(), new_table(), new_table()];
         let mut receiver = Receiver::new(&tables[0], Node::default());
@@ -221,7 +222,8 @@ fn node_ends_with_what_a_fresh_one_gets_after_any_changes_and_resumes() {
                 }
                 11 => {
                     let mut fresh = Receiver::new(&new_table(), Node::default());
-                    let (found, expected) = (receiver.finish(), fresh.finish());
+                    let found = receiver.finish();
+                    let expected = fresh.finish();
                     assert_eq!(found.objects, expected.objects, "seed {seed}, step {step}");
                 }
                 _ => (0..random.below(6)).for_each(|_| change_something(&cluster, &random)),
@@ -394,7 +396,8 @@ async fn compact_form_has_what_nodes_use() {
 #[tokio::test]
 async fn change_and_resume_at_another_replica_cost_single_endpoints() {
     let cluster = TestCluster::new();
-    let (first, second) = (cluster.replica(1), cluster.replica(2));
+    let first = cluster.replica(1);
+    let second = cluster.replica(2);
     second.replica.feed.tables.follow();
     cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(0));
     let mut node = Node::default();

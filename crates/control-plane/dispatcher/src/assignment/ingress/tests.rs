@@ -34,8 +34,8 @@ fn create(cluster: &TestCluster, resource: &ResourceId, namespace: &str, name: &
     let header = Header { uid: key.to_string().into(), ..Header::default() };
     let object = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
     let op = Op::Create { key, header, bytes: object.to_string().into() };
-    let (index, proposals) =
-        (cluster.store.snapshot().index() + 1, vec![Proposal::batch(vec![op])]);
+    let index = cluster.store.snapshot().index() + 1;
+    let proposals = vec![Proposal::batch(vec![op])];
     assert!(cluster.store.apply(index, 1, &Command::Batch { proposals }).results[0][0].is_done());
 }
 
@@ -160,9 +160,11 @@ async fn settings_withdraw_a_reserved_host_and_then_everything() {
 
 #[tokio::test]
 async fn changes_of_ingresses_and_secrets_add_up_to_what_a_new_replica_computes() {
-    let (cluster, random) = (cluster_with_ingress(), SeededRandom::new(1));
+    let cluster = cluster_with_ingress();
+    let random = SeededRandom::new(1);
     let routes = IngressRoutes::start(cluster.store.clone());
-    let (mut batches, mut received) = (routes.subscribe(), BTreeMap::new());
+    let mut batches = routes.subscribe();
+    let mut received = BTreeMap::new();
     let entry =
         |it: &AssignmentChange| ((it.resource.clone(), it.name.clone()), it.object_json.clone());
     let name = || ["web", "a", "b", "c"][random.below(4) as usize];

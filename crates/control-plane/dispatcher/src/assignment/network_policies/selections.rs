@@ -129,7 +129,8 @@ impl Selections {
     /// may affect.
     pub(super) fn catch_up(&mut self, snapshot: &Snapshot) -> BTreeSet<Key> {
         let old_pods = std::mem::replace(&mut self.pods, snapshot.collection(PODS));
-        let (pods, namespaces) = (self.pods.clone(), snapshot.collection(NAMESPACES));
+        let pods = self.pods.clone();
+        let namespaces = snapshot.collection(NAMESPACES);
         let mut changed = BTreeSet::new();
         if !self.selections.is_empty() {
             // Pod changes are applied first, against the old namespaces. Then namespace changes are

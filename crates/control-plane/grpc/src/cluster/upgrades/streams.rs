@@ -106,7 +106,8 @@ mod tests {
 
     #[tokio::test]
     async fn newer_stream_replaces_the_older_and_is_forgotten_at_its_end() {
-        let (streams, key) = (Arc::new(Streams::default()), (ProcessRole::Node, "a".to_owned()));
+        let streams = Arc::new(Streams::default());
+        let key = (ProcessRole::Node, "a".to_owned());
         let mut older = streams.open(key.clone(), futures::stream::pending().boxed(), pending());
         let (respond, responses) = mpsc::channel(1);
         let mut newer =

@@ -148,7 +148,8 @@ fn route_needs_a_gateway_that_accepts_it() {
         objects.extend([route("shop/api", failed), web(), slice("shop", true)]);
         check(objects)
     };
-    let (rejected, line) = (Some(("Accepted", "Any")), "httproute/shop/api RouteNotAccepted Error");
+    let rejected = Some(("Accepted", "Any"));
+    let line = "httproute/shop/api RouteNotAccepted Error";
     assert_eq!(with(Some("HTTP"), None), [""; 0]);
     assert_eq!(with(Some("HTTP"), rejected), [line]);
     assert_eq!(with(None, None), [line]);

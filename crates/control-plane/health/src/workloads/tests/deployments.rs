@@ -240,7 +240,8 @@ fn trouble_is_reported_on_the_topmost_built_in_owner() {
         (custom, "pods:pod/shop/p"),
     ] {
         let objects = [owned_by(&owner, pod("p", 100, crash_loop("Error"))), owner];
-        let (finding, snapshot) = (only(objects.clone()), snapshot(objects));
+        let finding = only(objects.clone());
+        let snapshot = snapshot(objects);
         assert_eq!(finding.id(), expected);
         assert_eq!(owner_of(&snapshot, &snapshot.find(PODS, "shop", "p").unwrap()), finding.object);
     }

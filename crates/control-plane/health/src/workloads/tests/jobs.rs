@@ -44,7 +44,8 @@ fn failed_job_is_sent_at_once_with_the_exit_of_its_pod() {
 
 #[test]
 fn retries_and_waiting_for_a_turn_send_nothing() {
-    let (active, mut between_tries) = (job("j", 2000, ""), job("j", 2000, ""));
+    let active = job("j", 2000, "");
+    let mut between_tries = job("j", 2000, "");
     between_tries["status"] = json!({"failed": 1});
     let own = |pod| owned_by(&active, pod);
     for (job, pods) in [

@@ -62,7 +62,8 @@ pub fn members(
     sources: &Arc<[Source]>,
     select: fn(&Source) -> Map<String, Value>,
 ) -> impl Iterator<Item = Vec<Member>> + Send + use<> {
-    let (sources, mut seen) = (Arc::clone(sources), HashSet::new());
+    let sources = Arc::clone(sources);
+    let mut seen = HashSet::new();
     (0..sources.len()).map(move |idx| {
         select(&sources[idx]).into_iter().filter(|(name, _)| seen.insert(name.clone())).collect()
     })

@@ -43,7 +43,8 @@ pub(super) async fn encode(
         let rest = page.items.iter_lazy();
         n_bytes += chunks.items.measure(rest, chunks.n_items).await?;
     }
-    let (mut head, mut tail) = (Vec::new(), Vec::new());
+    let mut head = Vec::new();
+    let mut tail = Vec::new();
     list.write_head(n_bytes, &mut head);
     head.append(&mut list_metadata);
     write_tail(&mut tail);
@@ -130,7 +131,9 @@ impl ItemEncoder {
     /// Computes the encoded size of the items after the first `n_skipped`. Yields in between,
     /// because this may take seconds.
     async fn measure(&mut self, objects: LazyItems, n_skipped: usize) -> Result<usize, Status> {
-        let (mut n_bytes, mut read_since_yield, mut scratch) = (0, 0, Vec::new());
+        let mut n_bytes = 0;
+        let mut read_since_yield = 0;
+        let mut scratch = Vec::new();
         for (index, object) in objects.enumerate().skip(n_skipped) {
             if let Some(size_bytes) = self.remembered_size(&object) {
                 n_bytes += size_bytes;
@@ -160,7 +163,8 @@ struct Chunks {
 impl Chunks {
     /// Encodes chunks until they have `KEPT_BYTES` or the list ends.
     async fn beginning(&mut self) -> Result<Vec<Vec<u8>>, Status> {
-        let (mut kept, mut n_bytes) = (Vec::new(), 0);
+        let mut kept = Vec::new();
+        let mut n_bytes = 0;
         while n_bytes < KEPT_BYTES
             && let Some(mut chunk) = self.next().transpose()?
         {

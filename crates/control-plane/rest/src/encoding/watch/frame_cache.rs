@@ -129,8 +129,10 @@ mod tests {
     #[test]
     fn simultaneous_watchers_encode_an_event_once() {
         const N_WATCHERS: usize = 4;
-        let (cache, object) = (FrameCache::default(), object(100));
-        let (start, n_encoded) = (Barrier::new(N_WATCHERS), AtomicUsize::new(0));
+        let cache = FrameCache::default();
+        let object = object(100);
+        let start = Barrier::new(N_WATCHERS);
+        let n_encoded = AtomicUsize::new(0);
         let encode = || {
             n_encoded.fetch_add(1, Ordering::Relaxed);
             std::thread::yield_now();

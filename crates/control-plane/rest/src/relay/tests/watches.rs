@@ -58,14 +58,16 @@ async fn label(gateway: &Gateway, name: &str, value: Value) {
     let patch = Body::from(json!({"metadata": {"labels": {"app": value}}}));
     let target = testing::object("pods", "default", name);
     let options = WriteOptions::default();
-    let (api, admin) = (&gateway.replicas.api, testing::admin());
+    let api = &gateway.replicas.api;
+    let admin = testing::admin();
     api.patch(&admin, &target, PatchType::Merge, patch, &options).await.unwrap();
 }
 
 async fn delete(gateway: &Gateway, name: &str) {
     let target = testing::object("pods", "default", name);
     let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
-    let (api, admin) = (&gateway.replicas.api, testing::admin());
+    let api = &gateway.replicas.api;
+    let admin = testing::admin();
     api.delete(&admin, &target, &options).await.unwrap();
 }
 
@@ -133,7 +135,8 @@ async fn watch_resumes_from_a_revision_older_than_its_ring() {
 async fn replica_serves_a_watch_whose_events_the_gateway_has_dropped() {
     const SIZE: usize = 64 << 10;
     let gateway = Gateway::new().await;
-    let (api, path) = (&gateway.replicas.api, "/api/v1/secrets?watch=1");
+    let api = &gateway.replicas.api;
+    let path = "/api/v1/secrets?watch=1";
     let from = api.store().revision();
     let mut current = Watch::open(&gateway, path, "*/*").await;
     let names: Vec<_> = (0..2 * HISTORY_BYTES / SIZE).map(|n| format!("s{n}")).collect();
@@ -206,7 +209,8 @@ async fn custom_resources_are_watched_in_the_requested_version() {
     let crd =
         testing::object(kontiki_scheme::custom::CRD_RESOURCE, "", "crontabs.stable.example.com");
     let change = json!({"spec": {"names": {"shortNames": ["ct"]}}}).into();
-    let (admin, merge) = (testing::admin(), kontiki_apiserver::PatchType::Merge);
+    let admin = testing::admin();
+    let merge = kontiki_apiserver::PatchType::Merge;
     gateway.replicas.api.patch(&admin, &crd, merge, change, &Default::default()).await.unwrap();
     for mut watch in [early, late] {
         assert!(watch.body.next().await.is_none(), "a changed definition ends its watches");
@@ -231,7 +235,8 @@ async fn protobuf_watches_are_framed_and_subresources_ignore_watch() {
     let mut status = pod.clone();
     status["status"]["phase"] = json!("Running");
     let options = WriteOptions::default();
-    let (api, admin) = (&gateway.replicas.api, testing::admin());
+    let api = &gateway.replicas.api;
+    let admin = testing::admin();
     api.update(&admin, &target, Body::from(status), &options).await.unwrap();
     while n_frames < 2 {
         read.extend_from_slice(&body.next().await.unwrap().unwrap());

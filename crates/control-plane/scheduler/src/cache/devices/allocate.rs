@@ -301,7 +301,8 @@ impl<'a> Search<'a> {
         let selected: Vec<&Selection> =
             self.chosen.iter().filter(|it| self.requests[it.request].0 == claim).collect();
         let results = selected.iter().map(|it| {
-            let (alternative, id) = (self.alternative(**it), &self.candidates[it.candidate].id);
+            let alternative = self.alternative(**it);
+            let id = &self.candidates[it.candidate].id;
             DeviceRequestAllocationResult {
                 request: alternative.name.clone(),
                 driver: id.0.clone(),

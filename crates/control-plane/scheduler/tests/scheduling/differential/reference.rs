@@ -104,7 +104,8 @@ fn selects_node(selector: &Value, node: &Value) -> bool {
 }
 
 fn term(term: &Value, node: &Value) -> bool {
-    let (expressions, fields) = (list(&term["matchExpressions"]), list(&term["matchFields"]));
+    let expressions = list(&term["matchExpressions"]);
+    let fields = list(&term["matchFields"]);
     let matches_label = |it: &Value| requirement(it, labels(node)[text(&it["key"])].as_str());
     let matches_name = |it: &Value| requirement(it, node["metadata"]["name"].as_str());
     !(expressions.is_empty() && fields.is_empty())
@@ -124,7 +125,8 @@ fn milli(quantity: &Value) -> i64 {
 fn cpu(pod: &Value) -> i64 {
     let request = |container: &Value| milli(&container["resources"]["requests"]["cpu"]);
     let mut running: i64 = list(&pod["spec"]["containers"]).iter().map(request).sum();
-    let (mut sidecars, mut peak) = (0, 0);
+    let mut sidecars = 0;
+    let mut peak = 0;
     for container in list(&pod["spec"]["initContainers"]) {
         peak = peak.max(sidecars + request(container));
         if container["restartPolicy"] == "Always" {
@@ -266,7 +268,8 @@ impl Reference {
     /// Whether an affinity term of the pod `owner` matches the pod `other`.
     fn term_matches(&self, term: &Value, owner: &Value, other: &Value) -> bool {
         let namespace = &other["metadata"]["namespace"];
-        let (names, by_label) = (list(&term["namespaces"]), &term["namespaceSelector"]);
+        let names = list(&term["namespaces"]);
+        let by_label = &term["namespaceSelector"];
         let in_namespace = if names.is_empty() && by_label.is_null() {
             namespace == &owner["metadata"]["namespace"]
         } else {

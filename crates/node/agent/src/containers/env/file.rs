@@ -52,7 +52,8 @@ impl EnvFiles {
         }
         let text = String::from_utf8_lossy(&text);
         let found = find(&text, key).map_err(|error| Error::ParseEnvFile(path.clone(), error))?;
-        let (key, object) = (key.clone(), format!("file {path:?}"));
+        let key = key.clone();
+        let object = format!("file {path:?}");
         super::require(found, reference.optional, Error::MissingKey { key, object })
     }
 }
@@ -119,15 +120,16 @@ mod tests {
 
     #[test]
     fn reading_stops_at_its_limit() {
-        let (dir, pod) = (TempDir::new(), Pod::default());
+        let dir = TempDir::new();
+        let pod = Pod::default();
         let node = node_info(ManualClock::new(0), Some(dir.clone()));
         let root = volume_dir(&node, &pod, "v");
         std::fs::create_dir_all(&root).unwrap();
         let text = "A='a'\n".to_owned() + &"#".repeat(FILE_BYTES as usize);
         std::fs::write(root.join("env"), text).unwrap();
         let reference = serde_json::json!({"volumeName": "v", "path": "env", "key": "A"});
-        let (reference, mut files) =
-            (serde_json::from_value(reference).unwrap(), EnvFiles::default());
+        let reference = serde_json::from_value(reference).unwrap();
+        let mut files = EnvFiles::default();
         let n_read = (0..100).map_while(|_| files.value(&node, &pod, &reference).ok()).count();
         assert_eq!(n_read, MAX_READ_BYTES / FILE_BYTES as usize);
     }

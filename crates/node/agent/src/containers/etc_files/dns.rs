@@ -57,7 +57,8 @@ fn build(
     let mut config = match (settings.dns, configured) {
         _ if policy == "None" => ResolvConf::default(),
         (Some(server), _) if is_clustered => {
-            let (namespace, domain) = (pod.namespace(), &settings.domain);
+            let namespace = pod.namespace();
+            let domain = &settings.domain;
             let nearest = match options.service() {
                 Some(service) => format!("{service}.{namespace}.{ALIAS_SUBDOMAIN}.{domain}"),
                 None => format!("{namespace}.svc.{domain}"),
@@ -83,7 +84,8 @@ fn build(
         _ => read_machine()?,
     };
     if let Some(own) = &spec.dns_config {
-        let (servers, searches) = (own.nameservers.iter(), own.searches.iter());
+        let servers = own.nameservers.iter();
+        let searches = own.searches.iter();
         config.servers.extend(servers.flatten().cloned());
         config.searches.extend(searches.flatten().cloned());
         for option in own.options.iter().flatten() {

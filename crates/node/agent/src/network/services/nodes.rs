@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn changed_and_deleted_nodes_are_followed() {
-        let (cache, mut nodes) = (ObjectCache::default(), Nodes::default());
+        let cache = ObjectCache::default();
+        let mut nodes = Nodes::default();
         for assigned in [
             vec![("a", "10.244.1.0/24"), ("b", "10.244.2.0/24")],
             vec![("a", "10.244.1.0/24"), ("b", "10.244.3.0/24")],

@@ -211,7 +211,8 @@ impl Checkpoints {
         fs::metadata(&path).ok().filter(|file| file.len() > 0)?;
         let found: Checkpoint = files::read_json(&path).ok()?;
         if found.version != VERSION {
-            let (path, version) = (path.display(), found.version);
+            let path = path.display();
+            let version = found.version;
             tracing::warn!(%path, version, "ignoring a pod's checkpoint that a newer agent has written");
             return None;
         }
@@ -273,7 +274,8 @@ mod tests {
         let (saved, dir) = checkpoints_with(VERSION_1);
         let read = saved.load("u1").unwrap();
         assert_eq!(read.interrupted_starts().collect::<Vec<_>>(), ["b"]);
-        let (containers, messages) = (read.containers(), read.termination_messages());
+        let containers = read.containers();
+        let messages = read.termination_messages();
         let mut again = Checkpoint::new(&containers, &messages, read.start_ms, read.failure);
         assert_eq!(again.interrupted_starts().count(), 0, "the same boot");
         again.boot_id = "b1".into();

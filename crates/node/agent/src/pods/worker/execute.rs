@@ -16,7 +16,8 @@ impl Worker {
         let context = annotation(&self.pod.metadata, trace::ANNOTATION)
             .filter(|_| !steps.is_empty())
             .filter(|_| self.last.phase.as_deref() == Some(PodPhase::Pending.as_str()));
-        let (context, about) = (context.map(str::to_owned), self.full_name());
+        let context = context.map(str::to_owned);
+        let about = self.full_name();
         let acting = async {
             for (idx, step) in steps.into_iter().enumerate() {
                 // Yield between steps: a start that fails may never await anything, and a pod can

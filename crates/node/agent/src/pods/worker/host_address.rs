@@ -7,7 +7,8 @@ use super::Worker;
 impl Worker {
     /// Containers are not restarted, so their environment keeps the old address.
     pub(super) fn follow_host_address(&mut self) {
-        let (ip, ipv6) = (self.deps.node.ip(), self.deps.network.node_ipv6());
+        let ip = self.deps.node.ip();
+        let ipv6 = self.deps.network.node_ipv6();
         let addresses = &mut self.addresses;
         if self.state.is_terminal || (addresses.host_ip, addresses.host_ipv6) == (ip, ipv6) {
             return;

@@ -67,7 +67,8 @@ impl Worker {
         if !kept_logs.wants(&pod).await? {
             return Ok(());
         }
-        let (deadline, mut left_bytes) = (Instant::now() + READ_TIMEOUT, POD_BYTES);
+        let deadline = Instant::now() + READ_TIMEOUT;
+        let mut left_bytes = POD_BYTES;
         for (run, id) in pod.runs.iter_mut().zip(ids) {
             let read = read_end(&*self.deps.runtime, id, left_bytes.min(RUN_BYTES));
             match timeout_at(deadline, read).await.unwrap_or_else(|error| Err(error.into())) {
@@ -131,7 +132,8 @@ impl Worker {
     /// Whether an exit is no failure whatever its code: the container was stopped with its pod, is
     /// an ephemeral one, or has succeeded in a later attempt.
     fn is_harmless_exit(&self, found: &Container) -> bool {
-        let (name, stopped) = (found.container(), &self.log_keeping.stopped);
+        let name = found.container();
+        let stopped = &self.log_keeping.stopped;
         let Some((spec, newest)) = self.pod.container(name).zip(self.containers.newest(name))
         else {
             return true;

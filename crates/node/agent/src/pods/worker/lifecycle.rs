@@ -161,7 +161,8 @@ impl Worker {
             run.restart_count = count.saturating_add(1);
         }
         if lifecycle.generation != run.generation {
-            let (generation, restart_count) = (lifecycle.generation, run.restart_count);
+            let generation = lifecycle.generation;
+            let restart_count = run.restart_count;
             *run = Run { generation, restart_count, ..Run::default() };
         } else if let Some(previous) = previous.filter(|it| it.sandbox_id() == sandbox) {
             run.retries = run.retries.saturating_add(1);

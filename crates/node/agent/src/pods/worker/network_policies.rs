@@ -28,7 +28,8 @@ impl Worker {
         &mut self,
         spec: &Spec,
     ) -> Result<bool, RuntimeError> {
-        let (pod, cache) = (Arc::clone(&self.pod), Arc::clone(&self.deps.cache));
+        let pod = Arc::clone(&self.pod);
+        let cache = Arc::clone(&self.deps.cache);
         let Some(address) = self.addresses.pod_ip.filter(|ip| is_pending(&cache, &pod, *ip)) else {
             return Ok(true);
         };

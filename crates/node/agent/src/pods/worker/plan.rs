@@ -215,7 +215,8 @@ impl Planner<'_> {
             if running.sandbox_id() != Some(sandbox.id.as_str()) {
                 self.stop(running, format!("Stopping container {name}: its sandbox is gone"));
             } else if let Some(reason) = self.state.kill_requests.get(&running.id) {
-                let (id, reason) = (running.id.clone(), reason.clone());
+                let id = running.id.clone();
+                let reason = reason.clone();
                 self.plan.steps.push(Step::Stop { id, reason });
             } else if let Some(Action::Stop { grace_s }) = self.action(name) {
                 let reason = KillRequest { message: format!("Stopping container {name}"), grace_s };
@@ -314,7 +315,8 @@ impl Planner<'_> {
         if restarts {
             self.replace(running, resize_restart_message(&spec.name));
         } else {
-            let (id, resources) = (running.id.clone(), desired);
+            let id = running.id.clone();
+            let resources = desired;
             self.plan.steps.push(Step::Resize { id, resources });
         }
     }
@@ -413,7 +415,8 @@ impl Planner<'_> {
     }
 
     fn back_off(&mut self, spec: &Spec, delay: &str, at_ms: u64) {
-        let (name, pod) = (&spec.name, log_name(self.pod));
+        let name = &spec.name;
+        let pod = log_name(self.pod);
         let message = format!("back-off {delay} restarting failed container={name} pod={pod}");
         let reason = "CrashLoopBackOff";
         self.wait(spec, Waiting { reason, message }, at_ms);

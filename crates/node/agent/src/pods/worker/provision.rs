@@ -55,7 +55,8 @@ impl Worker {
         &self,
         spec: &ContainerSpec,
     ) -> Result<ContainerSpec, RuntimeError> {
-        let (deps, mut spec) = (&self.deps, spec.clone());
+        let deps = &self.deps;
+        let mut spec = spec.clone();
         spec.cgroup_parent =
             deps.cgroups.parent(&self.pod).await.map_err(cgroups::Error::into_runtime_error)?;
         let name = spec.labels.get(labels::CONTAINER).map_or("", String::as_str);

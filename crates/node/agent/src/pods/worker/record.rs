@@ -103,7 +103,8 @@ impl Worker {
             self.kill_leftovers(id).await?;
         }
         self.accept_new_run(&found);
-        let (had_exited, unix_ms) = (self.has_exited(id), self.unix_ms());
+        let had_exited = self.has_exited(id);
+        let unix_ms = self.unix_ms();
         let existing = &self.record.existing;
         let observation = self.containers.observe(found, existing, unix_ms);
         let Some(found) = self.containers.get(id).cloned() else {
@@ -150,7 +151,8 @@ impl Worker {
 
     /// Notes when a container has exited, for its back-off.
     fn note_exit(&mut self, container: &Container) {
-        let (name, now_ms) = (container.container().to_owned(), self.now_ms());
+        let name = container.container().to_owned();
+        let now_ms = self.now_ms();
         self.state.exited_ms.insert(name, now_ms);
     }
 
@@ -235,7 +237,8 @@ impl Worker {
             return Ok(());
         };
         let start_ms = self.last.start_time.as_ref().map(time::unix_ms);
-        let (containers, messages) = (&self.containers, &self.termination_messages);
+        let containers = &self.containers;
+        let messages = &self.termination_messages;
         let mut current = Checkpoint::new(containers, messages, start_ms, self.lasting_failure());
         current.runs = self.state.runs.clone();
         current.replaced = self.state.replaced.clone();

@@ -28,7 +28,8 @@ impl Worker {
     pub(super) fn update_pod(&mut self, pod: Arc<Pod>) {
         // A changed image is tried at once.
         let image = |pod: &Pod, name: &str| pod.container(name)?.image.clone();
-        let (old, failed) = (&self.pod, &mut self.state.failed_starts);
+        let old = &self.pod;
+        let failed = &mut self.state.failed_starts;
         failed.retain(|name, _| image(old, name) == image(&pod, name));
         self.desired = None;
         let previous = self.state.resize.take();
@@ -102,7 +103,8 @@ impl Worker {
             let container = pod.container(name)?;
             Some((container.image.clone(), container.resources.clone()))
         };
-        let (old, restarts) = (&self.pod, &mut self.state.restarts);
+        let old = &self.pod;
+        let restarts = &mut self.state.restarts;
         restarts.retain(|name, _| causes(old, name) == causes(&pod, name));
         // Downward API volumes show these fields.
         if old.metadata.labels != pod.metadata.labels

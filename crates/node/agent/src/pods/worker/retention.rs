@@ -36,7 +36,8 @@ pub struct Retained {
 
 impl RetainedPods {
     pub fn add(&self, pod: &Pod) -> Option<Retained> {
-        let (bytes, namespace) = (size_if_large(pod)?, pod.namespace().to_owned());
+        let bytes = size_if_large(pod)?;
+        let namespace = pod.namespace().to_owned();
         *self.0.lock().entry(namespace.clone()).or_default() += bytes;
         Some(Retained { pods: self.clone(), namespace, bytes })
     }

@@ -317,7 +317,8 @@ impl Worker {
             return Ok(());
         }
         let address = sandbox.labels.get(labels::POD_IP).and_then(|text| text.parse().ok());
-        let (id, pid) = (sandbox.id.clone(), sandbox.pid);
+        let id = sandbox.id.clone();
+        let pid = sandbox.pid;
         if let Some(address) = address {
             self.deps.network.pod_network.adopt(self.pod.uid(), address);
             self.addresses.pod_ip = Some(address);

@@ -31,7 +31,8 @@ impl Worker {
         hostname: &str,
         handler: &str,
     ) -> Result<SandboxSpec, Error> {
-        let (deps, pod) = (&self.deps, &self.pod);
+        let deps = &self.deps;
+        let pod = &self.pod;
         let mut spec = spec::sandbox(&deps.node, pod, attempt, &self.addresses, hostname, handler);
         if pod.spec().host_users == Some(false) {
             spec.user_namespace = Some(self.user_namespace(handler).await?);

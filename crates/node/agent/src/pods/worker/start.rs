@@ -135,7 +135,8 @@ impl Worker {
     /// The image of a container. `None` if the image is not available yet, which is recorded as a
     /// failed start, or if the container should no longer start in this sandbox.
     async fn provide_image(&mut self, spec: &Spec, sandbox: &str) -> Option<Image> {
-        let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
+        let deps = Arc::clone(&self.deps);
+        let pod = Arc::clone(&self.pod);
         let image = deps.images.ensure(&pod, spec);
         let image = self.while_reconciling(spec, image).await?;
         // The sandbox may have ended while the image was pulled.
@@ -266,7 +267,8 @@ impl Worker {
     async fn await_attach(&self, spec: &Spec, id: &str) -> bool {
         let awaits = self.deps.runtime.capabilities().attaches_before_start
             && self.state.options.container(&spec.name).is_ok_and(|it| it.awaits_attach);
-        let (cache, uid) = (&self.deps.cache, self.pod.uid());
+        let cache = &self.deps.cache;
+        let uid = self.pod.uid();
         let is_wanted = || {
             cache.desired_pods().get(uid).is_some_and(|it| it.metadata.deletion_timestamp.is_none())
         };
@@ -339,7 +341,8 @@ impl Worker {
         let waiting = Waiting { reason: "ContainerCreating", message: String::new() };
         self.waiting.insert(spec.name.clone(), waiting);
         self.state.in_post_start = Some(id.to_owned());
-        let (deps, pod_ip) = (Arc::clone(&self.deps), self.addresses.pod_ip_text());
+        let deps = Arc::clone(&self.deps);
+        let pod_ip = self.addresses.pod_ip_text();
         let hook = run_hook(&deps, spec, id, &pod_ip, hook);
         let result = self.while_reconciling(spec, hook).await;
         self.state.in_post_start = None;

@@ -218,7 +218,8 @@ impl Worker {
     }
 
     async fn unprepare(&self) -> Result<(), RuntimeError> {
-        let (deps, uid) = (&self.deps, self.pod.uid());
+        let deps = &self.deps;
+        let uid = self.pod.uid();
         let refused = |error: &dyn std::error::Error| {
             RuntimeError::Refused(format!("failed to release devices and volumes: {error}"))
         };
@@ -275,7 +276,8 @@ async fn stop(mut task: StopTask) {
     if let Some(hook) = pre_stop(task.spec.as_ref()) {
         needs_min_grace = true;
         let spec = task.spec.clone().unwrap_or_default();
-        let (deps, id) = (Arc::clone(&task.deps), task.id.clone());
+        let deps = Arc::clone(&task.deps);
+        let id = task.id.clone();
         let hook = run_hook(&deps, &spec, &id, &task.pod_ip, &hook);
         tokio::select! {
             biased;

@@ -31,7 +31,8 @@ impl Worker {
             + self.pod.spec().containers.len()
             + self.pod.spec().ephemeral_containers.as_ref().map_or(0, Vec::len);
         let max_bytes = POD_MESSAGES_BYTES / n_containers.max(1);
-        let (environment, n_bytes) = (&self.deps.environment, MESSAGE_BYTES.min(max_bytes));
+        let environment = &self.deps.environment;
+        let n_bytes = MESSAGE_BYTES.min(max_bytes);
         let Some(message) =
             environment.termination_message(&self.pod, name, found.attempt(), n_bytes)
         else {

@@ -128,7 +128,8 @@ impl Worker {
     /// rest of the pod is reconciled meanwhile. Returns `None` if the container should no longer
     /// start.
     async fn mount_nfs_volumes(&mut self, spec: &Spec) -> Option<Result<(), VolumeError>> {
-        let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
+        let deps = Arc::clone(&self.deps);
+        let pod = Arc::clone(&self.pod);
         match deps.environment.mount_nfs_volumes(&pod) {
             Some(mounted) => self.while_reconciling(spec, mounted).await,
             None => Some(Ok(())),
@@ -138,7 +139,8 @@ impl Worker {
     /// Mounts the image volumes of a container. A missing image is reported like the container's
     /// own, and does not block containers that do not mount it.
     async fn mount_image_volumes(&mut self, spec: &Spec) -> bool {
-        let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
+        let deps = Arc::clone(&self.deps);
+        let pod = Arc::clone(&self.pod);
         let Some(mounted) = deps.environment.mount_image_volumes(&pod, spec) else {
             return true;
         };
@@ -190,7 +192,8 @@ impl Worker {
 
     async fn write_volumes(&mut self) -> Result<(), Error> {
         (self.volumes.due_ms, self.volumes.renewal_ms) = (None, None);
-        let (environment, mailbox) = (&self.deps.environment, &self.mailbox);
+        let environment = &self.deps.environment;
+        let mailbox = &self.mailbox;
         let fetched = tokio::select! {
             biased;
             fetched = environment.fetch_volumes(&self.pod) => fetched.map_err(Error::Mount),

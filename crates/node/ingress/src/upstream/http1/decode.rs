@@ -112,7 +112,8 @@ mod tests {
     /// Decodes a chunked body that arrives in pieces of `step` bytes. Returns its data, its
     /// trailers and the input that follows it.
     fn decode(text: &str, step: usize) -> Result<String, Error> {
-        let (mut decoder, mut input) = (Decoder::ChunkSize, BytesMut::new());
+        let mut decoder = Decoder::ChunkSize;
+        let mut input = BytesMut::new();
         let mut decoded = String::new();
         for piece in text.as_bytes().chunks(step) {
             input.extend_from_slice(piece);

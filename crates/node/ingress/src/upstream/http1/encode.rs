@@ -30,7 +30,8 @@ impl Encoder {
         }
         output.extend_from_slice(b" HTTP/1.1\r\n");
         put_header(output, names.spell("host"), authority.as_str().as_bytes());
-        let (mut has_length, mut has_cookies) = (false, false);
+        let mut has_length = false;
+        let mut has_cookies = false;
         for (name, value) in &parts.headers {
             match name.as_str() {
                 "content-length" => has_length = true,

@@ -75,7 +75,8 @@ fn read_response<'a>(
     is_head_request: bool,
     reads: impl IntoIterator<Item = &'a [u8]>,
 ) -> Option<Response> {
-    let (mut parser, mut input) = (HeadParser::default(), BytesMut::new());
+    let mut parser = HeadParser::default();
+    let mut input = BytesMut::new();
     parser.start(is_head_request, true);
     let mut reads = reads.into_iter();
     let head = loop {
@@ -165,7 +166,8 @@ fn mutated_chunks_are_read_alike_however_they_arrive() {
 #[test]
 fn no_content_ends_a_chunked_request_early() {
     fuzz::run(CHUNKED_BODIES, TOKENS, ROUNDS, |input| {
-        let (mut encoder, mut output) = (Encoder::Chunked, BytesMut::new());
+        let mut encoder = Encoder::Chunked;
+        let mut output = BytesMut::new();
         for piece in fuzz::split(input) {
             for data in [Bytes::copy_from_slice(piece), Bytes::new()] {
                 encoder.encode(Some(Frame::data(data)), &mut output).unwrap();

@@ -120,7 +120,8 @@ impl HeadParser {
     }
 
     fn frame(&self, mut response: Response<()>) -> Result<Head, Error> {
-        let (status, version) = (response.status(), response.version());
+        let status = response.status();
+        let version = response.version();
         let headers = response.headers_mut();
         let mut is_persistent = !has_connection_option(headers, "close")
             && (version == Version::HTTP_11 || has_connection_option(headers, "keep-alive"));
@@ -185,7 +186,8 @@ fn is_chunked(headers: &HeaderMap) -> Result<bool, Error> {
 
 /// Reads `Content-Length`, and merges repetitions of the same value.
 fn content_length(headers: &mut HeaderMap) -> Result<Option<u64>, Error> {
-    let (mut length, mut n_items) = (None, 0);
+    let mut length = None;
+    let mut n_items = 0;
     for item in items(headers, header::CONTENT_LENGTH) {
         let digits = str::from_utf8(item).ok().filter(|it| !it.starts_with('+'));
         let number = digits.and_then(|digits| digits.parse::<u64>().ok());
@@ -207,7 +209,8 @@ mod tests {
 
     /// Parses input that arrives in pieces of `step` bytes.
     fn parse(text: &str, step: usize) -> Result<Head, Error> {
-        let (mut parser, mut input) = (HeadParser::default(), BytesMut::new());
+        let mut parser = HeadParser::default();
+        let mut input = BytesMut::new();
         for piece in text.as_bytes().chunks(step) {
             input.extend_from_slice(piece);
             if let Some(head) = parser.parse(&mut input)? {

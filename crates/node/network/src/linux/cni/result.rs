@@ -20,7 +20,8 @@ pub fn describe(plan: &Plan, namespace: &Path, version: &str) -> Result<Value> {
     };
     let ipv4 = (IpAddr::from(plan.address), IpAddr::from(plan.gateway));
     let ipv6 = plan.ipv6.map(|(address, gateway)| (address.into(), gateway.into()));
-    let (mut ips, mut routes) = (Vec::new(), Vec::new());
+    let mut ips = Vec::new();
+    let mut routes = Vec::new();
     for (address, gateway) in std::iter::once(ipv4).chain(ipv6) {
         let (family, bits, all) =
             if address.is_ipv4() { ("4", 32, "0.0.0.0/0") } else { ("6", 128, "::/0") };

@@ -147,11 +147,13 @@ mod tests {
     /// Each line is an interface, its address, and options. A number is the metric of a default
     /// route.
     fn machine(lines: &[&str], only: Option<&str>) -> Vec<Candidate> {
-        let (mut addresses, mut routes) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut routes = Vec::new();
         for line in lines {
             let words: Vec<&str> = line.split(' ').collect();
             let index = lines.iter().position(|it| it.starts_with(words[0]));
-            let (index, ip) = (index.unwrap() as u32, words[1].parse().unwrap());
+            let index = index.unwrap() as u32;
+            let ip = words[1].parse().unwrap();
             addresses.push(InterfaceAddress {
                 ip,
                 index,

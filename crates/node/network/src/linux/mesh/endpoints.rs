@@ -92,8 +92,8 @@ impl Endpoints {
     }
 
     fn evaluate(&mut self, round: &Round, own_pods: Cidr) {
-        let (bridges, machines) =
-            (round.from_bridge.take_replies(), round.from_machine.take_replies());
+        let bridges = round.from_bridge.take_replies();
+        let machines = round.from_machine.take_replies();
         for &(pods, internal) in &round.peers {
             let Some(candidate) = self.peers.get_mut(&pods) else {
                 continue;

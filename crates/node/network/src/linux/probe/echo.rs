@@ -36,7 +36,8 @@ pub type Token = [u8; 8];
 /// Opens a raw ICMP socket with a source address, in the network namespace of the calling thread.
 pub fn open(source: Ipv4Addr) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let (family, protocol) = (AddressFamily::Inet, SockProtocol::Icmp);
+    let family = AddressFamily::Inet;
+    let protocol = SockProtocol::Icmp;
     let raw = socket(family, SockType::Raw, flags, protocol)?;
     setsockopt(&raw, sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES)?;
     let source = SockaddrIn::from(SocketAddrV4::new(source, 0));

@@ -51,7 +51,9 @@ impl Arp {
     }
 
     pub(super) fn request(&self, link: &Link, sender: Ipv4Addr, target: Ipv4Addr) -> Result<()> {
-        let (own, sender, target) = (link.hardware_address, sender.octets(), target.octets());
+        let own = link.hardware_address;
+        let sender = sender.octets();
+        let target = target.octets();
         let packet = [&FORMAT[..], &REQUEST, &own.0, &sender, &[0; 6], &target].concat();
         self.0.send(own, HardwareAddress::BROADCAST, &packet)
     }

@@ -43,7 +43,9 @@ pub fn is_held_by_node(message: &AddressMessage) -> bool {
 }
 
 fn parse(message: &AddressMessage) -> Option<(IpAddr, Lease)> {
-    let (mut address, mut metric, mut lifetimes) = (None, 0, None);
+    let mut address = None;
+    let mut metric = 0;
+    let mut lifetimes = None;
     for attribute in &message.attributes {
         match attribute {
             AddressAttribute::Local(ip) => address = Some(*ip),
@@ -53,7 +55,8 @@ fn parse(message: &AddressMessage) -> Option<(IpAddr, Lease)> {
             _ => {}
         }
     }
-    let (address, valid) = (address?, lifetimes.map_or(u32::MAX, |it| it.ifa_valid));
+    let address = address?;
+    let valid = lifetimes.map_or(u32::MAX, |it| it.ifa_valid);
     let is_of_node = message.header.prefix_len == IpNet::from(address).prefix_len()
         && valid != u32::MAX
         && lifetimes.is_some_and(|it| it.ifa_preferred == 0);

@@ -25,8 +25,11 @@ const SOLICITED_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0
 
 /// Lets only advertisements through, so that the machine's other traffic stays in the kernel.
 fn filter() -> [SockFilter; 6] {
-    let (load_byte, jump_if_equal, accept_bytes) = (0x30, 0x15, 0x06);
-    let (next_header_at, type_at) = (14 + 6, 14 + HEADER_BYTES as u32);
+    let load_byte = 0x30;
+    let jump_if_equal = 0x15;
+    let accept_bytes = 0x06;
+    let next_header_at = 14 + 6;
+    let type_at = 14 + HEADER_BYTES as u32;
     [
         SockFilter::new(load_byte, 0, 0, next_header_at),
         SockFilter::new(jump_if_equal, 0, 3, ICMPV6.into()),
@@ -58,7 +61,9 @@ impl Ndp {
     }
 
     fn send(&self, link: &Link, from: Ipv6Addr, to: Ipv6Addr, mut message: Vec<u8>) -> Result<()> {
-        let (from, to, length) = (from.octets(), to.octets(), message.len() as u8);
+        let from = from.octets();
+        let to = to.octets();
+        let length = message.len() as u8;
         let sum = checksum(&[&from[..], &to, &[0, length, 0, ICMPV6], &message].concat());
         message[2..4].copy_from_slice(&sum.to_be_bytes());
         let header = [0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT];

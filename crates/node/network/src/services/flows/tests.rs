@@ -75,8 +75,10 @@ fn outdates(before: &Translation, now: &Translation, flow: Flow) -> bool {
 fn flows_follow_the_endpoints_of_services() {
     for protocol in [Udp, Sctp, Tcp] {
         let with = |hosts| translation(&[service(protocol, hosts)], None);
-        let (none, empty) = (translation(&[], None), with(&[]));
-        let (one, two) = (with(&[1]), with(&[1, 2]));
+        let none = translation(&[], None);
+        let empty = with(&[]);
+        let one = with(&[1]);
+        let two = with(&[1, 2]);
         assert!(two.changes_since(&one).is_empty());
         for front in FRONTS {
             for (before, now, endpoint, is_stale) in [
@@ -125,7 +127,8 @@ fn api_connections_leave_a_replica_unless_it_was_the_last() {
 
 #[test]
 fn flows_follow_host_ports() {
-    let (closed, open) = (translation(&[], None), translation(&[], Some(53)));
+    let closed = translation(&[], None);
+    let open = translation(&[], Some(53));
     for (before, now, destination, endpoint, is_stale) in [
         (&closed, &open, "192.0.2.1:53", "192.0.2.1:53", true),
         (&closed, &open, "127.0.0.1:53", "10.244.1.8:80", true),
@@ -144,7 +147,8 @@ fn flows_follow_host_ports() {
 fn dns_flows_move_between_the_node_and_the_endpoints_of_kube_dns() {
     let mut kube_dns = service(Udp, &[1]);
     kube_dns.target = Target::Virtual([10, 96, 0, 10].into());
-    let (node, pods) = (translation(&[], None), translation(&[kube_dns], None));
+    let node = translation(&[], None);
+    let pods = translation(&[kube_dns], None);
     let to = |endpoint| flow(Udp, "10.96.0.10:53", endpoint);
     assert!(outdates(&node, &pods, to("10.244.1.1:4053")));
     assert!(outdates(&pods, &node, to("10.244.2.1:80")));

@@ -73,8 +73,8 @@ impl ImageConfig {
     /// Adds the fields that CRI does not report.
     pub(super) fn complete(self, image: Image) -> Image {
         let config = self.config.unwrap_or_default();
-        let (health, shell) =
-            (config.healthcheck.unwrap_or_default(), config.shell.unwrap_or_default());
+        let health = config.healthcheck.unwrap_or_default();
+        let shell = config.shell.unwrap_or_default();
         let count = |number: i64| (number > 0).then(|| i32::try_from(number).unwrap_or(i32::MAX));
         let seconds = |ns: i64| count(ns.saturating_add(999_999_999) / 1_000_000_000);
         Image {
@@ -142,7 +142,8 @@ impl Cri {
     /// The manifests below `target` that are on this machine. Of an index for several platforms,
     /// that is usually one.
     pub(super) async fn manifests(&self, target: &pb::Descriptor) -> Result<Vec<Manifest>> {
-        let (mut queue, mut found) = (VecDeque::from([target.digest.clone()]), Vec::new());
+        let mut queue = VecDeque::from([target.digest.clone()]);
+        let mut found = Vec::new();
         for _ in 0..MAX_MANIFESTS {
             let Some(digest) = queue.pop_front() else {
                 return Ok(found);

@@ -44,7 +44,8 @@ fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
     while let Some((source, target)) = directories.pop() {
         for entry in fs::read_dir(&source)? {
             let entry = entry?;
-            let (from, to) = (entry.path(), target.join(entry.file_name()));
+            let from = entry.path();
+            let to = target.join(entry.file_name());
             let metadata = entry.metadata()?;
             let inode = (metadata.dev(), metadata.ino());
             if metadata.is_dir() {

@@ -25,7 +25,8 @@ impl Cri {
             let (_, tags) = images.entry(id).or_insert((manifest, Vec::new()));
             tags.extend(is_tag.then(|| Name::parse(reference).familiar()));
         }
-        let (mut blobs, mut index) = (BTreeMap::new(), Vec::new());
+        let mut blobs = BTreeMap::new();
+        let mut index = Vec::new();
         for (Manifest { config, layers }, tags) in images.into_values() {
             let paths: Vec<String> = layers.iter().map(|layer| path(&layer.digest)).collect();
             index.push(json!({"Config": path(&config.digest), "RepoTags": tags, "Layers": paths}));

@@ -109,7 +109,8 @@ fn hosts(registries: &Registries) -> BTreeSet<&String> {
 
 /// Returns a warning for each host that could not be written.
 fn write_all(root: &Path, registries: &Registries) -> Vec<String> {
-    let (hosts, mut warnings) = (hosts(registries), Vec::new());
+    let hosts = hosts(registries);
+    let mut warnings = Vec::new();
     for host in &hosts {
         if let Err(error) = write_host(root, host, registries) {
             let root = root.display();

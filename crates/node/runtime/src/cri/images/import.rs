@@ -42,7 +42,8 @@ impl Cri {
     async fn import(&self, archive: Archive) -> Result<Vec<String>> {
         self.ensure_namespace().await?;
         let id = format!("{:016x}", SystemRandom.bits());
-        let (data_id, progress_id) = (format!("kontiki-data-{id}"), format!("kontiki-log-{id}"));
+        let data_id = format!("kontiki-data-{id}");
+        let progress_id = format!("kontiki-log-{id}");
         let (failed, failure) = oneshot::channel();
         let mut updates = self.open_stream(&data_id, data_messages(archive, failed)).await?;
         let progress = self.open_stream(&progress_id, stream::empty().boxed()).await?;
@@ -114,7 +115,9 @@ impl Cri {
     async fn register_all(&self, names: &[String], before: &[Image]) -> Result<Vec<String>> {
         let (temporary, named): (Vec<_>, Vec<_>) =
             names.iter().partition(|name| name.starts_with(TEMPORARY_PREFIX));
-        let (mut loaded, mut foreign, mut ids) = (Vec::new(), Vec::new(), Vec::new());
+        let mut loaded = Vec::new();
+        let mut foreign = Vec::new();
+        let mut ids = Vec::new();
         let mut failure = None;
         // Some versions also store the archive's own index, before the images that it lists. Taken
         // last, it adds nothing.
@@ -155,7 +158,8 @@ impl Cri {
 
     /// Gives a name back to the image that had it before the load, or else removes it.
     async fn restore_name(&self, stored: &str, before: &[Image]) -> Result<()> {
-        let (name, tag) = (Name::parse(stored).full(), Name::parse(stored).familiar());
+        let name = Name::parse(stored).full();
+        let tag = Name::parse(stored).familiar();
         if let Some(old) = before.iter().find(|image| image.tags.contains(&tag))
             && let Some(target) = optional(self.target_of(&old.id).await)?
         {

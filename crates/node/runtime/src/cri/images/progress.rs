@@ -10,7 +10,8 @@ pub(super) async fn stalled<T: PartialEq, F: Future<Output = T>>(
     timeout: Duration,
     mut sample: impl FnMut() -> F,
 ) {
-    let (mut last, mut n_unchanged) = (None, 0);
+    let mut last = None;
+    let mut n_unchanged = 0;
     while n_unchanged < SAMPLES {
         tokio::time::sleep(timeout / SAMPLES).await;
         let current = Some(sample().await);

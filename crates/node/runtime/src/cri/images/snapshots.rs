@@ -24,7 +24,8 @@ impl Cri {
 
     pub(crate) async fn fill_inner(&self, fill: &Fill) -> Result<()> {
         let layers = self.view(&fill.image).await?;
-        let (path, directory) = (fill.path.clone(), fill.directory.clone());
+        let path = fill.path.clone();
+        let directory = fill.directory.clone();
         let copy = move || copy::from_layers(&layers, Path::new(&path), Path::new(&directory));
         let copied = tokio::task::spawn_blocking(copy).await.map_err(std::io::Error::other);
         copied.and_then(|result| result).map_err(|error| {

@@ -20,7 +20,8 @@ async fn unread_exports_block_no_other_call() {
     let names = load(&node, large_archive()).await.unwrap();
     let mut unread = Vec::new();
     for _ in 0..8 {
-        let (mut export, mut n_bytes) = (node.cri.save(&names).await.unwrap(), 0);
+        let mut export = node.cri.save(&names).await.unwrap();
+        let mut n_bytes = 0;
         while n_bytes < 1 << 20 {
             n_bytes += export.try_next().await.unwrap().unwrap().len();
         }
@@ -31,7 +32,8 @@ async fn unread_exports_block_no_other_call() {
 
 #[tokio::test]
 async fn image_loads_after_a_load_has_broken_off_within_its_layer() {
-    let (node, archive) = (Node::start().await, large_archive());
+    let node = Node::start().await;
+    let archive = large_archive();
     let chunks = [Ok(archive.slice(..40 << 20)), Err(io::Error::other("the sender is gone"))];
     let error = node.cri.load(stream::iter(chunks).boxed()).await.unwrap_err();
     assert!(error.to_string().contains("the sender is gone"), "{error}");

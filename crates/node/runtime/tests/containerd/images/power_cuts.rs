@@ -31,7 +31,8 @@ async fn loaded_image_keeps_its_files_in_a_power_cut() {
 
 #[tokio::test]
 async fn pull_replaces_a_blob_that_has_lost_its_file() {
-    let (mut node, image) = (Node::start().await, simple("pulled"));
+    let mut node = Node::start().await;
+    let image = simple("pulled");
     let registry =
         Registry::start(Behavior { image: Some(image.clone()), ..Behavior::default() }).await;
     let name = format!("{}/app:1", registry.host);
@@ -46,7 +47,8 @@ async fn interrupted_pull_leaves_no_partial_download() {
     let mut node = Node::start().await;
     let stalling = Behavior { image: Some(simple("pulled")), stalls: true, ..Behavior::default() };
     let registry = Registry::start(stalling).await;
-    let (cri, name) = (crate::node::client(), format!("{}/app:1", registry.host));
+    let cri = crate::node::client();
+    let name = format!("{}/app:1", registry.host);
     let n_partial =
         || path("root/io.containerd.content.v1.content/ingest").read_dir().unwrap().count();
     let cut = async {

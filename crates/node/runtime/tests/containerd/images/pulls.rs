@@ -24,7 +24,8 @@ async fn configure(node: &Node, registries: &Registries) {
 }
 
 fn plain_mirror(registry: &Registry, user: Option<&str>) -> Mirror {
-    let (host, credentials) = (registry.host.clone(), user.map(login));
+    let host = registry.host.clone();
+    let credentials = user.map(login);
     Mirror { host, path: "/prefix".into(), is_plain_http: true, credentials }
 }
 
@@ -54,7 +55,8 @@ async fn each_host_sees_only_its_own_credentials() {
     let origin = Registry::start(serving(Some("origin"))).await;
     let empty = Registry::start(Behavior { user: Some("empty"), ..Behavior::default() }).await;
     let mirror = Registry::start(serving(Some("mirror"))).await;
-    let (name, credentials) = (format!("{}/app:1", origin.host), login("origin"));
+    let name = format!("{}/app:1", origin.host);
+    let credentials = login("origin");
 
     let mut mirrors = vec![plain_mirror(&empty, Some("empty")), plain_mirror(&mirror, None)];
     configure(&node, &mirrored(&origin, mirrors.clone())).await;
@@ -93,7 +95,8 @@ async fn with_tls() -> (Registry, String) {
 #[tokio::test]
 async fn certificates_are_verified_unless_the_host_is_insecure() {
     let node = Node::start().await;
-    let ((secure, right), (_, wrong)) = (with_tls().await, with_tls().await);
+    let (secure, right) = with_tls().await;
+    let (_, wrong) = with_tls().await;
     let origin = Registry::start(Behavior::default()).await;
     let mut registries =
         mirrored(&origin, vec![Mirror { host: secure.host.clone(), ..Mirror::default() }]);
@@ -130,8 +133,8 @@ async fn stalling_mirror_is_skipped_until_a_pull_fails_without_it() {
     let _node = Node::start().await;
     let stalling = Registry::start(Behavior { stalls: true, ..serving(None) }).await;
     let origin = Registry::start(serving(Some("team"))).await;
-    let (cri, name) =
-        (impatient(std::time::Duration::from_secs(5)), format!("{}/app:1", origin.host));
+    let cri = impatient(std::time::Duration::from_secs(5));
+    let name = format!("{}/app:1", origin.host);
     let registries = mirrored(&origin, vec![plain_mirror(&stalling, None)]);
     cri.configure_registries(&registries).await.unwrap();
     for (user, asks_mirror) in [("team", true), ("team", false), ("other", false), ("team", true)] {

@@ -54,7 +54,8 @@ impl Changed {
         match changes.iter_mut().find(|it| it.path == path) {
             Some(change) => change.writes.push(write),
             None => {
-                let (path, title) = (path.to_owned(), title_of(path));
+                let title = title_of(path);
+                let path = path.to_owned();
                 changes.push(Self { path, title, writes: vec![write] });
             }
         }
@@ -65,7 +66,8 @@ impl Changed {
         objects: &ObjectClient,
         id: &ApplyId,
     ) -> Result<(Vec<Self>, Revisions)> {
-        let (mut changes, mut missing) = (Vec::new(), id.revisions.clone());
+        let mut changes = Vec::new();
+        let mut missing = id.revisions.clone();
         for change in find_changes(objects, id).await?.iter().rev() {
             let Some(object_ref) = changed_object(objects, change) else { continue };
             let history = object_ref.history(objects).await?;
@@ -160,7 +162,8 @@ pub(crate) struct ReleaseUndoer<'a> {
 
 impl<'a> ReleaseUndoer<'a> {
     pub fn new(objects: &'a ObjectClient, changes: &'a [Changed], timeout: Duration) -> Self {
-        let (options, guard) = (RollbackOptions::default(), DataGuard::new(objects));
+        let options = RollbackOptions::default();
+        let guard = DataGuard::new(objects);
         let undoer = Undoer { objects, options, is_dry_run: false, is_release: true, guard };
         Self { undoer, changes, timeout, kept_workloads: BTreeMap::new() }
     }
@@ -219,7 +222,8 @@ impl<'a> ReleaseUndoer<'a> {
         {
             return Ok(RollbackOutcome::Kept(format!("{workload} may need it")));
         }
-        let (path, current) = (&change.path, self.undoer.objects.get(&change.path).await?);
+        let path = &change.path;
+        let current = self.undoer.objects.get(&change.path).await?;
         let is_written =
             |(last, current): &(&Value, &Value)| Meta::new(last).uid() == Meta::new(current).uid();
         let since = match change.last().zip(current.as_ref()).filter(is_written) {
@@ -252,15 +256,17 @@ impl<'a> ReleaseUndoer<'a> {
     /// `last`, and the versions after it up to `current`. The history is only needed for their
     /// authors, so it may be missing.
     async fn versions_since(&self, last: &Value, current: &Value) -> Vec<Version> {
-        let (objects, meta) = (self.undoer.objects, Meta::new(last));
+        let objects = self.undoer.objects;
+        let meta = Meta::new(last);
         let mut since = vec![version(last.clone())];
         if content_of(last) != content_of(current)
             && let Ok(resource) = objects.resource_of(last)
         {
-            let (namespace, name) = (meta.namespace().to_owned(), meta.name().to_owned());
+            let namespace = meta.namespace().to_owned();
+            let name = meta.name().to_owned();
             let history = ObjectRef { resource, namespace, name }.history(objects).await;
-            let (written, versions) =
-                (since[0].revision, history.into_iter().flat_map(|it| it.versions));
+            let written = since[0].revision;
+            let versions = history.into_iter().flat_map(|it| it.versions);
             since.extend(versions.filter(|it| it.revision > written));
         }
         // The current version comes last, because the next write is conditional on it.

@@ -35,7 +35,8 @@ impl Resolver<'_> {
     /// The path of a node at which the service has, or had until `down`, the files of this source.
     /// It may have been started from another checkout.
     fn own_path(&self, bind: &Bind) -> Option<PathBuf> {
-        let (existing, name) = (self.names.existing, bind.name());
+        let existing = self.names.existing;
+        let name = bind.name();
         if let Some(path) = pins::recorded_path(existing, &name) {
             return Some(path);
         }
@@ -111,7 +112,8 @@ impl Resolver<'_> {
             }
             _ => return Ok(()),
         };
-        let (outer, inner) = (root.bind.name(), bind.name());
+        let outer = root.bind.name();
+        let inner = bind.name();
         bail!(
             "{outer} would lack the files of {inner}, which are in {place}; bind {inner} instead of {outer}, or choose a source that does not contain it"
         )

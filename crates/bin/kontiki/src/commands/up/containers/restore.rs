@@ -70,7 +70,8 @@ async fn restore(layout: &Layout) -> Result<()> {
 /// Waits while the relay may hold the cluster's lock for a restore, so that `kontiki start` works
 /// right after a restart of the engine.
 pub(super) async fn wait_for_restore(layout: &Layout) {
-    let (relay, deadline) = (Process::new(layout, RELAY), Instant::now() + LOCK_TIMEOUT);
+    let relay = Process::new(layout, RELAY);
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     while relay.pid().is_some() && layout.lock().is_err() && Instant::now() < deadline {
         sleep(LOCK_POLL_INTERVAL).await;
     }

@@ -78,8 +78,8 @@ impl Supervisor {
             eprintln!("note: {problem:#}");
         }
         let _started = UnixDatagram::bind_addr(&started_address()?)?;
-        let (api, (http, https)) =
-            (loopback(settings.port), configs::ingress_ports(layout, settings));
+        let api = loopback(settings.port);
+        let (http, https) = configs::ingress_ports(layout, settings);
         println!("The API is at https://{api}, and Ingresses use the ports {http} and {https}.");
         println!("\n  docker exec CONTAINER kontiki kubeconfig{}", clusters::flag(layout));
         tokio::select! {
@@ -174,7 +174,8 @@ pub async fn wait_for_main_process(layout: &Layout) -> Result<()> {
         settings.is_ok_and(|it| State::of(layout, &it) != State::Stopped) && layout.lock().is_ok()
     };
     // The user may have stopped or deleted the cluster since the main process has started it.
-    let (probe, started) = (UnixDatagram::unbound()?, started_address()?);
+    let probe = UnixDatagram::unbound()?;
+    let started = started_address()?;
     while probe.connect_addr(&started).is_err() && !is_up() {
         ensure!(
             Instant::now() < deadline,

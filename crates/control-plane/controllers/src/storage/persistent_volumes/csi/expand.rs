@@ -114,7 +114,8 @@ impl Reconciler<'_> {
             self.plan.requeue_after_ms(RETRY_MS);
             return Ok(());
         };
-        let (method, uid) = ("ControllerExpandVolume", self.claim.uid());
+        let method = "ControllerExpandVolume";
+        let uid = self.claim.uid();
         let needs_node_expansion = match driver.call(self.plan, node.name(), method, uid, &request)
         {
             Call::Pending => return Ok(()),
@@ -163,7 +164,8 @@ impl Reconciler<'_> {
             return Ok(());
         };
         let driver = Driver::new(self.view, &self.source.driver);
-        let (method, uid) = ("NodeExpandVolume", self.claim.uid());
+        let method = "NodeExpandVolume";
+        let uid = self.claim.uid();
         match driver.call(self.plan, &node, method, uid, &request) {
             Call::Pending => {}
             Call::Done(_) | Call::Unknown => {

@@ -169,7 +169,8 @@ fn address(pod: &Object) -> Arc<PodEndpoint> {
                 Pod::default()
             });
         let is_terminal = pod.phase().is_terminal();
-        let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
+        let spec = pod.spec.unwrap_or_default();
+        let status = pod.status.unwrap_or_default();
         let ip = status.pod_ip.filter(|_| !is_terminal && spec.host_network != Some(true));
         let named = long_running_ports(&spec).filter_map(|port| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());

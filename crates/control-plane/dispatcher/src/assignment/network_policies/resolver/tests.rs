@@ -20,7 +20,8 @@ impl Generator {
     }
 
     fn labels(&self) -> Value {
-        let (a, b) = (self.pick(["x", "y"]), self.pick(["x", "y"]));
+        let a = self.pick(["x", "y"]);
+        let b = self.pick(["x", "y"]);
         self.pick([json!({}), json!({"a": a}), json!({"a": a, "b": b})])
     }
 
@@ -105,13 +106,15 @@ impl Generator {
 #[test]
 fn resolved_policies_match_the_reference_implementation() {
     for seed in 0..4 {
-        let (generator, cluster) = (Generator(SeededRandom::new(seed)), TestCluster::new());
+        let generator = Generator(SeededRandom::new(seed));
+        let cluster = TestCluster::new();
         let mut resolver = Resolver::default();
         for step in 0..250 {
             for _ in 0..=generator.0.below(6) {
                 generator.change(&cluster);
             }
-            let (snapshot, before) = (cluster.store.snapshot(), resolver.resolved.clone());
+            let snapshot = cluster.store.snapshot();
+            let before = resolver.resolved.clone();
             let has_changed = resolver.update(&snapshot);
             let contents = |policies: &PolicySet| -> BTreeMap<Key, bytes::Bytes> {
                 let policies = policies.iter();

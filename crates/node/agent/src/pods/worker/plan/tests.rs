@@ -63,7 +63,8 @@ fn sandbox_then_inits_in_order_then_all_containers() {
         "initContainers": [{ "name": "i1" }, { "name": "i2" }],
         "containers": [{ "name": "a" }, { "name": "b" }],
     });
-    let (pod, state) = (pod("Always", spec), WorkerState::default());
+    let pod = pod("Always", spec);
+    let state = WorkerState::default();
     let next = |existing: &[Container], now_ms| steps(&pod, existing.to_vec(), &state, now_ms);
     assert_eq!(next(&[], 20), [Step::CreateSandbox { attempt: 0 }]);
     let mut existing = vec![sandbox(0)];
@@ -125,7 +126,8 @@ fn restart_policy_decides_whether_the_pod_is_finished() {
 
 #[test]
 fn lost_sandbox_restarts_all_containers() {
-    let (pod, state) = (one_container("Always"), WorkerState::default());
+    let pod = one_container("Always");
+    let state = WorkerState::default();
     let next = |existing| steps(&pod, existing, &state, 60);
     let mut dead = sandbox(0);
     dead.state = exited(137, 50);
@@ -143,7 +145,8 @@ fn sidecars_start_first_and_keep_running() {
         "initContainers": [{ "name": "s", "restartPolicy": "Always" }, { "name": "i" }],
         "containers": [{ "name": "a" }],
     });
-    let (pod, state) = (pod("Never", spec), WorkerState::default());
+    let pod = pod("Never", spec);
+    let state = WorkerState::default();
     let mut existing = vec![sandbox(0)];
     assert_eq!(steps(&pod, existing.clone(), &state, 20), [start("s", 0)]);
     existing.push(instance("s", 0, 20, RUNNING));
@@ -202,7 +205,8 @@ fn resize_is_in_place_or_by_restart() {
     };
     assert!(matches!(step(&running), Some(Step::Replace { .. })));
     running.resources.memory_bytes = desired.memory_bytes;
-    let (id, resources) = (running.id.clone(), desired);
+    let id = running.id.clone();
+    let resources = desired;
     assert_eq!(step(&running), Some(Step::Resize { id, resources }));
     running.resources = desired;
     assert_eq!(step(&running), None);

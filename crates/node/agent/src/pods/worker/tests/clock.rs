@@ -99,7 +99,8 @@ async fn pull_back_off_ignores_the_wall_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn memory_pressure_ends_on_time_after_the_clock_is_set_back() {
-    let (rig, dir) = (Rig::new(pod_of("Always", &[], &["main"])).await, TempDir::new());
+    let rig = Rig::new(pod_of("Always", &[], &["main"])).await;
+    let dir = TempDir::new();
     let mut node = node_info(rig.wall_clock.clone(), Some(dir.to_path_buf()));
     node.thresholds = Thresholds { memory: Threshold::Bytes(1), ..Thresholds::default() };
     let pressure = NodePressure::default();

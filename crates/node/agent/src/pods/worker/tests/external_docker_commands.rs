@@ -27,7 +27,8 @@ async fn pruning_changes_no_status_and_starts_nothing() {
         rig.advance(SECOND).await;
         rig.fake.finish("kontiki_a", 0);
         rig.advance(SECOND).await;
-        let (before, n_starts) = (rig.status(), rig.count("start"));
+        let before = rig.status();
+        let n_starts = rig.count("start");
         rig.fake.prune();
         rig.advance(30 * SECOND).await;
         assert_eq!((rig.status(), rig.count("start")), (before, n_starts));

@@ -64,7 +64,8 @@ async fn critical_pods_halt_last_and_no_new_pod_starts() {
         pod["spec"]["priority"] = priority.into();
         pod
     };
-    let (driver, user) = (named("driver", 2_000_000_000), named("user", 0));
+    let driver = named("driver", 2_000_000_000);
+    let user = named("user", 0);
     let pods = PodManager::new(Arc::clone(&rig.agent.workers));
     let _events =
         AbortOnDropHandle::new(spawn(TaskKind::Agent, Arc::clone(&pods).forward_engine_events()));

@@ -8,7 +8,8 @@ use crate::kept_logs::KeptLogs;
 
 /// A running pod of a Job, in a namespace with the uid `ns1`.
 async fn running(policy: &str) -> (Rig, TempDir) {
-    let (dir, mut pod) = (TempDir::new(), pod_of(policy, &[], &["main"]));
+    let dir = TempDir::new();
+    let mut pod = pod_of(policy, &[], &["main"]);
     pod["metadata"]["ownerReferences"] = json!([
         {"apiVersion": "batch/v1", "kind": "Job", "name": "dump", "uid": "j", "controller": true},
     ]);

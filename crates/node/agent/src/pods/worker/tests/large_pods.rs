@@ -152,12 +152,14 @@ fn check(shapes: &[(usize, usize)]) {
     drop(runtime);
     dirs::remove(&dir).unwrap();
 
-    let (peak, total) = (allocated.bytes_max as usize, allocated.bytes_total as usize);
+    let peak = allocated.bytes_max as usize;
+    let total = allocated.bytes_total as usize;
     assert!(peak <= 40 * size + EXPANSION_BYTES, "{names:?}: a peak of {peak} bytes");
     assert!(total <= 100 * size + EXPANSION_BYTES, "{names:?}: {total} bytes in all");
     assert!(n_written <= 2 * size + EXPANSION_BYTES, "{names:?}: files of {n_written} bytes");
 
-    let (mut phases, mut has_warning) = (BTreeMap::new(), false);
+    let mut phases = BTreeMap::new();
+    let mut has_warning = false;
     while let Some(batch) = rig.agent.outbox.take() {
         assert!(batch.encoded_len() < RPC_MESSAGE_BYTES / 2, "{names:?}");
         for update in batch.pods {

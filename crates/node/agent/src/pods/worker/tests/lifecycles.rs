@@ -46,7 +46,8 @@ async fn stopped_service_keeps_its_pod_and_on_docker_its_container() {
         for policy in ["Always", "Never"] {
             let mut rig = Rig::on(runtime, service(policy, json!({})), None).await;
             rig.advance(SECOND).await;
-            let (first, address) = (rig.container_status(0).container_id, rig.status().pod_ip);
+            let first = rig.container_status(0).container_id;
+            let address = rig.status().pod_ip;
             rig.fake.set_ignores_sigterm(true);
             request(&mut rig, json!({"stopped": true, "timeoutSeconds": 1})).await;
             assert_eq!(rig.waiting_reason(0).unwrap(), "Stopped");

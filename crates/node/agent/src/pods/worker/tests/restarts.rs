@@ -38,7 +38,8 @@ async fn checkpoint_or_status_alone_keeps_a_container_from_running_twice() {
         std::fs::write(dir.join("pods/u1/containers/a/0"), "no space").unwrap();
         rig.fake.finish("kontiki_a", 3);
         rig.advance(SECOND).await;
-        let (before, n_starts) = (rig.status(), rig.count("start"));
+        let before = rig.status();
+        let n_starts = rig.count("start");
         rig.stop_agent(was_delivered);
         lose_all_containers(&rig);
         std::fs::remove_dir_all(dir.join("pods")).unwrap();
@@ -143,7 +144,8 @@ async fn admission_is_decided_once_and_checkpoints_go_with_their_pods() {
         pod["metadata"] = json!({"name": name, "namespace": "default", "uid": name});
         pod
     };
-    let (admitted, rejected) = (requesting("b"), requesting("a"));
+    let admitted = requesting("b");
+    let rejected = requesting("a");
     let (mut rig, dir) = with_files(one_container(json!({}))).await;
     rig.stop_agent(false);
     let pods = PodManager::new(Arc::clone(&rig.agent.workers));

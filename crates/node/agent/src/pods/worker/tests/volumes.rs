@@ -63,7 +63,8 @@ async fn token_is_renewed_before_expiry_and_after_an_agent_restart() {
     assert_eq!(token(), "", "no issuer is connected");
     assert!(rig.fake.running("kontiki_main").is_none());
 
-    let (issuer, clock) = (FakeIssuer::default(), Arc::clone(&rig.agent.node.clock));
+    let issuer = FakeIssuer::default();
+    let clock = Arc::clone(&rig.agent.node.clock);
     rig.agent.tokens.connected(IssuerWithClock(issuer.clone(), clock));
     rig.advance(6 * SECOND).await;
     assert_eq!(token(), "t1");
@@ -279,7 +280,8 @@ async fn downward_api_volume_follows_labels_and_annotations() {
         assert!(text.contains("version=\"new\""), "{field}: {text}");
     }
     // Without the privilege to mount, no volume is in memory.
-    let (volume, secret) = (dir.join("pods/u1/volumes/v"), dir.join("pods/u1/volumes/secret"));
+    let volume = dir.join("pods/u1/volumes/v");
+    let secret = dir.join("pods/u1/volumes/secret");
     let pod = serde_json::from_value(rig.pod.clone()).unwrap();
     empty_dir::in_memory(&rig.agent.node, &pod, &secret).unwrap();
     assert_eq!(dirs::is_mounted(&volume).unwrap(), dirs::is_mounted(&secret).unwrap());
