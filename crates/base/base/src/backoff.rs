@@ -1,4 +1,4 @@
-//! Exponential back-off with a cap and jitter: the one policy for every retry in the project.
+//! Exponential back-off with a cap and jitter. `retry` builds its policies on it.
 
 use std::time::Duration;
 

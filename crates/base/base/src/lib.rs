@@ -1,5 +1,5 @@
 //! Shared by all other crates: limits, client-facing errors, resource names, clock, randomness,
-//! back-off, background tasks, tracing, metrics, concurrency limits, connection time-outs, cluster
+//! retries, background tasks, tracing, metrics, concurrency limits, connection time-outs, cluster
 //! ids, endpoints, JSON decoding, the frames of tunnels, and a fuzzer for tests.
 //!
 //! Not here: Kubernetes kinds (`kontiki-kinds`), disk and network access.
@@ -21,6 +21,7 @@ pub mod procfs;
 pub mod random;
 pub mod resource_pattern;
 pub mod resources;
+pub mod retry;
 pub mod status;
 pub mod storage_policy;
 pub mod task;
