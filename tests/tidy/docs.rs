@@ -1,34 +1,35 @@
-//! Checks that links to the documentation lead somewhere, and that the book has every page.
+//! Checks that links and messages name pages of the documentation that exist, and that the book
+//! has every page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use crate::root;
+use crate::{dependencies, packages, root};
 
 const DOCS: &str = "docs";
 const SUMMARY: &str = "docs/SUMMARY.md";
-/// Folders with build output or downloaded packages. Hidden folders other than `.github` are
-/// skipped too.
-const SKIPPED_FOLDERS: [&str; 4] = ["__pycache__", "dist", "node_modules", "target"];
+/// Directories with build output or downloaded packages. Hidden directories other than `.github`
+/// are skipped too.
+const SKIPPED_DIRECTORIES: [&str; 4] = ["__pycache__", "dist", "node_modules", "target"];
 
 /// The project's text files, by their path from the root. This does not ask git, so that the
 /// checks also work in a source archive, and cover a page before it is added.
 fn text_files() -> BTreeMap<PathBuf, String> {
     let root = root();
     let mut files = BTreeMap::new();
-    let mut folders = vec![root.clone()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap().flatten() {
+    let mut directories = vec![root.clone()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).unwrap().flatten() {
             let path = entry.path();
             let kind = entry.file_type().unwrap();
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_hidden = name.starts_with('.') && name != ".github";
-            if is_hidden || SKIPPED_FOLDERS.contains(&name.as_str()) || name.ends_with(".log") {
+            if is_hidden || SKIPPED_DIRECTORIES.contains(&name.as_str()) || name.ends_with(".log") {
                 continue;
             }
             if kind.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if kind.is_file()
                 && let Ok(text) = String::from_utf8(fs::read(&path).unwrap())
             {
@@ -51,24 +52,6 @@ fn prose_lines(page: &str) -> impl Iterator<Item = &str> {
         is_in_block ^= is_fence;
         !is_fence && !is_in_block
     })
-}
-
-/// The anchors of a page's headings, as GitHub and mdBook derive them.
-fn anchors(page: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for line in prose_lines(page).filter(|line| line.starts_with('#')) {
-        let Some(heading) = line.trim_start_matches('#').strip_prefix(' ') else { continue };
-        let mut slug = heading.trim().to_lowercase().replace(' ', "-");
-        slug.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
-        // A repeated heading gets a number.
-        let mut anchor = slug.clone();
-        let mut n_repeats = 0;
-        while !found.insert(anchor) {
-            n_repeats += 1;
-            anchor = format!("{slug}-{n_repeats}");
-        }
-    }
-    found
 }
 
 /// The targets of a page's inline links and images, except for absolute URLs and empty targets.
@@ -122,8 +105,106 @@ fn problem(
     if !root().join(path).exists() {
         return Some("no such file");
     }
-    let page = files.get(path).filter(|_| is_page(path))?;
-    (!anchors(page).contains(anchor?)).then_some("no such heading")
+    if !is_page(path) {
+        return None;
+    }
+    let anchor = anchor?;
+    let sections = kontiki_manual::sections(files.get(path)?);
+    sections.iter().all(|section| section.anchor != anchor).then_some("no such heading")
+}
+
+/// The files below `crates/` that are part of the product, without their tests. String literals
+/// that are broken over lines with `\` are joined.
+fn product_sources() -> Vec<(PathBuf, String)> {
+    let is_test = |path: &Path| {
+        let mut names = path.iter().map(|name| name.to_string_lossy());
+        names.any(|name| matches!(name.trim_end_matches(".rs"), "tests" | "testing"))
+    };
+    let files = text_files().into_iter();
+    let sources = files.filter(|(path, _)| path.starts_with("crates") && !is_test(path));
+    sources.map(|(path, text)| (path, product_code(&text))).collect()
+}
+
+fn product_code(text: &str) -> String {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    code.split("\\\n").map(str::trim_start).collect()
+}
+
+/// The topics that code names, each with its anchor if it has one. A topic either follows
+/// `kontiki help`, or is a whole string literal, which a message or a link is then built from.
+fn named_topics(code: &str) -> Vec<&str> {
+    let is_in_topic = |c: char| c.is_ascii_alphanumeric() || "/#-_.".contains(c);
+    let arguments = code.split("kontiki help ").skip(1);
+    let arguments = arguments.filter_map(|rest| rest.split(|c| !is_in_topic(c)).next());
+    // This leaves out flags and placeholders.
+    let arguments = arguments.filter(|it| it.starts_with(|c: char| c.is_ascii_lowercase()));
+    let chapters: BTreeSet<_> =
+        kontiki_manual::pages().iter().filter_map(|page| page.topic.split('/').next()).collect();
+    let literals = code.split('"').filter(|literal| {
+        let chapter = literal.split_once('/').map(|(chapter, _)| chapter);
+        chapter.is_some_and(|it| chapters.contains(it)) && literal.chars().all(is_in_topic)
+    });
+    arguments.map(|argument| argument.trim_end_matches('.')).chain(literals).collect()
+}
+
+/// The files of the documentation that code names outside of comments. A path in a macro such as
+/// `include_str!` is relative, and is not a message.
+fn files_in_messages(code: &str) -> Vec<&str> {
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    lines.filter(|line| !line.contains("../docs/")).flat_map(mentions).collect()
+}
+
+#[test]
+fn messages_name_topics_that_exist() {
+    let mut n_topics = 0;
+    let mut problems = Vec::new();
+    for (path, code) in product_sources() {
+        for topic in named_topics(&code) {
+            n_topics += 1;
+            if !kontiki_manual::exists(topic) {
+                problems.push(format!("{}: the manual has no {topic}", path.display()));
+            }
+        }
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(n_topics > 10, "only {n_topics} topics found");
+}
+
+/// Users have no checkout, so a path in the source leads them nowhere.
+#[test]
+fn messages_name_no_files_of_the_documentation() {
+    let mut problems = Vec::new();
+    for (path, code) in product_sources() {
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            let files = files_in_messages(&code).into_iter();
+            problems.extend(files.map(|file| format!("{}: {file}", path.display())));
+        }
+    }
+    assert!(problems.is_empty(), "write `kontiki help TOPIC` instead:\n{}", problems.join("\n"));
+}
+
+#[test]
+fn topics_and_files_are_found_in_messages() {
+    let code = product_code(
+        "// docs/README.md\n\
+         f(\"See `kontiki help \\\n    operate/a#b`, `kontiki help --list` or kontiki help c.\");\n\
+         g(\"`kontiki help TOPIC`, `kontiki help {page}`\", \"guides/d\", \"apps/v1\");\n\
+         h(\"See docs/SUMMARY.md.\");\n\
+         #[cfg(test)]\nmod tests { \"`kontiki help e`\" }",
+    );
+    assert_eq!(named_topics(&code), ["operate/a#b", "c", "guides/d"]);
+    assert_eq!(files_in_messages(&code), [SUMMARY]);
+}
+
+/// Every crate that depends on the manual is compiled again when a page changes.
+#[test]
+fn only_the_dashboard_and_the_binary_depend_on_the_manual() {
+    for package in packages() {
+        let name = package["name"].as_str().unwrap();
+        let is_allowed = matches!(name, "kontiki" | "kontiki-dashboard");
+        let has_dependency = dependencies(&package, false).any(|it| it == "kontiki-manual");
+        assert!(is_allowed || !has_dependency, "{name} may only use the manual in its tests");
+    }
 }
 
 #[test]
@@ -143,7 +224,7 @@ fn links_lead_to_files_and_headings() {
     assert!(n_links > 500, "only {n_links} links found");
 }
 
-/// Messages, comments and alerts name a page by its path from the root.
+/// Comments, scripts and alerts name a page by its path from the root.
 #[test]
 fn mentioned_pages_exist() {
     let files = text_files();
@@ -174,13 +255,6 @@ fn summary_and_index_list_every_page() {
             pages.iter().filter(|page| **page != list && !listed.contains(**page)).collect();
         assert!(missing.is_empty(), "{} does not list {missing:?}", list.display());
     }
-}
-
-#[test]
-fn anchors_drop_punctuation_and_number_repeats() {
-    let page = "# A replica's `data-dir`\n## From 0.1.0\n```sh\n# comment\n```\n## From 0.1.0\n";
-    let expected = ["a-replicas-data-dir", "from-010", "from-010-1"];
-    assert_eq!(anchors(page), expected.map(str::to_owned).into());
 }
 
 #[test]

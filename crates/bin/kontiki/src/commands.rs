@@ -7,6 +7,8 @@ use kontiki_doctor::status;
 use kontiki_install::{install, switch_runtime, uninstall};
 use kontiki_server::cluster_settings;
 
+use crate::help::{self, manual};
+
 pub mod agent;
 pub mod apply;
 pub mod bench;
@@ -155,13 +157,21 @@ enum Command {
     Completion(completion::Args),
     /// Show the versions of this program and of the cluster
     Version(version::Args),
+    /// `help::parse` adds this command to the parser when the command line needs it.
+    #[command(skip)]
+    Manual(manual::Args),
 }
 
 impl Cli {
     /// Parses the arguments of this process. Exits after printing the help or a usage error.
     pub fn from_command_line() -> Self {
-        crate::help::parse(Self::command(), std::env::args_os().collect())
-            .and_then(|matches| Self::from_arg_matches(&matches))
+        help::parse(Self::command(), std::env::args_os().collect())
+            .and_then(|matches| match matches.subcommand() {
+                Some(("help", help)) => {
+                    Ok(Self { command: Command::Manual(manual::Args::from_arg_matches(help)?) })
+                }
+                _ => Self::from_arg_matches(&matches),
+            })
             .unwrap_or_else(|error| error.exit())
     }
 
@@ -220,6 +230,7 @@ impl Cli {
             Command::Bench(args) => bench::run(args),
             Command::Completion(args) => completion::run(&args),
             Command::Version(args) => block_on(version::run(args)),
+            Command::Manual(args) => manual::run(&args),
         }
     }
 }

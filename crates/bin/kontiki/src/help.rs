@@ -1,10 +1,11 @@
-//! The layout of `kontiki --help`, the examples in each command's help, and advice for those who
-//! type kubectl's commands.
+//! Lays out `kontiki --help`, adds examples to the help of each command, and gives a tip to users
+//! who type a command of kubectl. The module `manual` handles `kontiki help TOPIC`.
 
 #[cfg(test)]
 mod config_keys;
 #[cfg(test)]
 mod documented_commands;
+pub mod manual;
 #[cfg(test)]
 mod reference;
 
@@ -61,6 +62,13 @@ const FIRST_STEPS: [(&str, &str); 6] = [
     ("kontiki doctor", "find out what is wrong, and how to fix it"),
     ("kontiki stop", "stop it and keep its data"),
     ("kontiki delete", "delete it"),
+];
+
+const MORE_HELP: [(&str, &str); 4] = [
+    ("kontiki COMMAND --help", "show the flags and examples of a command"),
+    ("kontiki help --list", "list the topics of the manual"),
+    ("kontiki help TOPIC", "print a page of the manual"),
+    ("kontiki help --search WORDS", "search the manual"),
 ];
 
 /// The arguments and the description of each example. An example appears in the help of the command
@@ -135,6 +143,9 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("snapshot status backup.snap", "verify that file"),
     ("certificates status", "when certificates expire"),
     ("certificates renew", "renew the certificate of your kubeconfig"),
+    ("help operate/lost-quorum", "print a page of the manual"),
+    ("help --search damaged log", "find the sections that contain these words"),
+    ("help member recover", "print the help of a command"),
     ("debug --data-dir ~/.kontiki", "include the local cluster's logs"),
 ];
 
@@ -165,16 +176,41 @@ const KUBECTL_CONFIG_COMMANDS: [&str; 5] =
 const LEADING_FLAGS: [&str; 4] = ["--context", "--kubeconfig", "--namespace", "-n"];
 
 /// Parses a command line, whose first word is the program.
-pub fn parse(command: Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    arrange(command).try_get_matches_from(move_leading_flags(words)).map_err(point_to_kubectl)
+pub fn parse(mut command: Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let mut words = move_leading_flags(words);
+    if words.len() == 3 && words[1] == "help" && words[2] == "help" {
+        words[2] = "--help".into();
+    }
+    if asks_for_manual(&command, &words) {
+        // Disabling clap's own `help` also disables it in every subcommand, as in `kontiki compose
+        // help up`. It is therefore only replaced when it cannot answer.
+        command = command.disable_help_subcommand(true).subcommand(manual::command());
+    }
+    command = arrange(command);
+    // Looking at the pages makes a part of the manual resident, which an agent should not pay for.
+    if words.iter().any(|word| word == "help" || word == "--help" || word == "-h") {
+        command = command.mut_subcommands(with_pages);
+    }
+    command.try_get_matches_from(words).map_err(point_to_kubectl)
+}
+
+/// Whether `kontiki help` is followed by something other than the name of a command.
+fn asks_for_manual(root: &Command, words: &[OsString]) -> bool {
+    let [_, first, name, ..] = words else { return false };
+    let is_command = root.find_subcommand(name).is_some();
+    let is_kubectl_command = name.to_str().and_then(kubectl_command).is_some();
+    first == "help" && !is_command && !is_kubectl_command
 }
 
 fn arrange(command: Command) -> Command {
+    let rows = |rows: &[(&str, &str)]| -> Vec<_> {
+        rows.iter().map(|&(line, what)| (line.to_owned(), what.to_owned())).collect()
+    };
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}\n{}{HEADING}Options:{HEADING:#}\n{{options}}\n\n\
-         `kontiki COMMAND --help` shows a command's flags and examples.",
-        section("First steps", &FIRST_STEPS.map(|(line, what)| (line.to_owned(), what.to_owned()))),
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}\n{}{HEADING}Options:{HEADING:#}\n{{options}}\n\n{}",
+        section("First steps", &rows(&FIRST_STEPS)),
         grouped(&command),
+        section("More help", &rows(&MORE_HELP)),
     );
     command.help_template(template).mut_subcommands(with_examples)
 }
@@ -218,6 +254,18 @@ fn with_examples(command: Command) -> Command {
         return command;
     }
     command.after_help(section("Examples", &rows))
+}
+
+/// Ends the help of a command with the pages of the manual that have the same name.
+fn with_pages(command: Command) -> Command {
+    let rows: Vec<_> = manual::pages_named(command.get_name())
+        .map(|page| (format!("kontiki help {}", page.topic), format!("# {}", page.title)))
+        .collect();
+    if rows.is_empty() {
+        return command;
+    }
+    let examples = command.get_after_help().map(|text| format!("{}\n", text.ansi()));
+    command.after_help(examples.unwrap_or_default() + &section("In the manual", &rows))
 }
 
 /// A heading and two columns. clap removes the styles where they are not wanted.
@@ -302,9 +350,29 @@ mod tests {
     fn examples_are_valid_and_shown() {
         let first_steps = FIRST_STEPS.iter().filter_map(|it| it.0.strip_prefix("kontiki "));
         for line in EXAMPLES.iter().map(|it| it.0).chain(first_steps) {
-            assert!(parse(Cli::command(), words(line)).is_ok(), "{line}");
+            if let Err(error) = parse(Cli::command(), words(line)) {
+                assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{line}");
+            }
         }
+        assert!(message("help help").contains("kontiki help --search"));
         assert!(message("undo --help").contains("kontiki undo deployment/web"));
+    }
+
+    #[test]
+    fn subcommands_keep_their_own_help_command() {
+        assert!(message("member help recover").contains("Usage: kontiki member recover"));
+    }
+
+    #[test]
+    fn help_names_no_file_of_the_manual() {
+        let mut root = Cli::command();
+        root.build();
+        let mut pending = vec![root];
+        while let Some(mut command) = pending.pop() {
+            let help = command.render_long_help().to_string();
+            assert!(!help.contains("docs/"), "name the topic instead: {help}");
+            pending.extend(command.get_subcommands().cloned());
+        }
     }
 
     #[test]

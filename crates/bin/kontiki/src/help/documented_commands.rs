@@ -14,8 +14,14 @@ use crate::commands::Cli;
 use crate::help;
 
 /// Values for the placeholders that stand where the parser does not take arbitrary text.
-const PLACEHOLDERS: [(&str, &str); 4] =
-    [("BENCHMARK", "get"), ("COMMAND", "status"), ("N", "1"), ("ROLE", "server")];
+const PLACEHOLDERS: [(&str, &str); 6] = [
+    ("BENCHMARK", "get"),
+    ("COMMAND", "status"),
+    ("N", "1"),
+    ("ROLE", "server"),
+    ("TOPIC", "reference/cli"),
+    ("TOPIC#SECTION", "reference/cli#output"),
+];
 
 /// The characters at which the shell ends a command's arguments.
 const OPERATORS: [char; 7] = ['|', '&', ';', '(', ')', '<', '>'];

@@ -87,7 +87,7 @@ fn page_of_commands_is_up_to_date() {
     root.build();
     let mut page = "# Commands\n\n\
         `kontiki COMMAND --help` prints the same information. Every command that works with a cluster also takes\n\
-        `--context NAME` and `--kubeconfig FILE`, as kubectl does.\n\n"
+        `--context NAME` and `--kubeconfig FILE`, as kubectl does. `kontiki help TOPIC` [prints this manual](cli.md#read-the-manual).\n\n"
         .to_owned();
     for (title, commands) in groups(&root) {
         write!(page, "## {title}\n\n").unwrap();
