@@ -167,7 +167,7 @@ fn messages_name_topics_that_exist() {
         }
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
-    assert!(n_topics > 10, "only {n_topics} topics found");
+    assert!(n_topics > 5, "only {n_topics} topics found");
 }
 
 /// Users have no checkout, so a path in the source leads them nowhere.

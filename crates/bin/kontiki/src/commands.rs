@@ -61,8 +61,9 @@ enum Command {
     Uninstall(uninstall::Args),
     /// Move this machine's node to another container runtime
     ///
-    /// Drains the node, copies the images that it has not pulled, and removes its containers. The
-    /// node keeps its identity and its local volumes. After an interruption, run the command again.
+    /// Drains the node, copies the images that the node has not pulled from a registry, and removes
+    /// its containers. The node keeps its identity and its local volumes. After an interruption,
+    /// run the command again.
     SwitchRuntime(switch_runtime::Args),
     /// Start a cluster on this machine and leave it running
     Start(up::Args),
@@ -124,24 +125,25 @@ enum Command {
     Member(member::Args),
     /// Take a dead machine out of the cluster, and restore its claims on other nodes
     ///
-    /// Revokes its node, removes its replica, its Node and its pods, and restores its local volumes
-    /// from their newest backups. It first shows how much data that loses, and asks. After an
-    /// interruption, run the command again. Exits with 1 if a claim was not restored.
+    /// Revokes the machine's certificates, removes its replica, its Node and its pods, and restores
+    /// its local volumes from their newest backups. The command first shows how much data is lost,
+    /// and asks for confirmation. After an interruption, run it again. Exits with 1 if a claim was
+    /// not restored.
     Retire(retire::Args),
     /// Create, list and delete join tokens
     Token(token::Args),
     /// Save, restore and inspect snapshots
     Snapshot(snapshot::Args),
-    /// Take all replicas, gateways and nodes to a new binary, one at a time
+    /// Upgrade all replicas, gateways and nodes to a new binary, one at a time
     Upgrade(kontiki_cluster_upgrade::Args),
     /// Show and rotate the keys of encryption at rest
     Encryption(encryption::Args),
-    /// Copy images to nodes without a registry; list and remove them
+    /// Upload, list and remove images, without a registry
     Image(image::Args),
     /// Copy the applications of another cluster into this one
     ///
-    /// Shows what it would create and what will not work here, and asks. It only reads the other
-    /// cluster, and can be run again.
+    /// Shows what it would create and what will not work here, and asks for confirmation. The
+    /// command only reads the other cluster, and you can run it again.
     Import(kontiki_import::Args),
     /// List, back up, restore and move local volumes
     Volume(kontiki_volume::Args),
@@ -151,7 +153,7 @@ enum Command {
     Certificates(certificates::Args),
     /// Collect status, metrics, logs and configs in one file, without secrets
     Debug(debug::Args),
-    /// Benchmark a cluster; works against any Kubernetes API server
+    /// Benchmark a cluster, which can be any Kubernetes cluster
     Bench(bench::Args),
     /// Print a shell completion script: `source <(kontiki completion bash)`
     Completion(completion::Args),

@@ -1,4 +1,5 @@
-//! Support for `kontiki upgrade` in `server`, `agent` and `gateway`.
+//! Connects `kontiki server`, `agent` and `gateway` to the crate `kontiki-upgrade`, so that
+//! `kontiki upgrade` can replace their binary.
 
 use std::path::{Path, PathBuf};
 
@@ -12,15 +13,17 @@ use serde::Deserialize;
 const MARKER: &str =
     concat!(r#"kontiki-build:{"storeFormat":3,"version":""#, env!("KONTIKI_VERSION"), "\"}\0");
 
-/// The one config key that every version understands. All other keys are ignored.
+/// The part of a config file that is read before the binary is chosen. It only has `data-dir`,
+/// because the file may contain keys that only a newer binary knows.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Location {
     data_dir: Option<PathBuf>,
 }
 
-/// Waits for the data directory of the flags `--config` and `--data-dir`, and returns it if this
-/// binary is the one to run. An upgrade may have put another one there.
+/// Finds the data directory from `--config` and `--data-dir`, waits until it is mounted, and
+/// returns it. If an upgrade has put another binary there, that binary replaces this process, and
+/// the function does not return.
 pub async fn launch(
     config: &Option<PathBuf>,
     data_dir: &Option<PathBuf>,
@@ -33,7 +36,8 @@ pub async fn launch(
     let path = configured.unwrap_or(default);
     let dir = DataDir::new(&path, config.as_deref());
     if kontiki_upgrade::is_rehearsal() {
-        // The upgrade should fail with the cause, and not with a time-out.
+        // Do not wait in a rehearsal. The upgrade should report the missing mount, and not a
+        // timeout.
         dir.check_mounts()?;
     } else {
         dir.wait_for_mounts().await?;
@@ -56,7 +60,8 @@ pub async fn run(
 }
 
 fn own_build() -> Build {
-    // An optimizer must not take the marker apart.
+    // `black_box` keeps the optimizer from splitting or removing the marker, which must stay in the
+    // binary's file in one piece.
     Build::find(std::hint::black_box(MARKER).as_bytes()).expect("the marker is well-formed")
 }
 

@@ -84,7 +84,8 @@ impl Machine {
         }
     }
 
-    /// Joins unless there is a certificate with its key. `Rejoin` replaces one that does not work.
+    /// Joins unless the machine already has a certificate and the matching key. [`Rejoin`] replaces
+    /// a certificate that no longer works.
     async fn join_once(&self, dir: &Path, join: &JoinConfig) -> Result<Vec<String>> {
         match CertKeyPair::load(dir, self.role()) {
             Ok(Some(pair)) if pair.is_consistent() => Ok(Vec::new()),
@@ -140,7 +141,7 @@ impl Machine {
 pub(crate) fn check_issued(cert_pem: &str) -> Result<()> {
     kontiki_pki::check_dates(cert_pem).map_err(|problem| {
         anyhow::anyhow!(
-            "the new certificate {problem}; correct the clock of this machine or of the replica"
+            "the new certificate {problem}. Correct the clock of this machine or of the replica."
         )
     })
 }
@@ -153,8 +154,8 @@ fn used_token(dir: &Path) -> Option<String> {
     files::read(&dir.join(USED_TOKEN)).ok()
 }
 
-/// During a rotation, the bundle has two authorities, and the token pins the one that servers
-/// present.
+/// Fails unless the CA bundle contains the CA that the token pins. During a rotation, the bundle
+/// has two CAs, and the token pins the one that servers present.
 fn check_authority(ca_pem: &str, token: &Token, endpoint: &str) -> Result<()> {
     let is_pinned =
         |ca| kontiki_pki::digest_of_pem(ca).is_ok_and(|digest| digest == token.ca_digest);
@@ -187,9 +188,9 @@ pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServ
     Ok(response)
 }
 
-/// The cluster's values for the shared keys that the config does not set, where they differ from
-/// the defaults. Fails if the config sets other values, because the replica would allocate
-/// addresses that the cluster does not route.
+/// Returns the cluster-wide settings that this replica has to inherit, which are those that its
+/// config does not set and that differ from the defaults. Fails if the config sets a different
+/// value, because the replica would then allocate addresses that the cluster does not route.
 fn inherit_settings(
     cluster: &HashMap<String, String>,
     config: &ServerConfig,

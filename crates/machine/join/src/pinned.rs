@@ -1,4 +1,4 @@
-//! Connects to a server of which only the hash of its authority's certificate is known.
+//! Connects to a server whose CA is only known by the hash in a join token.
 
 use std::sync::Arc;
 
@@ -43,8 +43,8 @@ pub async fn channel(endpoint: &str, token: &Token) -> Result<Channel> {
         .await
         .with_context(|| {
             format!(
-                "no API server answers at {endpoint} with the token's certificate authority; check the address, and that \
-                 the token belongs to this cluster"
+                "no API server answers at {endpoint} with the token's certificate authority. Check \
+                 the address, and check that the token belongs to this cluster. Cause"
             )
         })
 }
@@ -62,7 +62,8 @@ fn explain_dates(error: Error) -> Error {
         _ => return error,
     };
     Error::General(format!(
-        "the server's certificate {problem} (this machine's clock shows {}); correct the clock of this machine or of the replica",
+        "the server's certificate {problem} (this machine's clock shows {}). Correct the clock of \
+         this machine or of the replica.",
         date(now)
     ))
 }

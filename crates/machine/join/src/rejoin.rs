@@ -1,8 +1,8 @@
 //! Joins again when the certificate of a node or gateway can no longer be renewed.
 //!
-//! A certificate that is out of date is replaced with any valid token. One that the cluster refuses
+//! An expired certificate is replaced with any valid token. A certificate that the cluster refuses
 //! is only replaced with a token that this machine has not used yet. Otherwise, two machines with
-//! one name would take it from each other.
+//! the same name would keep taking that name from each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,12 +32,13 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Replaces the certificate of a machine with the help of its join token.
 pub struct Rejoin {
     machine: Machine,
-    /// Its endpoint is replaced by that of a replica that answers.
+    /// The settings for joining. Each attempt replaces the endpoint with that of a replica that
+    /// answers.
     join: JoinConfig,
     picker: Arc<ReplicaPicker>,
     /// The token at the last check.
     checked: Option<String>,
-    /// When the last attempt, which failed, is repeated with the same token.
+    /// When to repeat a failed attempt with the same token.
     retry_at: Option<Instant>,
 }
 
@@ -72,7 +73,8 @@ impl Rejoin {
         if text == self.checked && self.retry_at.is_some_and(|at| Instant::now() < at) {
             return false;
         }
-        (self.checked, self.retry_at) = (text.clone(), None);
+        self.checked = text.clone();
+        self.retry_at = None;
         // The token file may be deleted after the first join.
         let Some(text) = text.filter(|text| !text.is_empty()) else {
             return false;
@@ -112,8 +114,8 @@ impl Rejoin {
 
         if let Err(problem) = dates {
             tracing::info!("joining again, because the certificate {problem}");
-            // Keep the key: by it, replicas recognize the node even while its Node object still
-            // looks alive.
+            // Keep the key. Replicas recognize the node by its key, even while its Node object
+            // still looks alive.
             if matches!(self.machine, Machine::Node { .. }) && current.name == desired.name {
                 let key_pem = Some(credentials.pair.key_pem.as_str());
                 match self.machine.join(&cert_files.dir, &self.join, key_pem).await {
@@ -154,7 +156,7 @@ impl Rejoin {
     }
 }
 
-/// Whether the authority that a token pins has signed a certificate. If not, this machine has
+/// Returns whether the CA that a token pins has signed the certificate. If not, this machine has
 /// missed a rotation.
 fn is_issued_by(cert_der: &[u8], ca_pem: &str, token: &Token) -> bool {
     kontiki_pki::each_pem(ca_pem).any(|ca| {

@@ -1,6 +1,6 @@
-//! Renews the certificates of machines that hold no authority's key: before they expire, and when
-//! the cluster rotates its authorities. The private key is kept, so that only one file has to be
-//! replaced.
+//! Renews the certificates of nodes and gateways, which have no CA key and must ask a replica. A
+//! certificate is renewed before it expires, and when the cluster rotates its CAs. The private key
+//! is kept, so that only one file has to be replaced.
 
 mod gateway;
 
@@ -124,8 +124,9 @@ impl CertificateFiles {
         };
         let role = self.name;
         anyhow::anyhow!(
-            "this {role}'s certificate {problem}; correct the clock if it is wrong, or else pass a new join token (`kontiki \
-             token create --role {role}`) with --join and --token-file"
+            "this {role}'s certificate {problem}. If the clock of this machine is wrong, correct \
+             it. Otherwise, create a join token with `kontiki token create --role {role}`, and \
+             pass it with --join and --token-file."
         )
     }
 }
@@ -221,6 +222,6 @@ async fn renew_if_needed(
     let (credentials, _) = cert_files.follow(replicas, apply).await?;
     let is_behind = !published_digest.is_empty()
         && kontiki_pki::bundle_digest(&credentials.ca_pem) != published_digest;
-    ensure!(!is_behind, "the connected replica does not know the new authorities yet");
+    ensure!(!is_behind, "the connected replica does not know the new CAs yet");
     Ok(())
 }

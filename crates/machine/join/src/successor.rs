@@ -10,8 +10,8 @@ use kontiki_io::files;
 use kontiki_pki::CertKeyPair;
 use serde::{Deserialize, Serialize};
 
-/// The file that records the successor. Without it, a service manager's next restart would succeed
-/// whenever the successor is briefly away.
+/// The file that records that this cluster has been replaced. Without it, a restart of the old
+/// replica would succeed whenever the new cluster is briefly unreachable.
 pub const SUPERSEDED: &str = "superseded.toml";
 
 /// A replica of the cluster that has replaced this one.
@@ -21,8 +21,9 @@ pub struct Successor {
     pub generation: u64,
 }
 
-/// The generation of the replica at `endpoint`, if that serves and has the lineage of `cluster_id`.
-/// `data_dir` provides the credentials. The caller must apply a time-out.
+/// Returns the generation of the replica at `endpoint`, if that replica is serving and its cluster
+/// has the same origin as `cluster_id`. The credentials come from `data_dir`. The caller must apply
+/// a timeout.
 pub async fn generation_at(endpoint: &str, data_dir: &Path, cluster_id: &str) -> Option<u64> {
     let pki = data_dir.join(PKI);
     let admin = CertKeyPair::load(&pki, "admin").ok()??;
@@ -34,7 +35,8 @@ pub async fn generation_at(endpoint: &str, data_dir: &Path, cluster_id: &str) ->
     (list.cluster_id == lineage(cluster_id)).then_some(list.generation)
 }
 
-/// The successor that an earlier start has found, unless this replica has been recovered since.
+/// Returns the successor that an earlier start of this replica has recorded, unless the replica has
+/// been recovered since then.
 pub fn recorded(data_dir: &Path, cluster_id: &str) -> Option<Successor> {
     let successor: Successor = kontiki_config::load(&data_dir.join(SUPERSEDED)).ok()?;
     (successor.generation > generation(cluster_id)).then_some(successor)

@@ -11,15 +11,16 @@ use crate::{MAX_BINARY_BYTES, MAX_TRIAL_S, PART_BYTES};
 pub enum Error {
     #[error("cannot {action} {}: {reason}", path.display())]
     File { action: &'static str, path: PathBuf, reason: io::Error },
-    #[error("it is neither a 64-bit Linux program nor a .tar or .tar.gz archive")]
+    #[error("the file is neither a 64-bit Linux program nor a .tar or .tar.gz archive")]
     UnknownFormat,
-    #[error("the program is incomplete; download or copy it again")]
+    #[error("the program is incomplete. Download or copy it again.")]
     Truncated,
     #[error(
-        "it is not Kontiki, or a version from before `kontiki upgrade`, which has to be installed by hand"
+        "the file is not Kontiki, or is a version from before `kontiki upgrade`. Such a version \
+         has to be installed by hand."
     )]
     NotKontiki,
-    #[error("it is larger than {} MiB", MAX_BINARY_BYTES >> 20)]
+    #[error("the binary is larger than {} MiB", MAX_BINARY_BYTES >> 20)]
     TooLarge,
     #[error("the archive is damaged: {0}")]
     DamagedArchive(io::Error),
@@ -27,15 +28,16 @@ pub enum Error {
     NotOneBinary(usize),
     #[error("{0:?} is not a SHA-256 hash")]
     InvalidDigest(String),
-    #[error("{} is unusable: {reason}; delete its folder to run the installed binary", path.display())]
+    #[error("{} is unusable: {reason}. To run the installed binary instead, delete the directory \
+             that contains this file.", path.display())]
     UnusableRecord { path: PathBuf, reason: String },
     #[error("another process is being upgraded in {}", .0.display())]
     InUse(PathBuf),
-    #[error("its config has `remote-upgrade = false`")]
+    #[error("the config of the process has `remote-upgrade = false`")]
     Disabled,
-    #[error("it does not know this request")]
+    #[error("the process does not know this request")]
     UnknownRequest,
-    #[error("it is in the middle of another upgrade")]
+    #[error("the process is in the middle of another upgrade")]
     Busy,
     #[error("a part must lie within the binary and have at most {PART_BYTES} bytes")]
     InvalidPart,
@@ -45,13 +47,13 @@ pub enum Error {
     InvalidTrial,
     #[error("{} needs {} of free space, but has {}", path.display(), size(*needed), size(*free))]
     NoSpace { path: PathBuf, needed: u64, free: u64 },
-    #[error("it does not have that binary")]
+    #[error("the process does not have that binary")]
     Missing,
-    #[error("the binary was damaged on its way; try again")]
+    #[error("the binary was damaged on its way to the machine. Run the upgrade again.")]
     Checksum,
     #[error("the binary is for {0}, but the machine has {arch}", arch = std::env::consts::ARCH)]
     Architecture(String),
-    #[error("the new binary does not start there: {0}")]
+    #[error("the new binary does not start on that machine: {0}")]
     Rehearsal(String),
     #[error("that trial is not running")]
     NoTrial,

@@ -1,4 +1,5 @@
-//! The folder `upgrade` in a data directory, which holds the record and the binaries.
+//! The directory `upgrade` in a data directory. It holds the binaries that upgrades have delivered,
+//! and the record of which binary to run.
 
 use std::fs::{self, File, Metadata};
 use std::io::{ErrorKind, Write as _};

@@ -1,5 +1,5 @@
-//! The first step of a replica, agent or gateway: finds out which binary is to run, and in which
-//! role.
+//! Decides which binary runs when a replica, agent or gateway starts. An upgrade may have put a
+//! newer binary into the data directory, or may be trying one out.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt as _;
@@ -133,8 +133,8 @@ fn choose(folder: &Folder, path: &Path, content: &Path) -> Result<Option<PathBuf
     Ok(chosen)
 }
 
-/// Handles an installed binary that a package or an administrator has replaced since the last
-/// upgrade. The later change wins, unless it is a downgrade.
+/// Updates the record if a package or an administrator has replaced the installed binary since the
+/// last upgrade. The replacement wins over the upgraded binary, unless it is an older version.
 fn follow_replacement(
     folder: &Folder,
     record: &mut Record,
@@ -176,8 +176,8 @@ fn follow_replacement(
 /// The message about an older binary that was installed over an upgraded one.
 pub(crate) fn downgrade_refused(path: &Path, older: &str, newer: &str, folder: &Folder) -> String {
     format!(
-        "{} was replaced by the older version {older}, but this process stays at {newer}; to go back, use `kontiki upgrade \
-         --allow-downgrade`, or stop the process and delete {}",
+        "{} was replaced by the older version {older}, but this process stays at {newer}. To go \
+         back, use `kontiki upgrade --allow-downgrade`, or stop the process and delete {}.",
         path.display(),
         folder.0.display()
     )
@@ -187,7 +187,7 @@ fn check_trusted(binary: &Path) -> io::Result<()> {
     if is_private(&binary.metadata()?) {
         return Ok(());
     }
-    Err(io::Error::new(ErrorKind::PermissionDenied, "another user can change it"))
+    Err(io::Error::new(ErrorKind::PermissionDenied, "another user can change the file"))
 }
 
 /// The path from which the running binary was started.
@@ -291,7 +291,7 @@ mod tests {
         let (folder, path, current) = upgraded(dir.path());
         let error = || choose(&folder, &path, &path).unwrap_err().to_string();
         fs::set_permissions(current, Permissions::from_mode(0o777)).unwrap();
-        assert!(error().contains("another user can change it"));
+        assert!(error().contains("another user can change the file"));
         fs::write(folder.record(), r#"{"version": 2}"#).unwrap();
         assert!(error().contains("a newer version"));
         fs::remove_dir_all(&folder.0).unwrap();

@@ -19,8 +19,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the binary on trial may take to stop if the whole process is being stopped. A node may
 /// have to terminate its pods.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long to wait for a signal that may be on its way. A service manager signals the child too,
-/// which may exit first.
+/// How long to wait for a signal that may still arrive. A service manager signals both this process
+/// and its child, and the child may exit before this process sees the signal.
 const SIGNAL_DELAY: Duration = Duration::from_millis(20);
 
 /// SIGTERM and SIGINT.

@@ -110,7 +110,8 @@ impl Upgrader {
         signals.next().await;
         tokio::select! {
             _ = &mut work => {}
-            () = sleep(STOP_TIMEOUT) => tracing::warn!("this process is slow to stop; restarting anyway"),
+            () = sleep(STOP_TIMEOUT) => tracing::warn!("this process is slow to stop, and restarts \
+                 anyway"),
         }
         kontiki_handover::drain().await;
         // After a confirmed trial, the supervisor takes the next step. A second signal comes from
@@ -232,7 +233,7 @@ impl Upgrader {
         record: &Record,
         ready: bool,
     ) -> Result<ProcessStatus, Error> {
-        let trial = record.trial.as_ref().filter(|_| self.is_on_trial);
+        let trial = if self.is_on_trial { record.trial.as_ref() } else { None };
         let failure = record.failure.clone().map(|it| (it.trial_id, it.reason));
         let (failed_trial_id, failure) = failure.unwrap_or_default();
         let running = files.running()?;
@@ -305,7 +306,7 @@ impl Upgrader {
         tracing::info!(
             user,
             version = self.build.version,
-            "this binary is confirmed; restarting to keep it"
+            "this binary is confirmed, and the process restarts to keep it"
         );
         self.is_restarting.send_replace(true);
         Ok(())

@@ -37,7 +37,8 @@ pub fn judge(
     let is_unknown = |pattern: &&String| !found.iter().any(|it| it.target.matches(pattern));
     if let Some(pattern) = permissions.only.iter().find(is_unknown) {
         bail!(
-            "--only {pattern} matches no process: expected replica, gateway, node, or ROLE/NAME as --dry-run lists them"
+            "--only {pattern} matches no process. Give replica, gateway, node, or a ROLE/NAME that \
+             --dry-run lists."
         );
     }
     // Processes that share a file system share its space. Linking the binary saves some, but can
@@ -70,7 +71,9 @@ fn judge_one(found: &Found, binaries: &[&Binary], permissions: &Permissions) -> 
         Ok(status) => status,
         // An old gateway cannot be distinguished from one that has just been shut down.
         Err(Absence::Outdated) if found.target.role() == ProcessRole::Gateway => {
-            return Verdict::LeftOut("it has stopped, or is too old for this command".into());
+            return Verdict::LeftOut(
+                "the gateway has stopped, or is too old for this command".into(),
+            );
         }
         Err(absence) => return without(absence.to_string()),
     };
@@ -80,11 +83,13 @@ fn judge_one(found: &Found, binaries: &[&Binary], permissions: &Permissions) -> 
         (_, true, true) => Verdict::Current,
         (Some(idx), true, false) if is_selected => Verdict::Upgrade(idx),
         (_, _, false) => Verdict::Blocked(
-            "it is on trial in an earlier upgrade; wait until it has gone back".into(),
+            "the process is on trial in an earlier upgrade. Wait until it has gone back to its \
+             previous binary."
+                .into(),
         ),
         _ if !is_selected => Verdict::LeftOut("not in --only".into()),
         _ if status.disabled => without("its config has `remote-upgrade = false`".into()),
-        (None, ..) => without(format!("no FILE is for {}", status.architecture)),
+        (None, ..) => without(format!("none of the given files is for {}", status.architecture)),
         (Some(idx), ..) => {
             match obstacle(found.target.is_replica(), status, binaries[idx], permissions) {
                 Some(reason) => Verdict::Blocked(reason.into()),
@@ -102,13 +107,14 @@ fn obstacle(
 ) -> Option<&'static str> {
     match binary.build.store_format.cmp(&status.store_format) {
         Ordering::Less if is_replica => {
-            Some("that version cannot read this replica's data; restore a snapshot instead")
+            Some("that version cannot read this replica's data. Restore a snapshot instead.")
         }
         Ordering::Greater if is_replica && !permissions.format_change => Some(
-            "that version has a new data format, so there is no way back after a successful upgrade (see --allow-format-change)",
+            "that version has a new data format, so there is no way back after a successful \
+             upgrade. Pass --allow-format-change to accept this.",
         ),
         _ if binary.build.is_older_than(&status.version) && !permissions.downgrade => {
-            Some("it runs a newer version (see --allow-downgrade)")
+            Some("the process runs a newer version. Pass --allow-downgrade to go back.")
         }
         _ => None,
     }
@@ -118,7 +124,7 @@ fn obstacle(
 pub fn health_problem(health: &GetStatusResponse) -> Option<String> {
     if let Some(away) = health.members.iter().find(|member| member.voter && member.away) {
         return Some(format!(
-            "replica {} is down; start it, or remove it with `kontiki member remove {}`",
+            "replica {} is down. Start it, or remove it with `kontiki member remove {}`",
             away.name, away.id
         ));
     }

@@ -1,5 +1,5 @@
-//! The command's calls to a cluster whose replicas are being restarted. After a call finds the
-//! cluster unavailable, the next one reconnects.
+//! The client with which `kontiki upgrade` calls the cluster. Replicas restart during an upgrade,
+//! so the client reconnects after every call that finds the cluster unavailable.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use kontiki_base::retry::{self, Policy};
 use kontiki_client::api::ApiClient;
 use kontiki_client::grpc::{self, AuthorizedChannel};
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -20,17 +21,18 @@ use kontiki_proto::cluster::{
     ProcessStatus, TransferLeadershipRequest,
 };
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tonic::Code;
 
-/// The number of processes that get a short call at the same time.
+/// The number of processes that are called at the same time, for calls that carry no binary.
 pub const CONCURRENT_CALLS: usize = 16;
 /// The pause before a call or a check is repeated.
 pub const POLL: Duration = Duration::from_millis(100);
-/// How long the cluster may be unavailable for a call.
+/// How long a call is retried while the cluster is unavailable.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time limits of one attempt: for a short call, and for a call that moves or reads a binary.
+/// The timeout of one attempt of a call that carries no binary.
 const SHORT_CALL: Duration = Duration::from_secs(15);
+/// The timeout of one attempt of a call that transfers or reads a binary, or lists objects.
 const LONG_CALL: Duration = Duration::from_secs(65);
 
 #[derive(Debug, thiserror::Error)]
@@ -46,10 +48,15 @@ impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
         let message = status.message().to_owned();
         match status.code() {
-            Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => Self::Refused(message),
-            // Another replica may be new enough.
+            Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => {
+                Self::Refused(message)
+            }
+            // Retry, because the next connection may reach a replica that is new enough.
             Code::Unimplemented => Self::Unavailable(
-                "the kubeconfig's server is a gateway, or too old for `kontiki upgrade`; use the kubeconfig of a replica, or upgrade by hand once (docs/operate/upgrade.md)".into(),
+                "the kubeconfig's server is a gateway, or too old for `kontiki upgrade`. Use the \
+                 kubeconfig of a replica. If the replicas are too old, upgrade by hand once. See \
+                 `kontiki help operate/upgrade#upgrade-by-hand`."
+                    .into(),
             ),
             _ => Self::Unavailable(message),
         }
@@ -162,7 +169,7 @@ impl Cluster {
         result
     }
 
-    /// The processes of this name, or all.
+    /// Lists the processes that have this name, or all processes if the name is empty.
     pub async fn list(&self, name: &str) -> Result<Vec<Process>, Error> {
         let request = ListProcessesRequest { name: name.to_owned() };
         self.attempt(SHORT_CALL, async |clients| {
@@ -224,7 +231,8 @@ impl Cluster {
         .await
     }
 
-    /// Visits the objects of a collection, which the cluster need not serve.
+    /// Calls `visit` for each object of a collection. A collection that the cluster does not serve
+    /// counts as empty.
     pub async fn visit(&self, path: &str, visit: impl FnMut(&Value)) -> Result<(), Error> {
         if self.rest("GET", &format!("{path}?limit=1"), None).await?.is_none() {
             return Ok(());
@@ -268,20 +276,17 @@ impl Cluster {
 
     pub async fn status(&self, target: &Target) -> Result<ProcessStatus, Error> {
         let response = self.call(target, Action::GetStatus(GetProcessStatus {})).await?;
-        response.status.ok_or_else(|| Error::Refused("it did not tell its status".into()))
+        response
+            .status
+            .ok_or_else(|| Error::Refused("the process did not report its status".into()))
     }
 }
 
 /// Repeats a call while it fails with `Unavailable`, for at most `time_limit`.
 pub async fn retry<T>(
     time_limit: Duration,
-    mut call: impl AsyncFnMut() -> Result<T, Error>,
+    call: impl AsyncFn() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let deadline = Instant::now() + time_limit;
-    loop {
-        match call().await {
-            Err(Error::Unavailable(_)) if Instant::now() < deadline => sleep(POLL).await,
-            result => return result,
-        }
-    }
+    let is_transient = |error: &Error| matches!(error, Error::Unavailable(_));
+    retry::retry(Policy::within(time_limit, POLL), is_transient, || call()).await
 }

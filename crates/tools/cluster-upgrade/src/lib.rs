@@ -48,8 +48,8 @@ pub type SaveSnapshot = for<'a> fn(&'a KubeconfigArgs, &'a Path) -> LocalBoxFutu
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The new binary, or the .tar.gz archive of a release; one for each architecture in the
-    /// cluster
+    /// The new binary, or the .tar.gz archive of a release. Give one file for each architecture in
+    /// the cluster
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Only check, and show what would be done
@@ -59,14 +59,15 @@ pub struct Args {
     /// repeatable
     #[arg(long, value_name = "ROLE[/NAME]", value_delimiter = ',')]
     only: Vec<String>,
-    /// Go on without the processes that are down, too old for this command, or have it turned off
+    /// Skip the processes that are down, that are too old for this command, or whose config has
+    /// `remote-upgrade = false`
     #[arg(long)]
     partial: bool,
     /// Allow a version that is older than the running one
     #[arg(long)]
     allow_downgrade: bool,
-    /// Allow a version with a new data format; once the upgrade has succeeded, only the snapshot
-    /// leads back
+    /// Allow a version with a new data format. Once the upgrade has succeeded, you can only go back
+    /// by restoring the snapshot
     #[arg(long, conflicts_with = "no_snapshot")]
     allow_format_change: bool,
     /// File or directory for the snapshot that is saved first
@@ -78,10 +79,10 @@ pub struct Args {
     /// Seconds that the new binary has to become ready [default: 120 for replicas, 30 for others]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3600))]
     timeout: Option<u32>,
-    /// Seconds that it must then stay ready
+    /// Seconds that the new binary must then stay ready
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=1800))]
     settle: u32,
-    /// If a process fails, only take that one back, and not those before it
+    /// If a process fails, roll back only that process, and not those that were upgraded before it
     #[arg(long)]
     no_rollback: bool,
     #[command(flatten)]
@@ -139,12 +140,12 @@ async fn upgrade(
     print_plan(&found, &verdicts);
     let health = cluster.health().await?;
     if let Some(problem) = checks::health_problem(&health) {
-        bail!("{problem}; nothing was changed");
+        bail!("{problem}. Nothing was changed.");
     }
     let n_blocked = verdicts.iter().filter(|it| matches!(it, Verdict::Blocked(_))).count();
     if n_blocked > 0 {
         bail!(
-            "{} cannot be upgraded, for the reasons above; nothing was changed",
+            "{} cannot be upgraded, for the reasons above. Nothing was changed.",
             processes(n_blocked)
         );
     }
@@ -176,7 +177,8 @@ async fn upgrade(
     // After a failure the processes keep the binary, so that the next attempt need not send it
     // again.
     roll_out(args, save, cluster, lock, &steps, &mut progress).await?;
-    // An installed binary may also start a process that was left out.
+    // Only replace installed binaries if no process was left out, because such a process may be
+    // started from the same file.
     let is_complete =
         verdicts.iter().all(|it| matches!(it, Verdict::Upgrade(_) | Verdict::Current));
     retry(RETRY_TIMEOUT, async || lock.renew().await).await?;
@@ -211,10 +213,11 @@ async fn roll_out(
         let target = snapshot_target(&args.snapshot);
         if target != args.snapshot.as_path() {
             let file = args.snapshot.display();
-            println!("{file} exists and is kept; the new snapshot is saved beside it");
+            println!("{file} exists and is kept. The new snapshot is saved beside it.");
         }
         save(&args.kubeconfig, target).await.context(
-            "failed to save a snapshot, so nothing was restarted; see --snapshot and --no-snapshot",
+            "failed to save a snapshot, so nothing was restarted. Choose another place with \
+             --snapshot, or skip it with --no-snapshot. Cause",
         )?;
     }
     let rollout = Rollout {
@@ -227,8 +230,9 @@ async fn roll_out(
     rollout.run(steps, progress).await
 }
 
-/// The directory of `path` if that is a file with content, which may be the only snapshot from
-/// before an interrupted upgrade.
+/// Returns where to save the snapshot. If `path` is a file with content, the result is its
+/// directory. That file may be the only snapshot from before an interrupted upgrade, so it must not
+/// be overwritten.
 fn snapshot_target(path: &Path) -> &Path {
     if !path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
         return path;
@@ -256,9 +260,10 @@ fn print_plan(found: &[Found], verdicts: &[Verdict]) {
     println!();
 }
 
-/// Lets the processes remove the binaries that they no longer need, and perhaps replace their
-/// installed one. The call also lets a replica agree to a new data format, so a replica that was
-/// left out does not get it: its own upgrade may have failed.
+/// Tells each process that the upgrade has finished. The process then removes the binaries that it
+/// no longer needs, and replaces its installed binary if `install` is set. A replica also takes
+/// this as permission to adopt a new data format. Processes that were left out are not told,
+/// because their own upgrade may have failed.
 async fn finish(cluster: &Cluster, found: &[Found], verdicts: &[Verdict], install: bool) {
     let reachable: Vec<&Found> = (found.iter().zip(verdicts))
         .filter(|(_, verdict)| !matches!(verdict, Verdict::LeftOut(_)))
@@ -270,7 +275,10 @@ async fn finish(cluster: &Cluster, found: &[Found], verdicts: &[Verdict], instal
         match cluster.call_with_retry(target, action, FINISH_TIMEOUT).await {
             Ok(response) => response.note,
             Err(error) if install => {
-                format!("{target}: {error}; the new binary runs from its data directory")
+                format!(
+                    "{target} did not replace its installed binary, so the new binary runs from \
+                     its data directory: {error}"
+                )
             }
             Err(_) => String::new(),
         }

@@ -11,8 +11,9 @@ use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::time::rfc3339_micro;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_base::retry::Policy;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::cluster::{Cluster, Error, RETRY_TIMEOUT, retry};
 
@@ -47,10 +48,9 @@ impl<'a> Lock<'a> {
         if let Some(first) =
             first.as_ref().filter(|it| holder(it) != self.holder && !has_exited(holder(it)))
         {
-            let deadline = Instant::now() + DURATION;
             println!("Waiting to see whether the upgrade by {} still runs", name(holder(first)));
-            while Instant::now() < deadline {
-                sleep(WATCH_PERIOD).await;
+            let mut attempts = Policy::within(DURATION, WATCH_PERIOD).start();
+            while attempts.next().await {
                 match self.read().await? {
                     None => return self.write(None).await,
                     Some(now) if now != *first => return Err(held_by(holder(&now))),
@@ -125,7 +125,7 @@ fn holder(lease: &Lease) -> &str {
 }
 
 fn held_by(holder: &str) -> Error {
-    Error::Refused(format!("another upgrade is running, by {}", name(holder)))
+    Error::Refused(format!("another upgrade is running, started by {}", name(holder)))
 }
 
 fn host_and_pid(holder: &str) -> Option<(&str, u32)> {

@@ -1,6 +1,8 @@
-//! Finds the objects to which the changelog's steps "Before you upgrade" apply.
+//! Shows which steps of the changelog's list "Before you upgrade" apply to the objects in this
+//! cluster.
 //!
-//! They do not block an upgrade, because most only ask for a review, which leaves no trace.
+//! These steps do not block an upgrade. Most of them only ask the operator to review an object, and
+//! the command cannot tell whether that has happened.
 
 mod detectors;
 #[cfg(test)]
@@ -17,16 +19,16 @@ use self::detectors::{DEVELOPMENT, PREPARATIONS};
 use crate::cluster::Cluster;
 use crate::rollout::Step;
 
-/// How many objects are named for one step.
+/// The maximum number of objects that are listed for one step.
 const MAX_NAMED: usize = 20;
 
-/// The path of a collection, and whether one of its objects is affected.
+/// The API path of a collection, and a function that returns whether an object in it is affected.
 type Detector = (&'static str, fn(&Value) -> Result<bool>);
 
 struct Preparation {
-    /// The bold text of its entry in the changelog.
+    /// The title of the step, which is the bold text of its entry in the changelog.
     title: &'static str,
-    /// The first version that no longer needs it.
+    /// The step only applies to an upgrade from a version before this one.
     since: &'static str,
     detectors: &'static [Detector],
 }
@@ -36,13 +38,14 @@ impl Preparation {
         is_older(running, self.since) && !is_older(new, DEVELOPMENT)
     }
 
-    /// An object that cannot be decoded needs a review as well.
+    /// Returns whether the step applies to an object. An object that cannot be decoded counts as
+    /// affected, so that the operator reviews it.
     fn affects(&self, path: &str, object: &Value) -> bool {
         self.detectors.iter().any(|(it, detect)| *it == path && detect(object).unwrap_or(true))
     }
 }
 
-/// The objects that a message is about.
+/// The objects to list below a message. Those beyond [`MAX_NAMED`] are only counted.
 #[derive(Default)]
 pub struct Affected {
     names: Vec<String>,
@@ -73,7 +76,8 @@ impl Affected {
     }
 }
 
-/// Prints the steps that apply, and the collections that could not be read. Returns their number.
+/// Prints the steps that apply, and warns about each collection that could not be read. Returns the
+/// total number of such steps and collections.
 pub async fn print(cluster: &Cluster, steps: &[Step<'_>]) -> usize {
     let is_due = |it: &&Preparation| {
         steps.iter().any(|step| it.is_due(&step.before.version, &step.source.binary.build.version))

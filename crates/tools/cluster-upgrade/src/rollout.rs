@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_base::retry::Policy;
 use kontiki_client::typed::is_node_ready;
 use kontiki_io::output::{self, Progress};
 use kontiki_proto::cluster::process_request::Action;
 use kontiki_proto::cluster::{BeginTrial, ConfirmTrial, ProcessReach, ProcessRole, ProcessStatus};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::checks;
 use super::cluster::{Cluster, Error, POLL, RETRY_TIMEOUT, Target, retry};
@@ -21,7 +22,8 @@ use super::transfer::Source;
 /// for a node's DNS meanwhile.
 const REPLICA_TIMEOUT_S: u32 = 120;
 const OTHER_TIMEOUT_S: u32 = 30;
-/// The time that a process may take to stop twice, in addition to those for its starts.
+/// The time that is allowed for the two stops of a process during its upgrade. The time for its
+/// starts comes on top of this.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The upgrade of one process.
@@ -53,11 +55,14 @@ enum Failure {
     Unhealthy(String, Error),
     #[error("{0} refused: {1}")]
     Refused(String, Error),
-    #[error("{0} is back on its previous binary, because {1}; its log says more")]
+    #[error("{0} is back on its previous binary, because {1}. Its log says more")]
     WentBack(String, String),
-    #[error("{0} did not return ({1}); it goes back by itself if its machine runs")]
+    #[error(
+        "{0} did not return ({1}). If its machine is running, it goes back to its previous binary \
+         by itself"
+    )]
     Missing(String, String),
-    #[error("{0} has failed after its upgrade; its log says why")]
+    #[error("{0} has failed after its upgrade. Its log says why")]
     Crashed(String),
 }
 
@@ -80,18 +85,20 @@ impl Rollout<'_> {
         progress.fail();
         let n_upgraded = done.len();
         if n_upgraded == 0 {
-            bail!("{failure}");
+            bail!("{failure}.");
         }
         if !self.rolls_back || matches!(failure, Failure::Unhealthy(..)) {
             bail!(
-                "{failure}; {} stay on the new binary, and the same command continues from there",
+                "{failure}. The new binary stays on {}. Run the same command again to continue \
+                 from there.",
                 super::processes(n_upgraded)
             );
         }
-        // A lost connection looks like a process that does not return.
+        // Check that the cluster answers before rolling back, because a lost connection looks the
+        // same as a process that does not return.
         if let Err(error) = retry(RETRY_TIMEOUT, async || self.cluster.health().await).await {
             bail!(
-                "{failure}; the cluster does not answer ({error}), so {} stay on the new binary",
+                "{failure}. The cluster does not answer ({error}), so the new binary stays on {}.",
                 super::processes(n_upgraded)
             );
         }
@@ -111,8 +118,11 @@ impl Rollout<'_> {
             progress.end(&output::single_line(&result));
         }
         match n_stuck {
-            0 => bail!("{failure}; the others were taken back"),
-            n => bail!("{failure}; {} could not be taken back", super::processes(n)),
+            0 => bail!("{failure}. The others were taken back to their previous binary."),
+            n => bail!(
+                "{failure}. In addition, {} could not be taken back to the previous binary.",
+                super::processes(n)
+            ),
         }
     }
 
@@ -170,7 +180,8 @@ impl Rollout<'_> {
     }
 
     /// Switches a process to a binary that it has already received. Any response may get lost, so
-    /// each action follows from the process's status.
+    /// each action is derived from the current status of the process, and not from earlier
+    /// responses.
     async fn switch(
         &self,
         target: &Target,
@@ -181,18 +192,19 @@ impl Rollout<'_> {
         let start_s = self.timeout_s.unwrap_or(default_s);
         let timeout_s = start_s + settle_s;
         let time_limit = Duration::from_secs((timeout_s + start_s).into()) + STOP_TIMEOUT;
-        let mut deadline = Instant::now() + time_limit;
+        let policy = Policy::within(time_limit, POLL);
         let trial_id = SystemRandom.uuid();
         let mut has_begun = false;
         let mut ready_since = None;
         let mut last_problem = "it is not ready".to_owned();
         let unhealthy = |error| Failure::Unhealthy(target.to_string(), error);
-        while Instant::now() < deadline {
+        let mut attempts = policy.clone().start();
+        while attempts.next().await {
             let status = match self.ready_status(target).await {
                 Ok(status) => status,
                 Err(error) => {
-                    (ready_since, last_problem) = (None, error.to_string());
-                    sleep(POLL).await;
+                    ready_since = None;
+                    last_problem = error.to_string();
                     continue;
                 }
             };
@@ -218,7 +230,9 @@ impl Rollout<'_> {
                 let is_begin = matches!(action, Action::Begin(_));
                 retry(RETRY_TIMEOUT, async || self.gate(target).await).await.map_err(unhealthy)?;
                 if is_begin && !std::mem::replace(&mut has_begun, true) {
-                    deadline = Instant::now() + time_limit;
+                    // The time limit counts from the start of the trial, which is this attempt.
+                    attempts = policy.clone().start();
+                    attempts.next().await;
                 }
                 // A confirmation is refused if it comes too late, and then the status says why.
                 if let Err(error @ Error::Refused(_)) = self.cluster.call(target, action).await
@@ -227,7 +241,6 @@ impl Rollout<'_> {
                     return Err(Failure::Refused(target.to_string(), error));
                 }
             }
-            sleep(POLL).await;
         }
         Err(Failure::Missing(target.to_string(), last_problem))
     }
@@ -255,15 +268,17 @@ impl Rollout<'_> {
         let others: Vec<_> =
             voters.filter(|member| !target.is_replica_with_id(member.id)).collect();
         // A replica that responds may still be catching up, and then is of no use for a quorum.
-        for member in others.iter().filter(|_| target.is_replica()) {
-            let listed = self.cluster.list(&member.name).await?.into_iter();
-            let mut listed = listed.filter(|it| {
-                it.role() == ProcessRole::Replica && it.reach() == ProcessReach::Connected
-            });
-            if let Some(other) = listed.find(|it| it.replica_id == member.id).map(Target::new) {
-                let status = self.cluster.status(&other).await?;
-                if !status.ready || status.restarting || !status.trial_id.is_empty() {
-                    return Err(Error::Unavailable(format!("{other} is not ready")));
+        if target.is_replica() {
+            for member in &others {
+                let listed = self.cluster.list(&member.name).await?.into_iter();
+                let mut listed = listed.filter(|it| {
+                    it.role() == ProcessRole::Replica && it.reach() == ProcessReach::Connected
+                });
+                if let Some(other) = listed.find(|it| it.replica_id == member.id).map(Target::new) {
+                    let status = self.cluster.status(&other).await?;
+                    if !status.ready || status.restarting || !status.trial_id.is_empty() {
+                        return Err(Error::Unavailable(format!("{other} is not ready")));
+                    }
                 }
             }
         }

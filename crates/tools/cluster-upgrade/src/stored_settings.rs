@@ -1,5 +1,5 @@
-//! Keeps replicas from going back to a release that would ignore settings in the store, and so
-//! silently end the cluster's backups or its OIDC logins.
+//! Refuses a downgrade to a release that ignores the cluster settings in the store, if any are set.
+//! Such a downgrade would silently end the cluster's backups or its OIDC logins.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ fn ensure_none_is_set(data: &BTreeMap<String, String>) -> Result<()> {
     let keys = Vec::from_iter(replica_values(data).into_keys());
     ensure!(
         keys.is_empty(),
-        "that version would ignore the cluster's settings {}; put them into each replica's config \
-         file, and remove them with `kontiki config unset`; nothing was changed",
+        "that version would ignore the cluster's settings {}. Put them into each replica's config \
+         file, and remove them with `kontiki config unset`. Nothing was changed.",
         keys.join(", ")
     );
     Ok(())

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::version::runs_stock_kubelet;
+use kontiki_base::retry::Policy;
 use kontiki_client::typed::{is_node_ready, name_of};
 use kontiki_proto::cluster::{Process, ProcessReach, ProcessRole, ProcessStatus};
-use tokio::time::{Instant, sleep};
 
 use super::cluster::{CONCURRENT_CALLS, Cluster, Error, RETRY_TIMEOUT, Target, retry};
 
@@ -35,18 +35,17 @@ pub enum Absence {
 
 /// All replicas, then gateways, then nodes. Only those that `only` selects are waited for.
 pub async fn find(cluster: &Cluster, only: &[String]) -> Result<Vec<Found>, Error> {
-    let mut deadline = None;
-    loop {
-        let found = retry(RETRY_TIMEOUT, async || look(cluster).await).await?;
-        // Processes hash their binaries for their first answer, which can time out on a slow
-        // machine. So the wait only begins after that.
-        let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECONNECT_TIMEOUT);
-        let is_settled = |it: &Found| it.status.is_ok() || !it.target.is_selected(only);
-        if found.iter().all(is_settled) || Instant::now() >= deadline {
-            return Ok(found);
-        }
-        sleep(PAUSE).await;
+    let look_with_retry = || retry(RETRY_TIMEOUT, async || look(cluster).await);
+    let is_settled = |it: &Found| it.status.is_ok() || !it.target.is_selected(only);
+    let mut found = look_with_retry().await?;
+    // A process hashes its binary for its first response, which can time out on a slow machine.
+    // The time limit therefore only starts after the first attempt.
+    let mut attempts = Policy::within(RECONNECT_TIMEOUT, PAUSE).start();
+    attempts.next().await;
+    while !found.iter().all(is_settled) && attempts.next().await {
+        found = look_with_retry().await?;
     }
+    Ok(found)
 }
 
 async fn look(cluster: &Cluster) -> Result<Vec<Found>, Error> {

@@ -18,7 +18,7 @@ use super::rollout::Step;
 
 /// The number of machines that receive the binary at the same time.
 const CONCURRENT_COPIES: usize = 4;
-/// How often a process may ask for another part than the next one.
+/// How often a process may report fewer bytes than it was sent, before the transfer gives up.
 const MAX_SETBACKS: u32 = 8;
 
 /// One of the files on the command line.
@@ -75,7 +75,12 @@ pub async fn copy_to_all(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
         for step in steps {
             let started = Instant::now();
             let copied = copy(cluster, step, link_from).await;
-            copied.with_context(|| format!("nothing was restarted, because of {}", step.target))?;
+            copied.with_context(|| {
+                format!(
+                    "nothing was restarted, because the binary could not be prepared on {}",
+                    step.target
+                )
+            })?;
             println!("  {:width$}checked ({})", step.target, output::seconds(started.elapsed()));
             link_from = &step.before.folder;
         }
@@ -109,7 +114,7 @@ async fn copy(cluster: &Cluster, step: &Step<'_>, link_from: &str) -> Result<()>
         }
         n_setbacks += u32::from(received < end);
         if n_setbacks > MAX_SETBACKS {
-            bail!("it does not keep the parts of the binary that it is sent");
+            bail!("the process keeps losing the parts of the binary that it has received");
         }
         offset = received;
         data = vec![0; (binary.size_bytes - offset).min(PART_BYTES as u64) as usize];

@@ -1,4 +1,4 @@
-//! Keeps a cluster from going back to a release that lacks a feature on which it relies.
+//! Refuses a downgrade to a release that lacks a feature which the cluster uses.
 
 use anyhow::{Context as _, Result, ensure};
 use kontiki_apimachinery::cluster_settings::{NAME, SECRET_KEYS};
@@ -10,16 +10,18 @@ use crate::cluster::{Cluster, RETRY_TIMEOUT, retry};
 use crate::preparations::Affected;
 use crate::rollout::Step;
 
-/// The first version of which every build has all of these features.
+/// The first release that has all of these features. Its development builds may lack some.
 const FIRST_VERSION: &str = "0.3.0";
 const NOTIFY_PREFIX: &str = "notify.";
-const NO_NOTIFICATIONS: &str = "sends no notifications; run `kontiki config unset notify`";
+const NO_NOTIFICATIONS: &str = "sends no notifications. Run `kontiki config unset notify` to \
+                                remove the settings in these objects";
 
 struct Feature {
-    /// The collections whose objects can use it.
+    /// The API paths of the collections whose objects can use the feature.
     paths: &'static [&'static str],
     is_used_by: fn(&Value) -> bool,
-    /// What the old version does instead, and what to do about it.
+    /// What the old version cannot do, and what the operator can do about that. It completes a
+    /// sentence that starts with "That version".
     advice: &'static str,
 }
 
@@ -27,10 +29,11 @@ const FEATURES: [Feature; 4] = [
     Feature {
         paths: &["/api/v1/persistentvolumes"],
         is_used_by: is_btrfs_volume,
-        advice: "cannot mount standby volumes; copy their files to other claims, and delete them",
+        advice: "cannot mount standby volumes. Copy the files of these volumes to other claims, \
+                 and delete the volumes",
     },
     Feature {
-        // A workload need not have a pod at the moment.
+        // Workloads are checked too, because they may have no pod at the moment.
         paths: &[
             "/api/v1/pods",
             "/apis/apps/v1/daemonsets",
@@ -40,7 +43,8 @@ const FEATURES: [Feature; 4] = [
             "/apis/batch/v1/jobs",
         ],
         is_used_by: runs_cluster_image,
-        advice: "cannot pull the images that the cluster keeps; give these pods and workloads other images",
+        advice: "cannot pull the images that the cluster keeps. Give these pods and workloads \
+                 other images",
     },
     Feature {
         paths: &["/api/v1/namespaces/kube-system/secrets"],
@@ -82,7 +86,10 @@ pub async fn check(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
             is_blocked = true;
         }
     }
-    ensure!(!is_blocked, "the cluster cannot go back, for the reasons above; nothing was changed");
+    ensure!(
+        !is_blocked,
+        "the cluster cannot go back to that version, for the reasons above. Nothing was changed."
+    );
     Ok(())
 }
 

@@ -29,7 +29,7 @@ use self::service::Service;
 use crate::machine::{Machine, Role, RoleConfig as _, RootArgs, remove_file};
 use crate::{MAX_TIMEOUT_S, access, kubeconfig, runtime, units};
 
-/// How long the token is valid with which a replica's own machine joins as a node.
+/// The lifetime of the token with which the node on a replica's machine joins.
 const OWN_TOKEN_TTL_S: u32 = 3600;
 
 /// Completes a replica's config with the settings in its data directory, as a start would, and
@@ -50,18 +50,18 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum RoleFlags {
-    /// Install a replica and a node; without --join, this creates a cluster
+    /// Install a replica and a node. Without --join, this creates a cluster
     ///
     /// The settings are saved in /etc/kontiki. Run the command again to change them.
     /// `--token-file -` reads the token from standard input.
     Server(ServerFlags),
-    /// Install a node; `kontiki token create` prints the whole command
+    /// Install a node. `kontiki token create` prints the whole command
     ///
     /// The settings are saved in /etc/kontiki. Run the command again to change them.
     /// `--token-file -` reads the token from standard input. On the machine of a replica, no token
     /// is needed.
     Agent(AgentFlags),
-    /// Install a gateway; `kontiki token create --role gateway` prints the whole command
+    /// Install a gateway. `kontiki token create --role gateway` prints the whole command
     ///
     /// The settings are saved in /etc/kontiki. Run the command again to change them.
     /// `--token-file -` reads the token from standard input.
@@ -130,12 +130,13 @@ impl Installer<'_> {
 
         self.progress.begin("replica");
         // Saved first, so that the next run knows of the node if this one is interrupted.
-        if let Some(node) = node.as_ref().filter(|_| !is_node) {
+        if !is_node && let Some(node) = &node {
             node.save(machine)?;
         }
         let service = Service::start(machine, &replica).await?;
         if replica.config.initial_members.len() > 1 && !replica.has_joined {
-            self.progress.note("it serves once all its initial-members run; start the others now");
+            self.progress
+                .note("the replica serves once all its initial-members run. Start the others now.");
         }
         let probe = async || ready::replica(&replica.config).await;
         service.wait(&mut self.progress, self.timeout, probe).await?;
@@ -144,7 +145,9 @@ impl Installer<'_> {
             self.start_node(node, Some(&admin)).await?;
         }
         let mut sample_urls = Vec::new();
-        if let Some(node) = node.as_ref().filter(|_| flags.sample) {
+        if flags.sample
+            && let Some(node) = &node
+        {
             self.progress.begin("sample");
             sample_urls = sample::deploy(&admin, &node.config, self.timeout).await?;
             self.progress.end("its pod is ready");
@@ -223,7 +226,8 @@ impl Installer<'_> {
         self.machine.systemd().run(&["daemon-reload"]).await?;
         if installed.starts_other_build {
             self.progress.note(&format!(
-                "the services run {}, which is another build than this one; `kontiki upgrade` replaces it",
+                "the services run {}, which is another build than this one. To replace it, run \
+                 `kontiki upgrade`.",
                 installed.program.display()
             ));
         }

@@ -1,7 +1,8 @@
-//! Gives the user who has installed a replica access to its cluster, through `~/.kube/config`.
+//! Adds the cluster of an installed replica to the user's `~/.kube/config`, and removes it again
+//! when the replica is uninstalled.
 //!
-//! Unlike a local cluster, an installed one is recognized by its certificate authority, because its
-//! address can change.
+//! The entries of an installed cluster are recognized by its CA. Unlike the address of a local
+//! cluster, the address of an installed cluster can change.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,16 +19,16 @@ use serde_json::{Value, json};
 use crate::access::digests;
 use crate::machine::remove_file;
 
-/// The name of the cluster and of the context in a replica's kubeconfig, and the start of all names
-/// that are given here.
+/// The name of the cluster and of the context in a replica's kubeconfig. Every entry that this
+/// module adds has a name that starts with it.
 const NAME: &str = "kontiki";
-/// The name of a user is that of its context with this suffix.
+/// A user entry is named like its context, followed by this suffix.
 const USER_SUFFIX: &str = "-admin";
 const CURRENT: &str = "current-context";
 const LISTS: [&str; 3] = ["clusters", "contexts", "users"];
 
-/// Adds the cluster of the replica's kubeconfig `own`, and says so. A failure does not undo the
-/// installation.
+/// Copies the entries of the replica's kubeconfig `own` to the user's kubeconfig, and prints the
+/// result. A failure is only printed, because the installation itself has succeeded.
 pub fn share(own: &Path) {
     let added = read(own).and_then(|config| {
         as_caller(|file| {
@@ -60,13 +61,14 @@ pub fn withdraw(own: &Path) -> Result<()> {
             Ok(())
         }
     };
-    // Root may have run `install` without sudo.
+    // Clean up root's kubeconfig as well as the caller's, because root may have run `install`
+    // without sudo.
     as_caller(withdraw_from)?;
     withdraw_from(&files::default_kubectl_config())
 }
 
-/// Calls `work` with the path of the user's `~/.kube/config`. Under sudo, that is the caller's,
-/// with the caller's rights.
+/// Calls `work` with the path of the user's `~/.kube/config`. Under sudo, `work` gets the file of
+/// the user who called sudo, and runs with that user's rights.
 fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T> {
     match Caller::find() {
         Some(caller) => caller.act(|| work(&caller.home.join(".kube/config"))),
@@ -74,8 +76,8 @@ fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T>
     }
 }
 
-/// Changes a kubeconfig, and deletes it if no entry is left. Returns `None` if it is a link to
-/// `own`, which is not to be changed.
+/// Changes a kubeconfig, and deletes the file if no entry is left. Returns `None` without a change
+/// if the file is a link to the replica's kubeconfig `own`.
 fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Result<Option<T>> {
     // The file is replaced by a rename, so a symbolic link has to be resolved first.
     let real: PathBuf =
@@ -101,7 +103,7 @@ fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Res
         // This fails, as intended, if the directory has other files.
         let _ = fs::remove_dir(dir);
     } else {
-        // Each value stays on the line of its key, where scripts look for it.
+        // Keep each value on the same line as its key, because scripts look for it there.
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
         let text = serde_saphyr::to_string_with_options(&all, options)?;
         files::create_private_dir(dir)?;
@@ -115,9 +117,9 @@ fn read(path: &Path) -> Result<Value> {
     config.with_context(|| format!("cannot use {}", path.display()))
 }
 
-/// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the
-/// authorities, only the address still matches. A loopback address does not count, because local
-/// clusters reuse those.
+/// Returns whether the entry `name` in the user's kubeconfig is the cluster of this replica. It is
+/// if the two share a CA. The same address counts too, because the CAs may have been rotated. A
+/// loopback address does not count, because local clusters reuse such addresses.
 fn is_own(all: &Value, name: &str, own: &Value) -> bool {
     let theirs = &entry_of(all, "clusters", name)["cluster"];
     let ours = &entry_of(own, "clusters", NAME)["cluster"];
@@ -131,8 +133,8 @@ fn is_own(all: &Value, name: &str, own: &Value) -> bool {
         || (theirs["server"] == server && !server.starts_with("https://127."))
 }
 
-/// Adds or refreshes the entries of `own` under the first name that is not another cluster's, makes
-/// that the current context, and returns the name.
+/// Adds or refreshes the entries of `own`, under the first name that no other cluster uses. Makes
+/// that context the current one, and returns its name.
 fn add(all: &mut Value, own: &Value) -> String {
     let user_of = |name: &str| format!("{name}{USER_SUFFIX}");
     let is_usable = |name: &str| {
@@ -155,7 +157,7 @@ fn add(all: &mut Value, own: &Value) -> String {
     let user = user_of(&name);
     let cluster = &entry_of(own, "clusters", NAME)["cluster"];
     let mut context = entry_of(all, "contexts", &name).clone();
-    // An existing context may contain a namespace.
+    // Keep an existing context, because the user may have set a namespace in it.
     if context.is_null() {
         context = json!({"name": name, "context": {"cluster": name, "user": user}});
     }
@@ -176,7 +178,8 @@ fn add(all: &mut Value, own: &Value) -> String {
     name
 }
 
-/// Removes the administrator's contexts for the cluster, and the entries that only these have used.
+/// Removes the administrator's contexts for this cluster. Also removes the cluster and user entries
+/// that no other context refers to.
 fn remove(all: &mut Value, own: &Value) {
     let is_admins = |it: &Value| {
         let user = text(&it["context"]["user"]);

@@ -35,7 +35,10 @@ impl RootArgs {
     pub fn machine(&self) -> Result<Machine> {
         let Some(root) = &self.root else {
             if !nix::unistd::geteuid().is_root() {
-                bail!("this command changes the machine's services; run it as root, with sudo");
+                bail!(
+                    "this command changes the machine's services, so it needs root. Run it with \
+                     sudo."
+                );
             }
             return Ok(Machine::at(Path::new("/")));
         };
@@ -212,13 +215,15 @@ impl Machine {
     pub fn lock(&self) -> Result<File> {
         let Ok(dir) = File::open(self.path(SYSTEMD_MARKER)) else {
             bail!(
-                "systemd does not manage this machine; use `kontiki start` and `kontiki stop`, or let your service manager run \
-                 `kontiki server`, `kontiki agent` or `kontiki gateway`"
+                "systemd does not manage this machine. Use `kontiki start` and `kontiki stop`, or \
+                 let your service manager run `kontiki server`, `kontiki agent` or `kontiki \
+                 gateway`."
             );
         };
         if let Err(TryLockError::WouldBlock) = dir.try_lock() {
             bail!(
-                "another `kontiki install`, `uninstall` or `switch-runtime` is running; wait for it"
+                "another `kontiki install`, `uninstall` or `switch-runtime` is running. Wait until \
+                 it has finished."
             );
         }
         Ok(dir)

@@ -4,8 +4,9 @@
 //!  drain ─▶ copy images ─▶ stop agent ─▶ remove containers ─▶ record ─▶ start agent ─▶ uncordon
 //! ```
 //!
-//! The record in the data directory says which runtime may have containers, so a repeated command
-//! skips to the start once it names the new one. A file beside it marks the switch as unfinished.
+//! A record in the data directory names the runtime that may have containers. Once it names the new
+//! runtime, a repeated command skips ahead to starting the agent. Another file in the data
+//! directory marks the switch as unfinished.
 
 mod images;
 
@@ -31,7 +32,7 @@ use crate::uninstall::confirm;
 use crate::uninstall::node::{Node, drain, set_unschedulable};
 use crate::{MAX_TIMEOUT_S, access, runtime};
 
-/// In the data directory, the [`Unfinished`] switch.
+/// The file in the data directory that holds an [`Unfinished`] switch.
 const UNFINISHED: &str = "runtime-switch.json";
 
 /// Returns a client of a runtime that serves. The caller provides it, because only the agent's
@@ -41,7 +42,7 @@ pub type OpenRuntime =
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// docker, builtin, or the socket of a containerd
+    /// The new runtime: docker, builtin, or the socket of a containerd
     runtime: RuntimeKind,
     /// Evict the pods without asking
     #[arg(long, short)]
@@ -79,7 +80,8 @@ async fn switch(args: Args, open: OpenRuntime) -> Result<()> {
     let machine = args.root.machine()?;
     let _lock = machine.lock()?;
     let config = machine.load_resolved::<AgentConfig>()?.filter(|it| it.has_joined()).context(
-        "no node is installed on this machine; `kontiki install` takes --runtime for a new one",
+        "no node is installed on this machine. To choose the runtime of a new node, pass --runtime \
+         to `kontiki install`.",
     )?;
     let old = RuntimeKind::recorded(&config.data_dir)?;
     let new = &args.runtime;
@@ -103,7 +105,8 @@ async fn switch(args: Args, open: OpenRuntime) -> Result<()> {
     }
     switch.carry_out(old.as_ref(), open).await.with_context(|| {
         format!(
-            "{name} may still be cordoned; run this command again, with the old runtime to go back"
+            "the switch is unfinished, and {name} may still be cordoned. Run this command again to \
+             continue, or run it with the old runtime to go back. Cause"
         )
     })?;
     println!("\nThe node {name} uses {new}.");
@@ -122,15 +125,21 @@ async fn open_serving(
 
 fn print_plan(name: &str, old: &RuntimeKind, new: &RuntimeKind) {
     println!("This moves the node {name} from {old} to {new}. It will:");
-    println!("  - evict the node's pods; those without a controller do not come back");
+    println!("  - evict the node's pods (those without a controller do not come back)");
     println!("  - copy the images that the node has not pulled from a registry");
-    println!("  - remove its containers, their logs and emptyDir volumes; local volumes stay");
+    println!(
+        "  - remove the node's containers, their logs and emptyDir volumes (local volumes stay)"
+    );
     if *old == RuntimeKind::Builtin {
         println!("  - delete the built-in containerd and its images");
     }
     match (old, new) {
-        (RuntimeKind::Docker, _) => println!("Log collectors then need their CRI parser here."),
-        (_, RuntimeKind::Docker) => println!("Log collectors then need their Docker parser here."),
+        (RuntimeKind::Docker, _) => {
+            println!("Log collectors then need their CRI parser on this node.")
+        }
+        (_, RuntimeKind::Docker) => {
+            println!("Log collectors then need their Docker parser on this node.")
+        }
         _ => {}
     }
 }
@@ -165,8 +174,9 @@ impl Switch<'_> {
     async fn begin(&self, client: &ApiClient) -> Result<Unfinished> {
         let path = self.unfinished_file();
         if path.exists() {
-            return serde_json::from_str(&files::read(&path)?)
-                .with_context(|| format!("cannot use {}; delete it", path.display()));
+            return serde_json::from_str(&files::read(&path)?).with_context(|| {
+                format!("cannot use {}. Delete that file. Cause", path.display())
+            });
         }
         let node: v1::Node = access::get(client, &self.node.path()).await?;
         let was_cordoned = node.spec.and_then(|spec| spec.unschedulable) == Some(true);
@@ -196,7 +206,10 @@ impl Switch<'_> {
                 self.progress.end(&format!("{version}; {old} is down: {error:#}"));
                 return self.abandon(client, old).await;
             }
-            Err(error) => bail!("{error:#}; --force leaves {old} without its images"),
+            Err(error) => bail!(
+                "the old runtime does not respond ({error:#}). Pass --force to leave {old} without \
+                 copying its images."
+            ),
         };
         self.progress.end(&version);
 
@@ -210,7 +223,9 @@ impl Switch<'_> {
             match drain(client, &config.node_name, self.timeout()).await {
                 Ok(()) => self.progress.end("evicted"),
                 Err(error) if force => self.progress.end(&format!("not all evicted: {error:#}")),
-                Err(error) => bail!("{error:#}; --force stops them anyway"),
+                Err(error) => bail!(
+                    "not all pods were evicted ({error:#}). Pass --force to stop them anyway."
+                ),
             }
         }
 
@@ -220,7 +235,7 @@ impl Switch<'_> {
             match images::copy(source.as_ref(), target.as_ref(), &names).await {
                 Ok(()) => n_copied += 1,
                 Err(error) if force => self.progress.note(&format!("{error:#}")),
-                Err(error) => bail!("{error:#}; --force continues without it"),
+                Err(error) => bail!("{error:#}. Pass --force to continue without that image."),
             }
         }
         self.progress.end(&format!("{n_copied} copied"));
@@ -246,7 +261,8 @@ impl Switch<'_> {
         } else {
             self.progress.end(&format!("left in {old}"));
             output::warn(&format!(
-                "containers in {old} may still be running and using local volumes; remove them, or reboot"
+                "containers in {old} may still be running and using local volumes. Remove them, or \
+                 reboot the machine."
             ));
         }
         Ok(())
@@ -263,8 +279,8 @@ impl Switch<'_> {
         };
         draft()?.save(machine)?;
         new.record(&self.node.config.data_dir)?;
-        // This draft finds no change, so a failed start does not bring back a config that
-        // contradicts the record.
+        // Create a second draft, which finds no change. If the start fails, the service then does
+        // not restore the previous config, which would contradict the record.
         let draft = draft()?;
         let service = Service::start(machine, &draft).await?;
         let mut probe = ready::Node::new(&self.node.config, service.is_restarted);

@@ -1,5 +1,5 @@
-//! `kontiki uninstall`: takes this machine out of its cluster, and removes what `install` or the
-//! manual has put on it.
+//! `kontiki uninstall`: takes this machine out of its cluster, and removes Kontiki from it. This
+//! works after `kontiki install`, and after an installation by hand that follows the manual.
 //!
 //! The command first determines the effect on the cluster, and asks for confirmation. The data of a
 //! role is deleted after all other steps for that role, so the command can be repeated after a
@@ -25,7 +25,7 @@ use self::replica::Departure;
 use crate::machine::{CONFIG_DIR, Machine, Role, RoleConfig, RootArgs};
 use crate::{MAX_TIMEOUT_S, access, kubeconfig};
 
-/// How much of the answer to a question is read.
+/// The maximum length of the answer to the confirmation prompt.
 const MAX_ANSWER_BYTES: u64 = 1024;
 
 #[derive(Debug, clap::Args)]
@@ -75,10 +75,11 @@ async fn uninstall(args: Args) -> Result<()> {
         println!("To delete a local cluster, run `kontiki delete`.");
         return Ok(());
     }
-    if let Some((_, departure)) = &plan.replica
-        && let Some(risk) = departure.risk().filter(|_| !args.force)
+    if !args.force
+        && let Some((_, departure)) = &plan.replica
+        && let Some(risk) = departure.risk()
     {
-        bail!("{risk}. Nothing was changed; --force uninstalls anyway");
+        bail!("{risk}. Nothing was changed. Pass --force to uninstall anyway.");
     }
     plan.print(&machine, &args);
     if !args.yes {
@@ -103,24 +104,27 @@ async fn uninstall(args: Args) -> Result<()> {
     result
 }
 
-/// The config of a role, if this machine has its config, data or service. Without a file, the
-/// service has used the defaults.
+/// Returns the config of a role if this machine has a config file, data or a service for that role.
+/// Without a config file, it returns the defaults, because the service has used them.
 async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
     let config = machine.load_resolved::<T>();
     if let Some(config) = config.context("cannot find the data without a valid config")? {
-        // Without its data, a replica would be taken for one that has never joined.
+        // Fail if the disk with the data is not mounted. Without its data, a replica would look as
+        // if it had never joined a cluster.
         machine.data_dir(&config).check_mounts()?;
         return Ok(Some(config));
     }
     let config = machine.resolve(T::default());
     let state = machine.systemd().state(&T::ROLE.unit()).await?;
-    // The running unit must use another config. A replica would be mistaken for one that has never
-    // joined, and be stopped regardless of the quorum.
+    // The service runs, but the default data directory does not exist, so the service uses a config
+    // that is somewhere else. A replica would then look as if it had never joined, and would be
+    // stopped regardless of the quorum.
     if state.pid.is_some() && !config.data_dir().exists() {
         let unit = T::ROLE.unit();
         let path = machine.config(T::ROLE);
         bail!(
-            "{unit} runs without {}, so its data cannot be found; copy its config there and try again. Nothing was changed",
+            "{unit} runs without {}, so its data cannot be found. Copy the config of the service \
+             to that path, and try again. Nothing was changed.",
             path.display()
         );
     }
@@ -134,8 +138,8 @@ impl Plan {
         let server = find::<ServerConfig>(machine).await?;
         let agent = find::<AgentConfig>(machine).await?;
         let gateway = find::<GatewayConfig>(machine).await?;
-        let agent = agent.filter(|_| is_chosen(Role::Agent));
-        let gateway = gateway.filter(|_| is_chosen(Role::Gateway));
+        let agent = if is_chosen(Role::Agent) { agent } else { None };
+        let gateway = if is_chosen(Role::Gateway) { gateway } else { None };
         let mut departure = None;
         if let Some(server) = &server {
             departure = Some(Departure::plan(server).await);
@@ -156,13 +160,13 @@ impl Plan {
         Ok(Self {
             node,
             gateway,
-            replica: server.zip(departure).filter(|_| is_chosen(Role::Server)),
+            replica: if is_chosen(Role::Server) { server.zip(departure) } else { None },
             is_complete: args.role.is_none(),
         })
     }
 
-    /// The cluster id from the replica, or else from the node, which only knows the part that a
-    /// restore does not change.
+    /// Returns the cluster ID of the replica, or else that of the node. A node only knows the part
+    /// of the ID that stays the same after a restore.
     fn cluster_id(&self) -> Option<String> {
         let of_replica = self.replica.as_ref().and_then(|(_, it)| it.cluster_id());
         of_replica.map(str::to_owned).or_else(|| {
@@ -205,7 +209,8 @@ impl Plan {
         }
     }
 
-    /// The node goes first and the replica last, because the others need it to leave the cluster.
+    /// Removes the services. The node goes first and the replica last, because the other services
+    /// need the replica in order to leave the cluster.
     async fn carry_out(
         &self,
         machine: &Machine,
@@ -248,8 +253,8 @@ impl Plan {
     }
 }
 
-/// The administrator of `--kubeconfig` or `--context`. A default context is never used, because it
-/// may be any cluster's.
+/// Returns the credentials that `--kubeconfig` or `--context` selects. The current context is never
+/// used by default, because it may belong to any cluster.
 async fn given_admin(flags: &KubeconfigArgs, agent: &AgentConfig) -> Result<Option<ClientConfig>> {
     if flags.to_args().is_empty() || !agent.has_joined() {
         return Ok(None);
@@ -268,7 +273,7 @@ pub fn confirm(input: impl BufRead) -> Result<()> {
     let mut input = input.take(MAX_ANSWER_BYTES);
     if input.read_until(b'\n', &mut answer)? == 0 {
         println!();
-        bail!("nothing was changed, because nobody answered; in scripts, pass --yes");
+        bail!("nothing was changed, because nobody answered the question. In scripts, pass --yes.");
     }
     match answer.trim_ascii().to_ascii_lowercase().as_slice() {
         b"y" | b"yes" => Ok(()),

@@ -78,15 +78,20 @@ pub async fn connect(host: &str, cert_dir: Option<&Path>) -> Result<Docker> {
         let ask = async { anyhow::Ok(tokio::time::timeout(TCP_TIMEOUT, engine.info()).await??) };
         ask.await.with_context(|| match cert_dir {
             Some(dir) => format!(
-                "no Docker Engine responds at {host} with the TLS files in {}; check DOCKER_HOST and DOCKER_CERT_PATH",
+                "no Docker Engine responds at {host} with the TLS files in {}. Check DOCKER_HOST \
+                 and DOCKER_CERT_PATH. Cause",
                 dir.display()
             ),
             None => format!(
-                "no Docker Engine responds at {host} without TLS; check DOCKER_HOST, or set DOCKER_TLS_VERIFY and DOCKER_CERT_PATH"
+                "no Docker Engine responds at {host} without TLS. Check DOCKER_HOST, or set \
+                 DOCKER_TLS_VERIFY and DOCKER_CERT_PATH. Cause"
             ),
         })?;
     } else if host.contains("://") && !host.starts_with("unix://") {
-        bail!("the Docker Engine at {host} is not supported: only unix://... and tcp://... are");
+        bail!(
+            "the Docker Engine at {host} is not supported. Use an address that starts with unix:// \
+             or tcp://."
+        );
     } else {
         check(host).await?;
     }
@@ -96,24 +101,26 @@ pub async fn connect(host: &str, cert_dir: Option<&Path>) -> Result<Docker> {
 /// Fails with advice unless a Docker Engine answers at the socket `host`. Agents need a socket.
 pub async fn check(host: &str) -> Result<()> {
     if host.contains("://") && !host.starts_with("unix://") {
-        bail!("the Docker Engine at {host} is not supported: only a local socket (unix://...) is");
+        bail!("the Docker Engine at {host} is not supported. Use a local socket (unix://...).");
     }
     let advice = || {
         format!(
-            "no Docker Engine responds at {host}: install it (Debian: apt-get install docker.io) and start it"
+            "no Docker Engine responds at {host}. Install it (Debian: apt-get install docker.io) \
+             and start it. Cause"
         )
     };
     let response = match get(host, "/_ping").await {
         Err(error) if is_denied(&error) => {
             return Err(error.context(format!(
-                "permission denied for the Docker Engine at {host}: run this as root, or as a member of the socket's group \
-                 (`sudo usermod -aG docker $USER`, then log in again)"
+                "permission denied for the Docker Engine at {host}. Run this command as root, or \
+                 as a member of the socket's group. To join that group, run `sudo usermod -aG \
+                 docker $USER` and log in again. Cause"
             )));
         }
         response => response.with_context(advice)?,
     };
     if !response.contains("200 OK") {
-        bail!(advice());
+        bail!("{}: the response to a ping is not 200 OK", advice());
     }
     Ok(())
 }

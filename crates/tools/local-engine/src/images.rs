@@ -23,7 +23,8 @@ pub async fn engine() -> Result<Docker> {
     docker::connect(&host, docker::cert_dir(&host).as_deref()).await
 }
 
-/// Copies a file or an image to nodes, several at a time, and returns the result for each.
+/// Copies an archive or an image to nodes, several at a time. The stream has one line for the user
+/// for each node.
 pub fn copy_to_nodes<'a>(
     client: &'a ApiClient,
     nodes: &'a [String],
@@ -111,7 +112,8 @@ pub async fn upload(client: &ApiClient, node: &str, archive: Archive) -> Result<
     }
 }
 
-/// Decodes an agent's response. An error is the agent's text, or a `Status` of the replica.
+/// Decodes an agent's response. The body of an error is either plain text from the agent, or a
+/// `Status` from the replica that forwards the request.
 pub fn agent_json(response: &Response) -> Result<Value> {
     if response.code >= 300 {
         let text = String::from_utf8_lossy(&response.body);

@@ -1,5 +1,5 @@
-//! The container engine of the machine on which a command runs: finds and checks Docker Engine or
-//! containerd, and gives Docker's images to a cluster or its nodes.
+//! Works with the container engine on the machine where a command runs. It finds and checks Docker
+//! Engine or containerd, and sends Docker's images to a cluster or its nodes.
 
 pub mod containerd;
 pub mod docker;

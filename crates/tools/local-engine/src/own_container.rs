@@ -1,11 +1,13 @@
-//! The container in which a command itself runs, such as a devcontainer or the release's image.
+//! Finds out whether this command runs in a container, such as a devcontainer or the release's
+//! image. It also translates paths in that container to the paths that the Docker Engine sees.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use kontiki_runtime::docker::{Docker, SystemDetails, SystemMount};
 
-/// The variable that the release's image sets to 1. Users' scripts may keep an image's name in it.
+/// The variable that the release's image sets to `1`. Only that value counts, because users'
+/// scripts may use a variable of this name for the name of an image.
 pub const RELEASE_IMAGE: &str = "KONTIKI_IMAGE";
 
 /// Whether this process runs in a container of the release's image.
@@ -13,7 +15,8 @@ pub fn is_in_release_image() -> bool {
     std::env::var_os(RELEASE_IMAGE).is_some_and(|value| value == "1")
 }
 
-/// This process's container; `None` if it has none, or if that belongs to another engine.
+/// Returns the container in which this process runs. Returns `None` if the process runs in no
+/// container, or in a container of another engine.
 pub async fn find(engine: &Docker) -> Result<Option<SystemDetails>> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     match container_id(&mounts) {
@@ -22,7 +25,8 @@ pub async fn find(engine: &Docker) -> Result<Option<SystemDetails>> {
     }
 }
 
-/// Docker mounts `/etc/hostname` from a directory that has the container's id as its name.
+/// Finds the ID of this container in its mount table. Docker mounts `/etc/hostname` from a
+/// directory that is named after the ID.
 fn container_id(mountinfo: &str) -> Option<&str> {
     mountinfo.lines().find_map(|line| {
         let mut fields = line.split(' ').skip(3);
@@ -34,16 +38,17 @@ fn container_id(mountinfo: &str) -> Option<&str> {
     })
 }
 
-/// The engine's path for a path in a container with these mounts. Fails if the path is in none of
-/// them.
+/// Translates a path in a container with these mounts to the path on the engine's machine. Fails if
+/// the path is not within one of the mounts.
 pub fn engine_path(mounts: &[SystemMount], path: &Path) -> Result<PathBuf> {
     let containing = mounts.iter().filter(|it| path.starts_with(&it.target));
-    // A tmpfs has no source.
+    // A tmpfs mount has no source path, so the engine cannot reach its files.
     let innermost =
         containing.max_by_key(|it| it.target.len()).filter(|it| it.source.starts_with('/'));
     let mount = innermost.with_context(|| {
         format!(
-            "{} exists only in this container; mount it into the container as a folder or a volume",
+            "{} exists only in this container. Mount it into the container as a directory or a \
+             volume.",
             path.display()
         )
     })?;

@@ -1,7 +1,8 @@
-//! Gives an image to a cluster: offers it, and uploads the layers that the cluster lacks.
+//! Pushes an image to a cluster. The client first sends an offer that describes the image. The
+//! cluster responds with a node and the layers that it lacks, and the client uploads those layers.
 //!
-//! The replica or the receiving node may fail meanwhile. Each attempt starts with a new offer, so
-//! that the cluster can choose another node.
+//! The replica or the receiving node may fail during a push. Each attempt therefore starts with a
+//! new offer, so that the cluster can choose another node.
 
 mod outgoing;
 
@@ -15,7 +16,7 @@ use anyhow::{Result, anyhow};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_base::backoff::Backoff;
 use kontiki_base::json::from_slice;
-use kontiki_base::random::SystemRandom;
+use kontiki_base::retry::Policy;
 use kontiki_base::status::Reason;
 use kontiki_client::api::ApiClient;
 use kontiki_client::error::reason_of;
@@ -31,8 +32,8 @@ pub use self::outgoing::Outgoing;
 /// reconnect.
 const MAX_ATTEMPTS: u32 = 7;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
-/// How long a request may go without sending a byte. The response only comes once nodes have
-/// unpacked and copied the image.
+/// How long a request may last without sending a byte. This is long, because the response only
+/// comes after nodes have unpacked and copied the image.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -44,7 +45,7 @@ pub struct Pushed {
 }
 
 struct Upload {
-    /// As sent, which is compressed.
+    /// The number of bytes that were sent, after compression.
     n_bytes: u64,
     n_layers: usize,
     n_all_layers: usize,
@@ -68,13 +69,14 @@ fn decimal_size(n_bytes: u64) -> String {
     let mut unit = "kB";
     for larger in ["MB", "GB"] {
         if value >= 999.95 {
-            (value, unit) = (value / 1000.0, larger);
+            value /= 1000.0;
+            unit = larger;
         }
     }
     format!("{value:.1} {unit}")
 }
 
-/// The requests of a push.
+/// The two requests of a push. Tests implement them without a cluster.
 trait Requests {
     async fn offer(&self, image: &ClusterImage, offer: &Offer) -> Result<Response>;
     async fn send(&self, image: &ClusterImage, node: &str, transfer: Archive) -> Result<Response>;
@@ -96,7 +98,9 @@ enum Failure {
     Permanent(anyhow::Error),
 }
 
-/// `image` is an [`Outgoing::reference`]. `shown_as` names it in the progress on standard error.
+/// Pushes an image, and retries after transient failures. `image` comes from
+/// [`Outgoing::reference`]. `shown_as` is the name of the image in the progress lines on standard
+/// error.
 pub async fn push(
     client: &ApiClient,
     image: &ClusterImage,
@@ -112,19 +116,17 @@ async fn push_with(
     shown_as: &str,
     mut outgoing: Outgoing<'_>,
 ) -> Result<Pushed> {
-    let mut backoff = BACKOFF;
-    let mut n_attempts = 0;
+    let mut attempts = Policy::attempts(MAX_ATTEMPTS).with_backoff(BACKOFF).start();
     loop {
-        n_attempts += 1;
+        attempts.next().await;
         match attempt(requests, image, shown_as, &mut outgoing).await {
             Ok(pushed) => return Ok(pushed),
             Err(Failure::Permanent(error)) => return Err(error),
-            Err(Failure::Transient(error)) if n_attempts == MAX_ATTEMPTS => {
+            Err(Failure::Transient(error)) if attempts.is_last() => {
                 return Err(error.context(format!("gave up after {MAX_ATTEMPTS} attempts")));
             }
             Err(Failure::Transient(error)) => eprintln!("{shown_as}: trying again: {error:#}"),
         }
-        tokio::time::sleep(backoff.next_delay(&SystemRandom)).await;
     }
 }
 
@@ -147,7 +149,8 @@ async fn attempt(
     });
     let sending = requests.send(image, &need.node, transfer.boxed());
     let response = follow(sending, &sent, shown_as).await.map_err(|failure| match failure {
-        // Since the offer, the node may have left, or lost a layer or its free space.
+        // Retry with a new offer. Since the last one, the node may have left the cluster, removed a
+        // layer or run out of space.
         Failure::Permanent(error) if reason_of(&error) == Reason::BadRequest => {
             Failure::Transient(error)
         }
@@ -206,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    /// Responds as scripted, and refuses connections once the script has ended.
+    /// A fake cluster that returns the given responses in order, and then refuses connections.
     #[derive(Default)]
     struct Script {
         responses: RefCell<VecDeque<(u16, Value)>>,
@@ -240,7 +243,8 @@ mod tests {
         }
     }
 
-    /// Pushes an image with one layer. `responses` gets that layer, and the stored image.
+    /// Pushes an image with one layer. `responses` builds the responses of the fake cluster from
+    /// that layer and from the stored image.
     async fn run(
         responses: impl FnOnce(&str, Value) -> Vec<(u16, Value)>,
     ) -> (Result<String>, Vec<(String, u64)>) {

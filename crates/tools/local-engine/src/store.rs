@@ -5,8 +5,9 @@ use kontiki_base::json::from_slice;
 use kontiki_client::api::ApiClient;
 use kontiki_cluster_images::api::{ImageList, PATH};
 
-/// The images of a namespace. A cluster of an earlier release gives an error with the reason
-/// `NotFound`, or `Forbidden` unless the user is an administrator.
+/// Lists the images that the cluster keeps for a namespace. If the cluster is too old to keep
+/// images, the error has the reason `NotFound` for an administrator, and `Forbidden` for other
+/// users.
 pub async fn list(client: &ApiClient, namespace: &str) -> Result<ImageList> {
     ensure!(
         kontiki_apimachinery::names::dns1123_label(namespace).is_empty(),
@@ -14,32 +15,40 @@ pub async fn list(client: &ApiClient, namespace: &str) -> Result<ImageList> {
     );
     let response = client.get(&format!("{PATH}/{namespace}")).await?;
     response.check().with_context(|| match response.code {
-        403 => format!("the cluster is too old to keep images, or denies you those of {namespace}"),
+        403 => format!(
+            "the cluster is too old to keep images, or you may not list the images of the \
+             namespace {namespace}"
+        ),
         404 => "the cluster is too old to keep images".to_owned(),
         _ => "failed to list the cluster's images".to_owned(),
     })?;
     from_slice(&response.body).context("the server's response is not a list of images")
 }
 
-/// Whether a node can run an image. `nodes` are their architectures; if none is known, any will do.
+/// Returns whether any node can run an image. `nodes` lists the architectures of the nodes. If that
+/// list is empty, every architecture is accepted.
 pub fn can_run(nodes: &[String], os: &str, architecture: &str) -> bool {
     os == "linux" && (nodes.is_empty() || nodes.iter().any(|it| it == architecture))
 }
 
-/// Like [`can_run`], but fails with the remedy.
+/// Like [`can_run`], but returns an error that says how to build the right image.
 pub fn check_platform(nodes: &[String], name: &str, os: &str, architecture: &str) -> Result<()> {
     let wanted = nodes.first().map_or("linux".to_owned(), |it| format!("linux/{it}"));
     ensure!(
         can_run(nodes, os, architecture),
-        "the image {name} is for {os}/{architecture}, which no node can run; build it with \
-         `--platform {wanted}`"
+        "the image {name} is for {os}/{architecture}, which no node can run. Build it with \
+         `--platform {wanted}`."
     );
     Ok(())
 }
 
-/// The platform for which to build or pull, if no node has the engine's own architecture.
+/// Returns the platform for which to build or pull images, if no node has the architecture of the
+/// local engine.
 pub fn foreign_platform(nodes: &[String], engine: &str) -> Option<String> {
-    nodes.first().filter(|_| !can_run(nodes, "linux", engine)).map(|it| format!("linux/{it}"))
+    if can_run(nodes, "linux", engine) {
+        return None;
+    }
+    nodes.first().map(|it| format!("linux/{it}"))
 }
 
 #[cfg(test)]

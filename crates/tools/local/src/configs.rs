@@ -45,8 +45,8 @@ impl Configs {
         file.check(settings).with_context(|| format!("cannot use {}", file.path.display()))?;
         let server = |idx| {
             let defaults = ServerConfig {
-                pod_listen: pod_api.filter(|_| settings.containers.is_none()),
-                pod_relay: pod_api.filter(|_| settings.containers.is_some()),
+                pod_listen: if settings.containers.is_none() { pod_api } else { None },
+                pod_relay: if settings.containers.is_some() { pod_api } else { None },
                 ..server_config(layout, settings, idx)
             };
             Generated::new(layout, file, Role::Server, &defaults.name, &defaults)
@@ -67,12 +67,14 @@ impl Configs {
         Ok(configs)
     }
 
-    /// A node without `lan-access` closes the machine's forwarding to the pods of all nodes.
+    /// Fails unless all nodes agree on `lan-access`. A node without it closes the machine's
+    /// forwarding for the pods of all nodes.
     fn check_lan_access(&self, file: &Path) -> Result<()> {
         let node_with = |value: bool| self.agents.iter().find(|it| it.config.lan_access == value);
         if let (Some(open), Some(closed)) = (node_with(true), node_with(false)) {
             bail!(
-                "lan-access is on for {} and off for {}, but the nodes share this machine's firewall; set it only below [agent] in {}",
+                "lan-access is on for {} and off for {}, but the nodes share this machine's \
+                 firewall. Set the key only below [agent] in {}.",
                 open.name,
                 closed.name,
                 file.display()
@@ -96,7 +98,8 @@ pub fn remove_unfinished(layout: &Layout) -> Result<()> {
     let has_data = |dir: &Path| dir.join(STORE).exists() || dir.join("local-volumes").exists();
     if folders.any(|folder| has_data(&folder.path())) {
         bail!(
-            "{} is missing, but the cluster has data; restore the file, or delete the cluster with `kontiki delete{}`",
+            "{} is missing, but the cluster has data. Restore the file, or delete the cluster with \
+             `kontiki delete{}`.",
             layout.settings().display(),
             clusters::flag(layout)
         );
@@ -155,8 +158,9 @@ pub fn write(
     Ok(api)
 }
 
-/// Why the relay could not start the nodes again after a restart of the Docker Engine, if `layout`
-/// holds the cluster with this id and its configs cannot be generated.
+/// Returns the error that would keep the relay from restarting the nodes after a restart of the
+/// Docker Engine. There is one if `layout` holds the cluster with this ID, and its configs cannot
+/// be generated.
 pub fn restore_error(layout: &Layout, cluster_id: &str) -> Option<anyhow::Error> {
     let settings = kontiki_config::load::<Settings>(&layout.settings()).ok()?;
     if settings.cluster_id != cluster_id || settings.containers.is_none() {
@@ -185,9 +189,9 @@ pub fn reissue_node(layout: &Layout, api: &Authority, name: &str, revision: u64)
     pair.save(&layout.data(name).join("pki"), "node")
 }
 
-/// Copies the authorities from a replica, because they may have been rotated or restored since the
-/// last start. A replica that has left the cluster has missed such changes, so the files that were
-/// written last are used.
+/// Copies the CAs from a replica, because they may have been rotated or restored since the last
+/// start. It uses the replica whose files are newest, because a replica that has left the cluster
+/// has missed such changes.
 fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
     let folders: Vec<PathBuf> = (1..=settings.servers)
         .map(|idx| layout.data(&Settings::server_name(idx)).join("pki"))

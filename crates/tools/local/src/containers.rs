@@ -1,4 +1,5 @@
-//! Nodes in containers, for users who are not root, and for engines on another machine.
+//! Runs the nodes of a local cluster in containers. This is needed for users who are not root, and
+//! for a Docker Engine on another machine.
 //!
 //! Pods run next to their node's container on the same engine, so they see its images. One idle
 //! container holds a network namespace that all nodes of the cluster share, just as nodes without
@@ -135,7 +136,12 @@ impl Containers {
             started = self.replace(&holder).await;
         }
         started.context("failed to start the container of the nodes' network")?;
-        let ended = || format!("the container has ended; see `docker logs {}`", holder.name);
+        let ended = || {
+            format!(
+                "the container of the nodes' network has ended. See `docker logs {}`.",
+                holder.name
+            )
+        };
         let address = self.address().await?.with_context(ended)?;
         if self.own.publishes_ports
             && let Err(error) = self.publish_api(address).await

@@ -1,7 +1,7 @@
 //! Installs a local cluster's kubeconfig for its user, and removes it when the cluster is deleted.
 //!
-//! Under sudo, the caller cannot read the cluster's own file, so the caller gets a copy in
-//! `~/.kube`.
+//! Under sudo, the cluster's kubeconfig belongs to root. The user who called sudo (the "caller")
+//! cannot read it, and therefore gets a copy in `~/.kube`.
 
 mod callers_copy;
 mod file_list;
@@ -72,7 +72,8 @@ impl Delivery {
         file_list::ensure_current(files, &file, &self.own, &name)
     }
 
-    /// Remembers the file with the context, because `KUBECONFIG` may differ at the deletion.
+    /// Records which file got the context. The deletion of the cluster needs this, because
+    /// `KUBECONFIG` may have another value by then.
     fn record(&self, layout: &Layout) -> Result<()> {
         let mut files = recorded_files(layout);
         let Some((_, file)) = self.shared.as_ref().filter(|(_, file)| !files.contains(file)) else {
@@ -93,7 +94,8 @@ impl Delivery {
         let content = files::read(&layout.kubeconfig())?;
         let copied = caller.act(|| copy.write(&content));
         let copy = copied.context("the user who called sudo did not get the kubeconfig")?;
-        // A later copy would be chosen if the files before it are missing, and then be overwritten.
+        // Do not add the context to the copy itself, because the next start overwrites the copy.
+        // That could happen if the copy is listed after files that do not exist.
         if listed.iter().position(|it| *it == copy).is_some_and(|idx| idx > 0) {
             listed.retain(|it| *it != copy);
         }
@@ -111,19 +113,20 @@ fn record_path(layout: &Layout) -> PathBuf {
     layout.configs().join("kubeconfigs.json")
 }
 
-/// Empty if the cluster has got no context, or got it from an earlier release.
+/// Returns the files to which the cluster's context was added. The list is empty if there is no
+/// context, or if an earlier release added it.
 fn recorded_files(layout: &Layout) -> Vec<PathBuf> {
     let json = std::fs::read(record_path(layout)).unwrap_or_default();
     serde_json::from_slice(&json).unwrap_or_default()
 }
 
-/// All files that may have the cluster's context, for the user with this home directory.
+/// Returns all files that may contain the cluster's context, for the user with this home directory.
 fn possible_files(layout: &Layout, home: &Path) -> Vec<PathBuf> {
     [vec![home.join(".kube/config")], file_list::listed(), recorded_files(layout)].concat()
 }
 
-/// The cluster's context, if one of the user's kubeconfigs has it. Under sudo, those are the
-/// caller's files.
+/// Returns the name of the cluster's context, if one of the user's kubeconfigs contains it. Under
+/// sudo, the caller's kubeconfigs are searched.
 pub fn added_context(layout: &Layout) -> Option<String> {
     let context = clusters::context(layout)?;
     let find_in = |files: &[PathBuf], own: &Path| {
@@ -141,8 +144,8 @@ pub fn added_context(layout: &Layout) -> Option<String> {
     }
 }
 
-/// The user's current context, if `kontiki status` would show another cluster than this one. Under
-/// sudo, that is the caller's context.
+/// Returns the user's current context if it leads to another Kontiki cluster than this one. Under
+/// sudo, the caller's context is checked.
 pub fn other_current_context(layout: &Layout) -> Option<String> {
     let (name, current) = match Caller::find() {
         Some(caller) => {
@@ -161,14 +164,15 @@ pub fn is_possible_context(layout: &Layout, name: &str) -> bool {
     usual.is_some_and(|usual| shared::possible_names(&usual).iter().any(|it| it == name))
 }
 
-/// The local clusters that a kubeconfig may lead to: those whose directory holds one of its files,
-/// followed by the user's others.
+/// Returns the local clusters that a kubeconfig may lead to. Clusters whose directory contains one
+/// of the kubeconfig files come first, followed by the other clusters of the user.
 pub fn candidate_clusters(args: &KubeconfigArgs) -> Vec<Layout> {
     let mut found = clusters::all();
     for file in args.files().iter().rev().filter_map(|it| std::path::absolute(it).ok()) {
         let Some(dir) = file.parent() else { continue };
         let Ok(real) = dir.canonicalize() else { continue };
-        // A listed cluster keeps its path, from which its name follows.
+        // If the cluster is already in the list, reuse that entry. The cluster's name is derived
+        // from the path, and this path may be spelled differently.
         let listed = found.iter().position(|it| it.dir().canonicalize().is_ok_and(|it| it == real));
         let layout = listed.map_or_else(|| Layout::new(dir), |idx| found.remove(idx));
         found.insert(0, layout);
@@ -184,20 +188,21 @@ pub fn cluster_of_context(args: &KubeconfigArgs) -> Result<Layout> {
     found.retain(|layout| leads_to(&server, layout) == Some(true));
     match found.as_slice() {
         [] => bail!(
-            "the context {name:?} does not lead to a local cluster that `kontiki list` shows; use --name or --data-dir"
+            "the context {name:?} does not lead to a local cluster that `kontiki list` shows. \
+             Choose the cluster with --name or --data-dir."
         ),
         [_] => Ok(found.remove(0)),
         [first, second, ..] => bail!(
-            "the context {name:?} fits both {} and {}; use --name or --data-dir",
+            "the context {name:?} fits both {} and {}. Choose one with --name or --data-dir.",
             clusters::describe(first),
             clusters::describe(second)
         ),
     }
 }
 
-/// Whether a kubeconfig's server is this cluster; `None` if the cluster's files cannot be read.
-/// Both port and authority must match, because stopped clusters may have the same port, and a
-/// restored copy has the same authority.
+/// Returns whether the server of a kubeconfig is this cluster, or `None` if the cluster's files
+/// cannot be read. Both the port and the CA must match: stopped clusters may share a port, and a
+/// restored copy of a cluster has the same CA.
 fn leads_to(server: &ClientConfig, layout: &Layout) -> Option<bool> {
     let settings: Settings = kontiki_config::load(&layout.settings()).ok()?;
     let own = kubeconfig::read(&layout.kubeconfig()).ok()?;
@@ -250,7 +255,8 @@ fn remove_empty_dir(home: &Path) {
     let _ = std::fs::remove_dir(home.join(".kube"));
 }
 
-/// Whether this user has started a cluster of that name with sudo, so that it belongs to root.
+/// Returns whether this user has started a cluster of the same name with sudo. Such a cluster
+/// belongs to root.
 pub fn was_started_with_sudo(layout: &Layout) -> bool {
     let has_copy =
         |name: String| callers_copy::paths(&clusters::home(), &name).iter().any(|it| it.exists());

@@ -28,28 +28,30 @@ impl Layout {
 
     fn access_error(&self) -> String {
         let dir = self.dir.display();
-        format!("cannot access {dir}; run this as the user who started the cluster")
+        format!("cannot access {dir}. Run this command as the user who started the cluster. Cause")
     }
 
-    /// Creates the directory and locks it until the returned file is dropped. Concurrent starts
-    /// would each mistake the other's files for the leftovers of an interrupted start. If the file
-    /// system does not support locks, nothing is locked.
+    /// Creates the directory, and locks it until the returned file is dropped. Without the lock, a
+    /// second `kontiki start` would mistake the files of the first for the leftovers of an
+    /// interrupted start. If the file system does not support locks, nothing is locked.
     pub fn lock(&self) -> Result<File> {
-        // The deletion of another cluster may remove the empty parent directory in between.
+        // Try twice, because the deletion of another cluster may remove the empty parent directory
+        // at the same moment.
         files::create_private_dir(&self.dir).or_else(|_| files::create_private_dir(&self.dir))?;
         let dir = File::open(&self.dir).with_context(|| self.access_error())?;
         if let Err(TryLockError::WouldBlock) = dir.try_lock() {
             bail!(
-                "another `kontiki start` is starting the cluster in {}; wait for it, or choose another --data-dir",
+                "another `kontiki start` is starting the cluster in {}. Wait until it has \
+                 finished, or choose another --data-dir.",
                 self.dir.display()
             );
         }
         Ok(dir)
     }
 
-    /// Whether the directory contains the (possibly incomplete) keys of a local cluster and no
-    /// other files. The directory of a replica or a node that was set up manually contains keys
-    /// too, but also other files.
+    /// Returns whether the directory contains the keys of a local cluster, complete or not, and no
+    /// unrelated files. The second condition excludes the data directory of a replica or a node
+    /// that was set up by hand, which also contains keys.
     pub fn has_cluster_files(&self) -> bool {
         let all = [
             self.admin_token(),
@@ -93,7 +95,7 @@ impl Layout {
         self.dir.join("config.toml")
     }
 
-    /// Authorities and the administrator's certificate.
+    /// The directory with the CAs and the administrator's certificate.
     pub fn pki(&self) -> PathBuf {
         self.dir.join("pki")
     }

@@ -1,8 +1,9 @@
 //! Chooses pod and Service networks that take no addresses away from this machine.
 //!
-//! The kernel prefers the most specific route. So an existing network, such as another cluster's or
-//! a LAN, conflicts if it lies within the chosen one. A wider network, such as the route of a VPN,
-//! only loses the part that the chosen one covers.
+//! The kernel prefers the most specific route. An existing network that lies within the chosen
+//! network is therefore a conflict, for example a LAN or the network of another cluster. A wider
+//! network, such as the route of a VPN, is no conflict. It only loses the part that the chosen
+//! network covers.
 
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
@@ -14,8 +15,8 @@ use kontiki_apimachinery::cluster_network::ClusterNetwork;
 /// The second octets of the candidate networks. The first candidates are the usual defaults.
 const POD_OCTETS: RangeInclusive<u8> = 244..=254;
 const SERVICE_OCTETS: RangeInclusive<u8> = 96..=106;
-/// Shorter prefixes are no real networks, but parts of a default route, such as OpenVPN's 0.0.0.0/1
-/// and 128.0.0.0/1.
+/// Routes with a shorter prefix are ignored. They are parts of a default route, such as OpenVPN's
+/// 0.0.0.0/1 and 128.0.0.0/1, and not real networks.
 const MIN_PREFIX_BITS: u8 = 8;
 
 /// The IPv4 networks and addresses that this machine uses.
@@ -57,8 +58,8 @@ impl UsedNetworks {
         Self { routes, addresses }
     }
 
-    /// The pod and the Service network. Those that are given are checked, and the others are
-    /// chosen.
+    /// Returns the pod network and the Service network. A network that the user has given is
+    /// checked, and a missing one is chosen.
     pub fn choose(&self, pods: Option<&str>, services: Option<&str>) -> Result<(String, String)> {
         let pods = match pods {
             Some(given) => self.check("--cluster-cidr", given)?,
@@ -71,7 +72,7 @@ impl UsedNetworks {
         Ok((pods, services))
     }
 
-    /// The narrowest route of which the networks in `cidrs` hide a part.
+    /// Returns the narrowest existing route that the IPv4 network in `cidrs` would partly hide.
     pub fn shadowed_route(&self, cidrs: &str) -> Option<Ipv4Net> {
         self.surrounding(ipv4(cidrs)?)
     }
@@ -80,13 +81,15 @@ impl UsedNetworks {
         cidrs.parse::<ClusterNetwork>().with_context(|| format!("invalid {flag}"))?;
         if let Some(conflict) = ipv4(cidrs).and_then(|network| self.conflict(network)) {
             bail!(
-                "{flag} {cidrs} contains {conflict}, which this machine uses; choose another network"
+                "{flag} {cidrs} contains {conflict}, which this machine uses. Choose another \
+                 network."
             );
         }
         Ok(cidrs.to_owned())
     }
 
-    /// The first free /16, if possible one that no wider route covers. It does not overlap `other`.
+    /// Returns the first free /16 that does not overlap `other`. It prefers a network that no wider
+    /// route covers.
     fn find(
         &self,
         flag: &str,
@@ -101,7 +104,8 @@ impl UsedNetworks {
         let best = free.min_by_key(|it| self.surrounding(*it).map(|route| route.prefix_len()));
         best.map(|it| it.to_string()).with_context(|| {
             format!(
-                "all networks from {first} to {last} are in use on this machine; stop another cluster, or choose one with {flag}"
+                "all networks from {first} to {last} are in use on this machine. Stop another \
+                 cluster, or choose a network with {flag}."
             )
         })
     }
@@ -124,7 +128,7 @@ fn candidate(octet: u8) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(10, octet, 0, 0), 16)
 }
 
-/// The networks that a cluster may choose and that overlap those of a setting.
+/// Returns the candidate networks that overlap the IPv4 network in `cidrs`.
 pub(crate) fn overlapping_candidates(cidrs: &str) -> impl Iterator<Item = Ipv4Net> {
     let network = ipv4(cidrs);
     let candidates = POD_OCTETS.chain(SERVICE_OCTETS).map(candidate);

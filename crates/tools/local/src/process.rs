@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_base::retry::Policy;
 use kontiki_io::files;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -219,7 +220,8 @@ impl Process {
         if kill(pid, signal) == Err(Errno::EPERM) {
             let name = &self.name;
             bail!(
-                "{name} (process {pid}) belongs to another user; run this as the user who started it"
+                "{name} (process {pid}) belongs to another user. Run this command as the user who \
+                 started the cluster."
             );
         }
         Ok(())
@@ -255,15 +257,14 @@ impl Process {
     }
 
     async fn wait_for_exit(&self, timeout: Duration) -> bool {
-        let deadline = tokio::time::Instant::now() + timeout;
-        while self.pid().is_some() {
-            if tokio::time::Instant::now() > deadline {
-                return false;
+        let mut attempts = Policy::within(timeout, POLL_INTERVAL).start();
+        while attempts.next().await {
+            if self.pid().is_none() {
+                return true;
             }
             reap();
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        true
+        false
     }
 }
 

@@ -1,9 +1,11 @@
 //! Reserves a cluster's networks and ports while it starts.
 //!
-//! A network only shows as used once a node has added its routes, and a port once a process listens
-//! on it. Until then, another start would choose the same ones. A reservation is the name of an
-//! abstract Unix socket: like routes and ports, such names are shared by all users of a network
-//! namespace, and the kernel frees them even if the process is killed. No start waits for another.
+//! Two clusters that start at the same time would otherwise choose the same ones. A network only
+//! looks used once a node has added its routes, and a port once a process listens on it.
+//!
+//! A reservation is the name of an abstract Unix socket. Like routes and ports, such names are
+//! shared by all users of a network namespace. The kernel frees them even if the process is killed,
+//! so no cluster ever waits for a reservation.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,13 +17,15 @@ use anyhow::{Result, bail};
 use crate::networks::{self, UsedNetworks};
 use crate::settings::{Settings, usual_ingress_ports};
 
-/// The number of attempts to choose networks or ports while other starts keep taking them.
+/// The number of attempts to choose networks or ports while other starting clusters keep taking
+/// them.
 const MAX_ATTEMPTS: usize = 64;
 
-/// The reservations of one start. They end when this is dropped.
+/// The reservations of one starting cluster. They end when this value is dropped.
 pub struct Reservations {
     prefix: String,
-    /// `None` if the system does not allow the socket. The cluster then starts without it.
+    /// The socket of each reserved name. It is `None` if the system does not allow such a socket,
+    /// and the cluster then starts without that reservation.
     held: BTreeMap<String, Option<UnixDatagram>>,
 }
 
@@ -32,8 +36,8 @@ impl Default for Reservations {
 }
 
 impl Reservations {
-    /// Like [`UsedNetworks::choose`], but avoids the networks of other starts. `read` returns what
-    /// the machine uses now.
+    /// Like [`UsedNetworks::choose`], but also avoids the networks that other starting clusters
+    /// have reserved. `read` returns the networks that the machine uses at the moment.
     pub fn choose_networks(
         &mut self,
         read: impl Fn() -> UsedNetworks,
@@ -50,27 +54,29 @@ impl Reservations {
             let names = [&chosen.0, &chosen.1].into_iter().filter_map(|it| networks::ipv4(it));
             let names: Vec<String> = names.map(|it| it.to_string()).collect();
             self.held.retain(|name, _| names.contains(name));
-            // Another start may have ended between `read` and a reservation, so a choice only
-            // counts if it was reserved before the machine was read.
+            // Only accept networks that were already reserved before this call of `read`. Otherwise
+            // another cluster could have added its routes and released its reservation between our
+            // `read` and our reservation.
             if names.iter().all(|name| self.held.contains_key(name)) {
                 self.hold_networks(&chosen.0, &chosen.1);
                 return Ok(chosen);
             }
             taken.extend(names.into_iter().filter(|name| !self.try_hold(name)));
         }
-        bail!("other clusters keep taking the free networks; try again")
+        bail!("other clusters that are starting keep taking the free networks. Try again.")
     }
 
     /// Keeps new clusters from choosing networks that overlap these.
     pub fn hold_networks(&mut self, pods: &str, services: &str) {
         for network in [pods, services].into_iter().flat_map(networks::overlapping_candidates) {
-            // Networks that are given or stored cannot give way to another start.
+            // Ignore a failure. These networks come from a flag or from the cluster's settings, so
+            // there are no others to choose.
             self.try_hold(&network.to_string());
         }
     }
 
-    /// Reserves the ports of the settings that `choose` returns. If they are random, it is called
-    /// again until no other start has one of them.
+    /// Reserves the ports of the settings that `choose` returns. If the ports are random, `choose`
+    /// is called again until no other starting cluster has reserved any of them.
     pub fn choose_ports(
         &mut self,
         choose: impl Fn() -> Result<Settings>,
@@ -90,19 +96,20 @@ impl Reservations {
     pub fn hold_ports(&mut self, settings: &Settings) -> Result<()> {
         let mut ports = vec![settings.port];
         ports.extend(settings.server_ports.iter().flat_map(|(api, peer)| [*api, *peer]));
-        // A cluster also starts while another one has the usual ports of Ingresses.
+        // Do not reserve ports 80 and 443. A cluster may start while another cluster uses them.
         if settings.ingress_ports != usual_ingress_ports() {
             ports.extend([settings.ingress_ports.0, settings.ingress_ports.1]);
         }
         if let Some(port) = ports.iter().find(|port| !self.try_hold(&format!("port-{port}"))) {
             bail!(
-                "port {port} is in use by another cluster that is starting; choose another port for a new cluster with --port (0 for any)"
+                "port {port} is in use by another cluster that is starting. For a new cluster, \
+                 choose another port with --port (0 for any)."
             );
         }
         settings.check_free()
     }
 
-    /// Returns `false` if another start has the reservation.
+    /// Reserves a name. Returns `false` if another starting cluster has reserved it.
     fn try_hold(&mut self, name: &str) -> bool {
         if self.held.contains_key(name) {
             return true;
@@ -127,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    /// Starts that only see each other's reservations, and not those of real clusters.
+    /// Returns reservations that conflict with each other, but not with those of real clusters.
     fn starts<const N: usize>() -> [Reservations; N] {
         let prefix = format!("kontiki/test-{}", kontiki_pki::random_hex(8));
         [(); N].map(|()| Reservations { prefix: prefix.clone(), held: BTreeMap::new() })
@@ -146,7 +153,7 @@ mod tests {
         assert_eq!(choose(&mut second, given).unwrap(), "10.245.0.0/20 10.97.0.0/16");
         assert_eq!(choose(&mut third, None).unwrap(), "10.246.0.0/16 10.98.0.0/16");
         let error = choose(&mut fourth, given).unwrap_err().to_string();
-        assert!(error.contains("choose another network"), "{error}");
+        assert!(error.contains("Choose another network"), "{error}");
     }
 
     #[test]

@@ -113,7 +113,8 @@ impl Settings {
     ) -> Result<Self> {
         if !matches!(servers, 1 | 3 | 5 | 7) {
             bail!(
-                "--servers must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd one below it"
+                "--servers must be 1, 3, 5 or 7. An even number tolerates no more failures than \
+                 the odd number below it."
             );
         }
         let (port, server_ports, ingress_ports) = if base == 0 {
@@ -167,8 +168,8 @@ impl Settings {
         let room = bits.map_or(0, |bits| 1_u32 << bits);
         if nodes > room {
             bail!(
-                "the pod network {cidr} has room for {room} of {nodes} nodes, because each needs a /{NODE_PREFIX_BITS}; \
-                 create the cluster with a larger --cluster-cidr"
+                "the pod network {cidr} has room for {room} of {nodes} nodes, because each needs a \
+                 /{NODE_PREFIX_BITS}. Create the cluster with a larger --cluster-cidr."
             );
         }
         Ok(())
@@ -198,11 +199,11 @@ pub fn check_free(address: SocketAddr) -> Result<()> {
     };
     let port = address.port();
     let what = match error.kind() {
-        ErrorKind::AddrInUse => "is in use; stop the process that listens on it, or",
-        _ => "cannot be opened;",
+        ErrorKind::AddrInUse => "is in use. Stop the process that listens on it, or",
+        _ => "cannot be opened. You can",
     };
     let advice = "choose another port for a new cluster with --port (0 for any)";
-    Err(error).context(format!("port {port} {what} {advice}"))
+    Err(error).context(format!("port {port} {what} {advice}. Cause"))
 }
 
 pub fn loopback(port: u16) -> SocketAddr {
@@ -227,7 +228,10 @@ fn free_ports(servers: u32) -> Result<Ports> {
         let mut tried = std::iter::repeat_with(any).take(PORT_TRIES);
         let listener = tried.find_map(|port| TcpListener::bind(loopback(port)).ok());
         let listener = listener.with_context(|| {
-            format!("found no free port in {FREE_PORTS:?} after {PORT_TRIES} attempts; specify one with --port")
+            format!(
+                "found no free port in {FREE_PORTS:?} after {PORT_TRIES} attempts. Specify one \
+                 with --port."
+            )
         })?;
         let port = listener.local_addr()?.port();
         held.push(listener);

@@ -1,6 +1,6 @@
-//! Wording that the messages about clusters share.
+//! Formats counts for the messages of commands.
 
-/// `1 node` or `2 nodes`.
+/// Returns a count with its noun, such as `1 node` or `2 nodes`.
 pub fn counted(n: usize, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }

@@ -1,6 +1,7 @@
-//! `kontiki apply`: applies manifests as `kubectl apply` does, optionally only if the cluster is
-//! still in the state that a plan was based on, and optionally takes them back if their rollout
-//! fails.
+//! `kontiki apply`: applies manifests as `kubectl apply` does.
+//!
+//! With `--check`, it only applies them if the cluster has not changed since `kontiki plan`. With
+//! `--rollback-on-failure`, it restores the previous objects if the rollout fails.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -54,13 +55,14 @@ pub async fn run(args: Args) -> Result<()> {
     };
     if !written.is_empty() {
         written.identify_cluster(&objects).await;
-        eprintln!("To take this back: {}", undo_command(&written, &args.kubeconfig)?);
+        eprintln!("To undo this apply: {}", undo_command(&written, &args.kubeconfig)?);
     }
     result
 }
 
-/// Applies the objects in order, and fails at the end if any was rejected. A release fails at the
-/// first, because a rollback cannot take back what a later Job has done.
+/// Applies the objects in order, and fails at the end if any was rejected. With
+/// `--rollback-on-failure`, it stops at the first rejected object instead. Otherwise a later Job
+/// could run, and a rollback cannot undo the work of a Job.
 async fn apply(
     objects: &ObjectClient,
     (manifests, namespace): (&[Value], &str),
@@ -96,7 +98,7 @@ async fn apply(
     only_error.map_or(Ok(()), Err)
 }
 
-/// The command line that takes an apply back on the same cluster.
+/// Returns the command line that undoes this apply on the same cluster.
 fn undo_command(written: &ApplyId, kubeconfig: &KubeconfigArgs) -> Result<String> {
     let flags = kubeconfig.to_args();
     let flags = shlex::try_join(flags.iter().map(String::as_str))?;
@@ -115,7 +117,8 @@ pub(super) fn read(args: &ManifestArgs, namespace: Option<&str>) -> Result<Vec<V
             named.filter(|it| !it.is_empty() && *it != requested).collect();
         for other in others {
             output::warn(&format!(
-                "-n does not move the objects that name the namespace {other:?}"
+                "some objects specify the namespace {other:?}. They stay in that namespace, \
+                 because -n only applies to objects without one."
             ));
         }
     }

@@ -23,42 +23,43 @@ pub struct Args {
     name: String,
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
-    /// Concurrent connections; for watch, watchers [default: 64; watch: 5000; overload: 200; raft
-    /// and pod-start: 1]
+    /// Number of concurrent connections. For watch, the number of watchers [default: 64; watch:
+    /// 5000; overload: 200; raft and pod-start: 1]
     #[arg(long)]
     connections: Option<usize>,
-    /// Total operations. For list, memory, rollout, cluster, election and growth: pods. For idle,
-    /// heartbeat and overload: seconds. For failover and transfer: leader changes
+    /// Total number of operations. For list, memory, rollout, cluster, election and growth, this is
+    /// the number of pods. For idle, heartbeat and overload, it is the number of seconds. For
+    /// failover and transfer, it is the number of leader changes
     #[arg(long)]
     count: Option<usize>,
-    /// Operations per second; latency counts from when each is due [default: unlimited; transfer:
-    /// 200; overload: three times the capacity; watch: 1000 events with field selectors, 200000
-    /// deliveries without; cluster: 100 pod starts]
+    /// Operations per second. The latency of an operation counts from the time when it is due
+    /// [default: unlimited; transfer: 200; overload: three times the capacity; watch: 1000 events
+    /// with field selectors, 200000 deliveries without; cluster: 100 pod starts]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Run N times, and show the median and range of each result
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     repeat: u32,
-    /// Namespace to use; it is created first and deleted afterwards
+    /// Namespace to use. The benchmark creates it first and deletes it afterwards
     #[arg(long, default_value = "kontiki-bench")]
     namespace: String,
     /// Skip the clean-up: leave the namespaces and simulated nodes in the cluster
     #[arg(long, conflicts_with = "repeat")]
     keep: bool,
-    /// For cluster: first restart the replicas with this event-ttl, such as 2m. The set-up then
-    /// waits until its Events have expired
+    /// For the benchmark `cluster`: first restart the replicas with this event-ttl, such as 2m. The
+    /// set-up then waits until the Events that it has caused have expired
     #[arg(long, value_name = "DURATION", value_parser = kontiki_config::parse_duration)]
     event_ttl: Option<Duration>,
-    /// For cluster: leave out the memory per pod and per session, which shortens the set-up by
-    /// several minutes
+    /// For the benchmark `cluster`: do not measure the memory per pod and per session. This
+    /// shortens the set-up by several minutes
     #[arg(long)]
     skip_memory: bool,
     /// A directory on the servers' disk, whose sync rate is added to the report [default:
     /// --data-dir, if given]
     #[arg(long)]
     disk: Option<PathBuf>,
-    /// Directory of a local cluster on this machine. Its processes are measured too, and
-    /// failover and cluster kill its leader
+    /// Directory of a local cluster on this machine. The processes of that cluster are measured
+    /// too, and the benchmarks `failover` and `cluster` kill its leader
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Also measure the CPU time and memory of this process; repeatable

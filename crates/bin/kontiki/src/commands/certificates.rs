@@ -1,9 +1,9 @@
 //! `kontiki certificates`: shows when certificates expire, revokes them, and rotates the cluster's
-//! authorities.
+//! CAs.
 //!
-//! A rotation has three steps (`kontiki_pki::rotation`), each taken when all machines have adopted
-//! the previous one. `rotate` takes the first two. The third locks out every credential that was
-//! not renewed, so it needs `--retire`.
+//! A rotation has three steps (`kontiki_pki::rotation`). Each step begins when all machines have
+//! adopted the previous one. `rotate` takes the first two steps. The third step locks out every
+//! credential that was not renewed, so it needs `--retire`.
 
 pub(super) mod revoke;
 
@@ -13,6 +13,7 @@ use anyhow::{Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
+use kontiki_base::retry::Policy;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::{grpc, kubeconfig};
 use kontiki_io::format::FormatArgs;
@@ -38,21 +39,20 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show when each replica's certificates expire, and which machines have not adopted new
-    /// authorities yet
+    /// Show when each replica's certificates expire, and which machines have not adopted new CAs
+    /// yet
     Status {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Renew the administrator's key and certificate, and the trusted authorities in this
-    /// kubeconfig
+    /// Renew the administrator's key and certificate, and the trusted CAs in this kubeconfig
     Renew,
     /// Revoke all certificates that a node, gateway or user has now, and close their connections
     Revoke {
-        /// The kind of holder
+        /// Whether a node, a gateway or a user holds the certificates
         #[arg(value_name = "KIND")]
         holder: revoke::Holder,
-        /// The holder's name
+        /// The name of the node, gateway or user
         name: String,
     },
     /// List the revoked nodes, gateways and users
@@ -67,10 +67,11 @@ enum Action {
         /// instance in copied kubeconfigs, no longer work, and all join tokens are deleted
         #[arg(long)]
         retire: bool,
-        /// Seconds to wait for all machines to adopt each step; the rotation can be resumed later
+        /// Seconds to wait for all machines to adopt each step. After a timeout, run the command
+        /// again to resume the rotation
         #[arg(long, default_value_t = 300)]
         wait: u64,
-        /// Do not wait for unreachable machines; they will have to join again
+        /// Do not wait for unreachable machines. They will have to join again
         #[arg(long)]
         force: bool,
     },
@@ -98,7 +99,7 @@ pub async fn run(args: Args) -> Result<()> {
                 (true, "sign" | "retire") => step(kubeconfig, "retire", &last, wait, force).await?,
                 (true, _) => {
                     bail!(
-                        "there are no old keys to retire; run `kontiki certificates rotate` first"
+                        "there are no old keys to retire. Run `kontiki certificates rotate` first."
                     )
                 }
                 (false, "trust" | "sign") => step(kubeconfig, "sign", &last, wait, force).await?,
@@ -109,8 +110,10 @@ pub async fn run(args: Args) -> Result<()> {
             }
             if retire {
                 println!(
-                    "\nAll join tokens were deleted. Kubeconfigs that were renewed since the rotation began still work; if a \
-                     leaked one may be\namong them, run `kontiki certificates revoke user kubernetes-admin`."
+                    "\nAll join tokens were deleted. Kubeconfigs that were renewed since the \
+                     rotation began still work.\n\
+                     If one of them may have leaked, run `kontiki certificates revoke user \
+                     kubernetes-admin`."
                 );
                 return Ok(());
             }
@@ -141,9 +144,9 @@ async fn status(kubeconfig: &KubeconfigArgs) -> Result<GetCertificatesResponse> 
     grpc::call(cluster.get_certificates(GetCertificatesRequest {})).await
 }
 
-/// Waits until all machines have adopted the step `after`, takes the step `name`, and waits until
-/// they have adopted it too. If `name` equals `after`, an earlier command took the step and timed
-/// out.
+/// Takes one step of a rotation. It waits until all machines have adopted the previous step
+/// `after`, takes the step `name`, and waits until they have adopted that too. If `name` equals
+/// `after`, an earlier command has already taken the step and timed out, so this one only waits.
 async fn step(
     kubeconfig: &KubeconfigArgs,
     name: &str,
@@ -151,12 +154,13 @@ async fn step(
     wait: Duration,
     force: bool,
 ) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + wait;
     let mut progress = Progress::default();
     progress.begin(name);
     let mut taken = name == after;
-    loop {
-        let mut pending = match status(kubeconfig).await {
+    let mut pending = Vec::new();
+    let mut attempts = Policy::within(wait, POLL_INTERVAL).start();
+    while attempts.next().await {
+        pending = match status(kubeconfig).await {
             Ok(status) if !taken && (status.behind.is_empty() || force) => {
                 let mut cluster = kubeconfig.cluster_client().await?;
                 let after = after.to_owned();
@@ -170,21 +174,19 @@ async fn step(
             Err(error) => vec![format!("{error:#}")],
         };
         // Renew before reconnecting, because the server may already present a certificate of the
-        // new authority.
+        // new CA.
         if taken && let Err(error) = renew(kubeconfig, KeyChange::IfPossible).await {
             pending = vec![format!("this kubeconfig ({error:#})")];
         } else if taken && (pending.is_empty() || force) {
             progress.end("adopted by all machines");
             return Ok(());
         }
-        if tokio::time::Instant::now() >= deadline {
-            bail!(
-                "still waiting for {}; see `kontiki certificates status`, then continue with the same command",
-                pending.join(", ")
-            );
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    bail!(
+        "still waiting for {}. Check the progress with `kontiki certificates status`, then run the \
+         same command again to continue.",
+        pending.join(", ")
+    )
 }
 
 /// Whether a renewal replaces the kubeconfig's private key, which all copies of the kubeconfig
@@ -195,7 +197,7 @@ enum KeyChange {
     Required,
 }
 
-/// Renews the kubeconfig's certificate and trusted authorities.
+/// Renews the certificate and the trusted CAs in the kubeconfig.
 async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()> {
     let client_config = kubeconfig.load_with_failover().await?;
     let Some(pair) = &client_config.identity else {
@@ -206,7 +208,8 @@ async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()>
         (Some(_), _) => kontiki_pki::generate_key()?,
         (None, KeyChange::IfPossible) => pair.key_pem.clone(),
         (None, KeyChange::Required) => bail!(
-            "the key is not in the kubeconfig itself (client-key-data), or is shared by several users"
+            "the private key is not embedded in the kubeconfig (client-key-data), or is shared by \
+             several users"
         ),
     };
     let request = RenewCertificateRequest {
@@ -274,8 +277,8 @@ fn print(status: &GetCertificatesResponse) {
     output::table(&["REPLICA", "CERTIFICATE", "EXPIRES"], &rows);
     match status.step.as_str() {
         "" => {}
-        "retire" => println!("\nThe authorities were rotated."),
-        step => println!("\nA rotation is in progress; last step: {step}."),
+        "retire" => println!("\nThe certificate authorities were rotated."),
+        step => println!("\nA rotation is in progress. Its last step was {step:?}."),
     }
     if !status.behind.is_empty() {
         println!("Not adopted yet by: {}", status.behind.join(", "));

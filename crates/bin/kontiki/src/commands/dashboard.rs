@@ -38,7 +38,7 @@ pub async fn run(args: Args) -> Result<()> {
     let port = args.port.unwrap_or(0);
     let dashboard = LocalDashboard::bind(config, context, namespace, port, allowed_uids()).await?;
     let shutdown = shutdown_signal()?;
-    eprintln!("Serving the dashboard of {server} as {}; press Ctrl-C to stop.", dashboard.user());
+    eprintln!("Serving the dashboard of {server} as {}. Press Ctrl-C to stop.", dashboard.user());
     let announcing = announce(dashboard.links(), !args.no_browser);
     tokio::select! {
         _ = futures::future::join(dashboard.serve(), announcing) => {}
@@ -51,16 +51,15 @@ pub async fn run(args: Args) -> Result<()> {
 /// read the kubeconfig anyway.
 fn allowed_uids() -> Vec<u32> {
     let uid = getuid();
-    let caller = variable("SUDO_UID")
-        .filter(|_| uid.is_root())
-        .and_then(|caller| caller.to_str()?.parse().ok());
+    let sudo_uid = if uid.is_root() { variable("SUDO_UID") } else { None };
+    let caller = sudo_uid.and_then(|caller| caller.to_str()?.parse().ok());
     [0, uid.as_raw()].into_iter().chain(caller).collect()
 }
 
 /// Prints each link when it becomes the current one, and opens the first.
 async fn announce(mut links: Links, opens_browser: bool) {
     let first = links.current();
-    let browser = browser(variable).filter(|_| opens_browser);
+    let browser = if opens_browser { browser(variable) } else { None };
     match browser {
         Some(_) => eprintln!("Opening this link in your browser:"),
         None => eprintln!(
@@ -112,7 +111,7 @@ async fn open(browser: OsString, link: &str) {
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    eprintln!("{} failed ({problem}); open the link yourself.", browser.display());
+    eprintln!("{} failed ({problem}). Open the link yourself.", browser.display());
 }
 
 #[cfg(test)]

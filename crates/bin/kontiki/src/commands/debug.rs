@@ -1,6 +1,8 @@
-//! `kontiki debug`: collects status, metrics, health, objects without their specs, logs and
-//! configuration in one archive for support. Objects are reduced to the fields listed here, and
-//! texts that look like keys are removed, so that it contains no secrets.
+//! `kontiki debug`: collects status, metrics, health, objects, logs and configuration in one
+//! archive for support.
+//!
+//! The archive must contain no secrets. Objects are therefore reduced to the fields in [`FIELDS`],
+//! and text that looks like a credential is removed.
 
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -100,7 +102,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     progress.end(&format!("{} files", paths.len()));
     if bundle.files.is_empty() {
-        // Later problems have the same cause.
+        // Report only the first problem, because the later ones have the same cause.
         let reason = bundle.problems.first().map_or("", String::as_str);
         bail!("nothing could be collected: {reason}");
     }
@@ -109,7 +111,7 @@ pub async fn run(args: Args) -> Result<()> {
     files::write_private(&args.output, &bundle.pack()?)?;
     progress.end(&args.output.display().to_string());
     if !is_complete {
-        println!("\nThe archive is incomplete; its problems.txt lists what is missing.");
+        println!("\nThe archive is incomplete. The file problems.txt in it lists what is missing.");
     }
     Ok(())
 }
@@ -233,8 +235,8 @@ fn containerd_logs(layout: &Layout) -> Vec<(String, PathBuf)> {
     std::fs::read_dir(layout.data("")).into_iter().flatten().flatten().filter_map(log).collect()
 }
 
-/// The name in the archive, `files/FOLDER/FILE`. It tells files apart without revealing their full
-/// paths.
+/// Returns the name of a file in the archive, `files/DIRECTORY/FILE`. The name tells files apart
+/// without revealing their full paths.
 fn name(path: &Path) -> String {
     let folder = path.parent().and_then(Path::file_name);
     let mut parts = PathBuf::from("files");
@@ -245,7 +247,8 @@ fn name(path: &Path) -> String {
 /// The end of a text file, without credentials.
 fn redacted(path: &Path) -> Result<String> {
     let text = tail(path)?;
-    // A crash may leave zeros in a log. Other binary data cannot be searched for credentials.
+    // Omit binary files, because they cannot be searched for credentials. Some zero bytes are
+    // allowed, because a crash may leave them in a log.
     let n_unreadable = text.matches(char::REPLACEMENT_CHARACTER).count();
     if n_unreadable > UNREADABLE_CHARS || text.matches('\0').count() > text.len() / 4 {
         bail!("omitted, because it is not UTF-8 text");
@@ -261,7 +264,8 @@ fn tail(path: &Path) -> Result<String> {
     let mut bytes = Vec::new();
     file.take(LOG_BYTES).read_to_end(&mut bytes)?;
     if size > LOG_BYTES {
-        // The first line is incomplete, so a credential in it may have lost its name.
+        // Drop the first line, which is cut off. It could contain a credential without the key by
+        // which the redaction recognizes it.
         let first_line = memchr::memchr(b'\n', &bytes).map_or(bytes.len(), |end| end + 1);
         bytes.drain(..first_line);
     }

@@ -1,4 +1,5 @@
-//! `kontiki down`: stops the local cluster, and deletes it with `--purge`.
+//! `kontiki stop` (or `down`) stops a local cluster. `kontiki delete` (or `down --purge`) also
+//! deletes its data.
 
 mod stop;
 
@@ -19,10 +20,11 @@ use super::local::{ClusterArgs, check_owner};
 pub struct Args {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Also delete all data and keys, and the images of the nodes themselves; `delete` always does
+    /// Also delete all data and keys, and the images that the nodes themselves run from. `kontiki
+    /// delete` always does this
     #[arg(long)]
     purge: bool,
-    /// Kill the pods, without hooks and grace periods; Ctrl-C does the same
+    /// Kill the pods, without hooks and grace periods. Pressing Ctrl-C does the same
     #[arg(long, conflicts_with = "timeout")]
     now: bool,
     /// Seconds after which pods are killed even if their grace periods are longer
@@ -41,8 +43,9 @@ pub async fn run(args: Args) -> Result<()> {
     let layout = args.cluster.layout()?;
     let has_cluster = layout.has_cluster()?;
     check_owner(&layout)?;
-    // Other programs have a `cluster.toml` too. A cluster whose settings are damaged still has its
-    // token.
+    // Other programs also have files called `cluster.toml`, so make sure that this directory is
+    // Kontiki's. It is if the settings can be parsed, or if it has an admin token. The token
+    // identifies a cluster whose settings are damaged.
     if has_cluster && !layout.admin_token().exists() {
         kontiki_config::load::<Settings>(&layout.settings())
             .with_context(|| format!("no cluster in {}", layout.dir().display()))?;
@@ -58,9 +61,9 @@ pub async fn run(args: Args) -> Result<()> {
     } else if !(has_cluster_files && args.purge) {
         println!("no cluster in {}", layout.dir().display());
         if kubeconfigs::was_started_with_sudo(&layout) {
-            println!("You have started it with sudo, so run this with sudo too.");
+            println!("You started the cluster with sudo, so run this with sudo too.");
         } else if args.cluster.data_dir.is_none() && !clusters::all().is_empty() {
-            println!("`kontiki list` shows the others, which --name selects.");
+            println!("`kontiki list` shows the other clusters. Select one with --name.");
         }
         return Ok(());
     }
@@ -81,9 +84,9 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Without a flag, the command acts on the default cluster, while `kontiki status` and kubectl
-/// follow the current context. If the two differ, a purge is refused. A stop only warns, because it
-/// can be undone.
+/// Guards against acting on the wrong cluster. Without a flag, this command acts on the default
+/// cluster, while `kontiki status` and kubectl follow the current context. If these are different
+/// clusters, a deletion is refused. A stop only prints a warning, because it can be undone.
 fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
     if args.cluster.is_explicit() {
         return Ok(());
@@ -98,29 +101,34 @@ fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
             && kubeconfigs::other_current_context(it).is_none()
     });
     let for_current = match current {
-        Some(it) => format!("`kontiki {command}{}` for the current one", clusters::flag(&it)),
-        None => "--data-dir for a local cluster elsewhere".to_owned(),
+        Some(it) => format!(
+            "For the cluster of the current context, run `kontiki {command}{}`.",
+            clusters::flag(&it)
+        ),
+        None => "For a local cluster in another directory, pass --data-dir.".to_owned(),
     };
     let difference =
         format!("the current context {context:?} is not {}", clusters::describe(layout));
     if args.purge {
         bail!(
-            "{difference}, so nothing was deleted; use `kontiki delete --name default` for that cluster, or {for_current}"
+            "{difference}, so nothing was deleted. To delete the default cluster, run `kontiki \
+             delete --name default`. {for_current}"
         );
     }
-    output::warn(&format!("{difference}, which this command stops; use {for_current}"));
+    output::warn(&format!("{difference}, which this command stops. {for_current}"));
     Ok(())
 }
 
-/// Removes the cluster's directory. Configuration files are removed first: if a purge is
-/// interrupted, the next one has no nodes to clean up. Keys are removed last, because they identify
-/// the directory as a cluster's.
+/// Removes the cluster's directory, in an order that is safe to interrupt. Config files go first,
+/// so that the next deletion does not try to clean up their nodes again. Keys go last, because they
+/// identify the directory as that of a cluster.
 fn remove(layout: &Layout) -> Result<()> {
     let first = [layout.configs(), layout.run(), layout.data(""), layout.logs()];
     let mut all = Vec::from(first);
     // A trailing slash would hide that the path is a link.
     let dir: PathBuf = layout.dir().components().collect();
-    // Removing a link does not touch its target, which is the user's and may hold other files.
+    // If the directory is a symbolic link, its target belongs to the user and may hold other files.
+    // Remove only the cluster's files from the target, and then the link.
     if dir.is_symlink() {
         all.extend([layout.kubeconfig(), layout.settings(), layout.admin_token(), layout.pki()]);
         all.insert(0, layout.config_file());

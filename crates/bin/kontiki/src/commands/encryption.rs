@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Subcommand;
+use kontiki_base::retry::Policy;
 use kontiki_client::grpc::{self, Cluster};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::format::FormatArgs;
@@ -32,8 +33,8 @@ enum Action {
     },
     /// Encrypt everything with new keys and delete the old ones
     Rotate {
-        /// Seconds to wait until all replicas are done; they continue even if the command stops
-        /// waiting
+        /// Seconds to wait until all replicas are done. The rotation continues even if the command
+        /// stops waiting
         #[arg(long, default_value_t = 300)]
         wait: u64,
     },
@@ -60,10 +61,11 @@ async fn rotate(cluster: &mut Cluster, wait: Duration) -> Result<()> {
     progress.begin("rotating");
     let response = cluster.rotate_encryption_keys(RotateEncryptionKeysRequest {});
     let rotation = grpc::call(response).await?.rotation;
-    let deadline = tokio::time::Instant::now() + wait;
-    loop {
+    let mut pending = Vec::new();
+    let mut attempts = Policy::within(wait, POLL_INTERVAL).start();
+    while attempts.next().await {
         // Errors are retried, because the replica may be restarting.
-        let pending: Vec<String> = match status(cluster).await {
+        pending = match status(cluster).await {
             Ok(status) => status
                 .replicas
                 .iter()
@@ -75,14 +77,11 @@ async fn rotate(cluster: &mut Cluster, wait: Duration) -> Result<()> {
             progress.end(&format!("rotation {rotation} is done on all replicas"));
             return Ok(());
         }
-        if tokio::time::Instant::now() >= deadline {
-            bail!(
-                "rotation {rotation} is still in progress: {}; check it with `kontiki encryption status`",
-                pending.join(", ")
-            );
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    bail!(
+        "rotation {rotation} is still in progress: {}. Check it with `kontiki encryption status`.",
+        pending.join(", ")
+    )
 }
 
 /// Why a replica has not finished a rotation; `None` if it has.

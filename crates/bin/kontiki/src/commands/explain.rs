@@ -1,6 +1,7 @@
-//! `kontiki explain KIND/NAME`: shows why an object does not work, the cause first. For a pod
-//! without a node, it also shows what each node lacks, and for a Service, an Ingress, a route or
-//! a URL, the steps of a request.
+//! `kontiki explain KIND/NAME`: shows why an object does not work, starting with the cause.
+//!
+//! For an unscheduled pod, it also shows what each node lacks. For a Service, an Ingress, a route
+//! or a URL, it also shows each step that a request takes.
 
 use std::cmp::Reverse;
 
@@ -43,8 +44,8 @@ pub async fn run(args: Args) -> Result<()> {
         print_explanation(&explanation, &findings);
     }
     let mut notes = explanation.notes.clone();
-    // The scheduler's report needs a list of all nodes and pods, which is slow in a large cluster
-    // and forbidden to many users.
+    // Only ask for the scheduler's report if it is needed. It lists all nodes and pods, which is
+    // slow in a large cluster and forbidden to many users.
     let report = if is_document || args.scores {
         explanation.report(&objects, &mut notes).await
     } else if explanation.is_unscheduled() {
@@ -69,13 +70,16 @@ pub async fn run(args: Args) -> Result<()> {
             print_scores(node_name(pod).unwrap_or_default(), &report);
         }
         (_, Some(report)) => print_rejections(&report),
-        _ if args.scores => eprintln!("note: there is no unready pod to score; name a pod"),
+        _ if args.scores => {
+            eprintln!("note: there is no unready pod to score. Name a pod instead.")
+        }
         _ => {}
     }
     Ok(())
 }
 
-/// Also returns the leader's findings on the object.
+/// Returns the explanation of the object or URL, and the health findings that the leader has
+/// reported for the object.
 async fn explain(objects: &ObjectClient, args: &Args) -> Result<(Explanation, Vec<Finding>)> {
     let target = args.target.object.join("/");
     let namespace = args.target.namespace.as_deref();
@@ -172,7 +176,7 @@ fn print_rejections(report: &Report) {
     println!();
     output::table(&["NODE", "REASON", "REQUIRES"], &rows);
     if nodes.len() > MAX_NODES {
-        println!("and {} more; --scores lists all", nodes.len() - MAX_NODES);
+        println!("and {} more. Pass --scores to list all nodes.", nodes.len() - MAX_NODES);
     }
 }
 
@@ -185,7 +189,7 @@ fn print_scores(current_node: &str, report: &Report) {
     }
     println!();
     if !current_node.is_empty() {
-        println!("If it were scheduled now, the nodes would score as follows:\n");
+        println!("If the pod were scheduled now, the nodes would score as follows:\n");
     }
     let mut rows = Vec::new();
     let mut nodes: Vec<&NodeReport> = report.nodes.iter().collect();

@@ -45,7 +45,7 @@ pub(super) struct ObjectArgs {
     /// The object, as deployment/web or deployment web
     #[arg(value_name = "KIND/NAME", required = true, num_args = 1..=2)]
     pub(super) object: Vec<String>,
-    /// Its namespace [default: the context's]
+    /// The namespace of the object [default: the context's]
     #[arg(short, long)]
     pub(super) namespace: Option<String>,
     #[command(flatten)]
@@ -60,12 +60,12 @@ impl ObjectArgs {
         let object_ref = ObjectRef::parse(&objects, &object, self.namespace.as_deref())?;
         let history = history::read(&objects, &object_ref, &object).await?;
         if !history.is_kept {
-            output::warn("this server keeps no history; it only has recent versions, in memory");
+            output::warn("this server keeps no history. It only has recent versions, in memory.");
         }
         if history.n_omitted > 0 {
             let n_omitted = history.n_omitted;
             output::warn(&format!(
-                "the history is too long; {n_omitted} older changes are left out"
+                "the history is too long, so {n_omitted} older changes are left out"
             ));
         }
         Ok((objects, object_ref, history))
@@ -107,15 +107,16 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Whether a creation's content is no longer the original one. The history only has the object as
-/// it was at the next change by a user.
+/// Returns whether the stored version of a creation already includes later changes by controllers.
+/// The history only records the object as it was just before the next change by a user.
 fn includes_later_changes(version: &Version) -> bool {
     version.change == ChangeType::Created
         && version.origin != Origin::ManagedFields
         && version.object["metadata"]["generation"].as_u64() > Some(1)
 }
 
-/// Lists the latest changes of all objects, oldest first like the versions of one.
+/// Lists the latest changes of all objects. The oldest comes first, as in the history of a single
+/// object.
 async fn list_recent(args: &Args) -> Result<()> {
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let recent = persistent::recent(&objects, args.namespace.as_deref(), args.limit).await?;
@@ -133,7 +134,10 @@ async fn list_recent(args: &Args) -> Result<()> {
         return (args.format).print(&json!({"changes": changes, "more": recent.has_more}));
     }
     if changes.is_empty() {
-        println!("No user has changed anything that you may see in the last seven days.");
+        println!(
+            "No user has changed anything in the last seven days, among the objects that you may \
+             see."
+        );
         return Ok(());
     }
     let row = |(it, fields): &(&Change, Vec<String>)| {
@@ -150,7 +154,7 @@ async fn list_recent(args: &Args) -> Result<()> {
     let headers = ["REVISION", "TIME", "BY", "NAMESPACE", "OBJECT", "CHANGE"];
     output::table(&headers, &changes.iter().map(row).collect::<Vec<_>>());
     if recent.has_more {
-        eprintln!("There are older changes; see --limit and --namespace.");
+        eprintln!("There are older changes. To see them, raise --limit or choose a --namespace.");
     }
     Ok(())
 }
@@ -158,8 +162,10 @@ async fn list_recent(args: &Args) -> Result<()> {
 /// The fields that a change touched. Empty if they cannot be determined, as when the kind is gone
 /// or its conversion webhook is down.
 async fn changed_fields(objects: &ObjectClient, change: &Change) -> Vec<String> {
-    let collection = change.collection(&change.namespace);
-    let Some(collection) = collection.filter(|_| change.change == ChangeType::Changed) else {
+    if change.change != ChangeType::Changed {
+        return Vec::new();
+    }
+    let Some(collection) = change.collection(&change.namespace) else {
         return Vec::new();
     };
     let items =

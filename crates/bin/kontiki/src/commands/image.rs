@@ -1,5 +1,5 @@
-//! `kontiki image`: gives images to the cluster or its nodes without a registry, and lists and
-//! removes them.
+//! `kontiki image`: uploads images to the cluster or copies them to nodes, without a registry. It
+//! also lists and removes images.
 
 mod inventory;
 mod stored;
@@ -18,7 +18,7 @@ use kontiki_runtime::Runtime as _;
 use kontiki_runtime::images::{SAMPLE_REPOSITORY, archive_stream, build_sample};
 
 const VERSIONS: [&str; 2] = ["v1", "v2"];
-/// How long `image sample` waits for a cluster, which it can do without.
+/// How long `image sample` waits for a cluster. The command also works without one.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
@@ -32,12 +32,12 @@ enum Action {
     /// Copy image archives (`docker save` or OCI), or images of the local Docker Engine, to the
     /// cluster's nodes
     Load(Load),
-    /// Upload an image for the cluster to keep, and print the reference by which pods name it
+    /// Upload an image to the cluster, and print the reference to use in pods
     Push(stored::PushArgs),
-    /// List the images of the cluster's nodes, or those that it keeps for a namespace
+    /// List the images on the nodes, or the images that were uploaded to a namespace
     #[command(alias = "ls")]
     List {
-        /// List the images that were uploaded to a namespace; needs no access to nodes
+        /// List the images that were uploaded to a namespace. This needs no access to nodes
         #[arg(long, conflicts_with = "nodes")]
         stored: bool,
         /// Namespace for --stored [default: the context's]
@@ -63,7 +63,8 @@ enum Action {
 
 #[derive(Debug, clap::Args)]
 struct Load {
-    /// An archive, which needs no Docker, or the name of a local image
+    /// An image archive, or the name of an image in the local Docker Engine. An archive needs no
+    /// Docker
     #[arg(required = true, value_name = "FILE|IMAGE")]
     sources: Vec<String>,
     /// Load only into this node; repeatable [default: all nodes]
@@ -95,11 +96,17 @@ async fn sample(kubeconfig: &KubeconfigArgs) -> Result<()> {
     };
     let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, nodes).await.ok().and_then(Result::ok);
     let nodes = nodes.filter(|(_, names)| !names.is_empty());
-    // Either place is enough: there may be no cluster yet, or no Docker.
+    // The images go to the Docker Engine and to the nodes that run containerd. One of the two is
+    // enough, because there may be no cluster yet, or no Docker.
     let engine = match engine().await {
         Ok(engine) => Some(engine),
         Err(_) if nodes.is_some() => None,
-        Err(error) => return Err(error.context("no cluster with nodes on containerd answers")),
+        Err(error) => {
+            return Err(error.context(
+                "cannot build the sample images, because neither a Docker Engine nor a cluster \
+                 with nodes on containerd answers",
+            ));
+        }
     };
     for version in VERSIONS {
         let reference = format!("{SAMPLE_REPOSITORY}:{version}");

@@ -18,11 +18,11 @@ pub async fn run(args: Args) -> Result<()> {
     wait_for_main_process(&layout).await?;
     if !layout.has_cluster()? {
         let advice = if kubeconfigs::was_started_with_sudo(&layout) {
-            "you have started it with sudo, so run this with sudo too".to_owned()
+            "You started the cluster with sudo, so run this with sudo too.".to_owned()
         } else {
-            format!("`kontiki start{}` creates one", clusters::flag(&layout))
+            format!("`kontiki start{}` creates one.", clusters::flag(&layout))
         };
-        bail!("no cluster in {}; {advice}", layout.dir().display());
+        bail!("no cluster in {}. {advice}", layout.dir().display());
     }
     println!("{}", files::read(&layout.kubeconfig())?.trim_end());
     Ok(())

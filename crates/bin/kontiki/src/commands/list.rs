@@ -22,7 +22,7 @@ pub fn run(args: &Args) -> Result<()> {
         return args.format.print(&clusters.into());
     }
     if clusters.is_empty() {
-        println!("There is no local cluster; `kontiki start` starts one.");
+        println!("There is no local cluster. `kontiki start` starts one.");
         return Ok(());
     }
     let headers =

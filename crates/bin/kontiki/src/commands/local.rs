@@ -1,5 +1,5 @@
-//! Code shared by the commands for local clusters, and `kontiki local`, the hidden helper processes
-//! of nodes in containers.
+//! The flags and checks that the commands for local clusters share. This file also has the hidden
+//! command `kontiki local`, whose helper processes run nodes in containers.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,11 +20,11 @@ use kontiki_local::{clusters, kubeconfigs};
 
 use super::{agent, block_on, up};
 
-/// The flags that select a local cluster. `--context` and `--kubeconfig` work as with all other
-/// commands, but only for a cluster that exists.
+/// The flags that select a local cluster. `--context` and `--kubeconfig` work as in other commands,
+/// but they can only select a cluster that already exists.
 #[derive(Debug, Default, clap::Args)]
 pub struct ClusterArgs {
-    /// Name of the cluster, for several on this machine [default: default]
+    /// Name of the cluster, to run several clusters on this machine [default: default]
     #[arg(long, conflicts_with = "data_dir")]
     pub name: Option<String>,
     /// Directory of the cluster [default: ~/.kontiki, or ~/.kontiki-clusters/NAME]
@@ -60,14 +60,17 @@ impl ClusterArgs {
     }
 }
 
-/// Fails if the cluster is another user's, who could not use the files that this process would
-/// write, or another container's.
+/// Fails if the cluster belongs to another user, because that user could not read the files that
+/// this process writes. Also fails if another container runs the cluster.
 pub fn check_owner(layout: &Layout) -> Result<()> {
     up::check_volume_is_free()?;
     let owner = layout.settings().metadata().ok().map(|it| it.uid());
     if let Some(owner) = owner.filter(|it| *it != 0 && *it != nix::unistd::geteuid().as_raw()) {
         let dir = layout.dir().display();
-        bail!("the cluster in {dir} belongs to user {owner}; run this as that user, without sudo");
+        bail!(
+            "the cluster in {dir} belongs to user {owner}. Run this command as that user, without \
+             sudo."
+        );
     }
     Ok(())
 }
@@ -77,7 +80,7 @@ pub fn identity(layout: &Layout, name: &str) -> Option<Identity> {
     kontiki_config::load(&layout.data(name).join(IDENTITY)).ok()
 }
 
-/// The running process of a replica, if it belongs to a local cluster of this user or to the
+/// Finds the running process of a replica. It searches the local clusters of this user, and the
 /// cluster whose directory contains the kubeconfig.
 pub fn find_replica(kubeconfig: &KubeconfigArgs, cluster_id: &str, id: u64) -> Option<Process> {
     let files = kubeconfig.files();
@@ -105,7 +108,8 @@ pub enum Helper {
         #[arg(long, env = KILL_PODS)]
         now: bool,
     },
-    /// On this machine: connect it with the nodes' network, and restore that after interruptions
+    /// On this machine: connect to the nodes' network, and restart the nodes after the Docker
+    /// Engine has restarted
     Relay {
         /// The cluster's settings
         #[arg(long)]
@@ -139,15 +143,17 @@ pub fn run(helper: Helper) -> Result<()> {
         Helper::Idle => until_stopped(inside::hold_network()),
         Helper::OfferApi { pod_api, ports } => until_stopped(inside::offer_api(pod_api, &ports)),
         Helper::ServePorts => until_stopped(inside::serve_ports()),
-        // Only older versions use the address, but a relay does not know the version of the image.
+        // This version only needs the port. The relay still passes the whole address, because the
+        // container may run an older version that needs it.
         Helper::Forward { to } => until_stopped(inside::forward(to.port())),
     }
 }
 
-/// Runs `work` until it ends or the process gets SIGTERM, which the first process of a container
-/// would otherwise ignore.
+/// Runs `work` until it ends or the process gets SIGTERM. The signal needs a handler, because the
+/// first process of a container ignores it by default.
 fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
-    // These processes only copy bytes, and there are several of them.
+    // One thread is enough and saves memory: there are several of these processes, and they only
+    // copy bytes.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         daemon::init()?;
@@ -159,7 +165,7 @@ fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
 }
 
 fn layout_in(dir: Option<&Path>) -> Result<Layout> {
-    dir.map(Layout::new).context("the config file is not that of a local cluster")
+    dir.map(Layout::new).context("the config file does not belong to a local cluster")
 }
 
 fn containers(layout: &Layout) -> Result<Containers> {
@@ -174,7 +180,7 @@ async fn node(config: &Path, task: NodeTask) -> Result<()> {
     let stop = shutdown_signal()?;
     match containers.run_node(config, task, stop).await? {
         0 => Ok(()),
-        // The agent's own message stays the last line of the log.
+        // Exit without a message, so that the agent's error stays the last line of the log.
         1 => std::process::exit(1),
         code => bail!("the node's container ended with code {code}"),
     }
@@ -185,7 +191,8 @@ async fn relay(settings: &Path) -> Result<()> {
     kontiki_telemetry::start("kontiki-relay", &kontiki_config::host_name(), "info", writer)?;
     let layout = layout_in(settings.parent())?;
     let containers = containers(&layout)?;
-    // A restore waits for the nodes, which reach the API through the relay.
+    // Run both at once. A restore waits until the nodes are ready, and the nodes reach the API
+    // through the relay.
     tokio::join!(containers.relay(), up::restore_after_interruptions(&layout, &containers));
     Ok(())
 }

@@ -33,8 +33,8 @@ pub async fn run(args: Args) -> Result<()> {
     let dir = layout.dir().display();
     if !layout.has_cluster()? {
         bail!(
-            "there is no local cluster in {dir} (see `kontiki list`); on a machine where Kontiki is installed as a service, \
-             use `journalctl -u 'kontiki*'`"
+            "there is no local cluster in {dir}. `kontiki list` shows the local clusters. If \
+             Kontiki is installed as a service on this machine, use `journalctl -u 'kontiki*'`."
         );
     }
     let names = select(&logs::names(&layout), &args.processes)?;
@@ -68,7 +68,8 @@ fn select(names: &[String], words: &[String]) -> Result<Vec<String>> {
     ensure!(!names.is_empty(), "the cluster has no logs yet");
     if let Some(word) = words.iter().find(|word| !names.iter().any(|name| selects(word, name))) {
         bail!(
-            "the cluster has no process {word:?}: choose from {}; for the log of a pod, use `kubectl logs`",
+            "the cluster has no process {word:?}. Choose from {}. For the log of a pod, use \
+             `kubectl logs`.",
             names.join(", ")
         );
     }

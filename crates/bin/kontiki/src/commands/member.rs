@@ -35,13 +35,13 @@ enum Action {
         /// Name of the new replica
         #[arg(long)]
         name: String,
-        /// host:port of its peer port
+        /// host:port at which other replicas reach the new replica
         #[arg(long)]
         peer_endpoint: String,
-        /// host:port of its API
+        /// host:port of the new replica's API
         #[arg(long)]
         api_endpoint: String,
-        /// Do not promote it to a voter
+        /// Leave the replica a learner, which does not vote
         #[arg(long)]
         learner: bool,
     },
@@ -111,7 +111,7 @@ pub async fn run(args: Args) -> Result<()> {
                 Some(process) if process.stop().await.is_ok() => {
                     println!("replica {id} was removed, and {} was stopped", process.name);
                 }
-                _ => println!("replica {id} was removed; its process can be stopped"),
+                _ => println!("replica {id} was removed. You can stop its process now."),
             }
         }
         Action::Transfer { id } => {

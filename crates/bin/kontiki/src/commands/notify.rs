@@ -24,7 +24,7 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Send a test from the leader to each destination, and fail if one does not accept it
+    /// Send a test message from the leader to each destination, and fail if one does not accept it
     Test {
         #[command(flatten)]
         format: FormatArgs,
@@ -34,7 +34,7 @@ enum Action {
         /// Id of a finding, or an object such as deployment/NAMESPACE/NAME, node/NAME or cluster
         #[arg(value_name = "ID_OR_OBJECT")]
         target: String,
-        /// How long the silence lasts, such as 30m, 2h or 7d; at most 30d
+        /// How long the silence lasts, such as 30m, 2h or 7d. The maximum is 30d
         #[arg(long = "for", value_name = "DURATION", default_value = "2h")]
         duration: String,
         #[command(flatten)]
@@ -51,7 +51,7 @@ enum Action {
     /// List the silences
     #[command(visible_alias = "list")]
     Silences {
-        /// List those of this namespace only, which needs no rights outside of it
+        /// List only the silences of this namespace. This needs no rights in other namespaces
         #[arg(short, long)]
         namespace: Option<String>,
         #[command(flatten)]
@@ -78,7 +78,10 @@ pub async fn run(args: Args) -> Result<()> {
             ("GET", SILENCES_PATH.to_owned(), None, format)
         }
         Action::Silences { namespace: Some(namespace), format } => {
-            ensure!(dns1123_label(&namespace).is_empty(), "{namespace:?} is no namespace's name");
+            ensure!(
+                dns1123_label(&namespace).is_empty(),
+                "{namespace:?} is not a valid name for a namespace"
+            );
             ("GET", format!("{SILENCES_PATH}?namespace={namespace}"), None, format)
         }
     };
@@ -102,8 +105,8 @@ async fn test(connection: &mut Connection, format: FormatArgs) -> Result<()> {
     let all = &results.destinations;
     ensure!(
         !all.is_empty(),
-        "no destination is in effect; run `kontiki config set notify.to=URL` \
-         (docs/operate/notifications.md)"
+        "no destination is in effect for notifications. Set one with `kontiki config set \
+         notify.to=URL`. See `kontiki help operate/notifications`."
     );
     if format.is_document() {
         format.print(&json!(results))?;
@@ -127,10 +130,11 @@ async fn request<T: DeserializeOwned>(
 ) -> Result<T> {
     let body = body.map(|it| json!(it).to_string()).unwrap_or_default();
     let response = connection.send(method, path, body.into()).await?;
-    // A replica that knows the path explains its 404 in a Status.
+    // A 404 with a JSON `Status` comes from a replica that supports notifications. A 404 in plain
+    // text means that the replica does not know the path.
     ensure!(
         response.code != 404 || response.body.starts_with(b"{"),
-        "the replica's release sends no notifications; upgrade the cluster first"
+        "the replica is too old to send notifications. Upgrade the cluster first."
     );
     response.check()?;
     serde_json::from_slice(&response.body).context("cannot decode the replica's response")

@@ -4,9 +4,10 @@
 //! revoke ─▶ remove the replica ─▶ delete the Node ─▶ delete its pods ─▶ promote or restore each claim
 //! ```
 //!
-//! The revocation comes first, so that the machine cannot return halfway. The replica goes before
-//! the Node, whose addresses identify it. Pods and volumes name their node themselves, so a later
-//! run finds what an interrupted one has left.
+//! The order matters. The node's certificates are revoked first, so that the machine cannot return
+//! halfway through. The replica is removed before the Node, because the replica is found by the
+//! Node's addresses. Pods and volumes name their node themselves, so a repeated command still finds
+//! them after the Node is gone.
 
 mod machine;
 mod plan;
@@ -34,9 +35,10 @@ use super::certificates::revoke::{node_revoked_ms, revoke_node};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The machine's node, or its replica if it has no node
+    /// Name of the machine's node. If the machine has no node, the name of its replica
     name: String,
-    /// The node that gets the restored volumes [default: for each claim, one that suits its pods]
+    /// The node that gets the restored volumes [default: for each claim, a node that suits the
+    /// claim's pods]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Give this claim an empty volume, and so give up its files; repeatable
@@ -104,7 +106,9 @@ pub async fn run(args: Args) -> Result<()> {
         delete(&client, &format!("/api/v1/nodes/{name}"), json!({})).await?;
         delete_pods(&client, name).await
     };
-    removing.await.with_context(|| format!("{name} is not retired yet; run the command again"))?;
+    removing.await.with_context(|| {
+        format!("{name} is not retired yet. Run the command again to continue. Cause")
+    })?;
     say(format!("\nRemoved {name} from the cluster."));
 
     let mut document = plan.to_json();
@@ -137,8 +141,9 @@ pub async fn run(args: Args) -> Result<()> {
     }
     ensure!(
         left.is_empty(),
-        "the pods of these claims still wait for a volume: {}. Correct the cause and run the command \
-         again, or give up a claim's files with --empty (docs/operate/retire.md)",
+        "the pods of these claims still wait for a volume: {}. Correct the cause and run the \
+         command again, or give up a claim's files with --empty. See `kontiki help \
+         operate/retire#claims`.",
         left.join(", ")
     );
     say(format!("{name} is retired."));
@@ -162,6 +167,6 @@ async fn delete_pods(client: &ApiClient, node: &str) -> Result<()> {
 
 async fn delete(client: &ApiClient, path: &str, options: Value) -> Result<()> {
     let response = client.send_with("DELETE", path, &[], options.to_string().into()).await?;
-    // Either status code means that the object is gone already.
+    // 404 means that the object is gone. 409 means that another object has taken its name.
     if matches!(response.code, 404 | 409) { Ok(()) } else { response.check() }
 }

@@ -38,8 +38,8 @@ pub async fn run(args: Args) -> Result<()> {
         .map_err(|error| with_salvage_advice(error, &data_dir, config_file.as_deref()))
 }
 
-/// The storage error recommends replacing a replica with a damaged log. For a cluster's only
-/// replica, that would lose all data.
+/// Adds advice to an error about a damaged log. The error itself recommends replacing the replica,
+/// which would lose all data if this is the cluster's only replica.
 fn with_salvage_advice(
     error: anyhow::Error,
     data_dir: &Path,

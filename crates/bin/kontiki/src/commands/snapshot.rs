@@ -1,5 +1,5 @@
-//! `kontiki snapshot`: saves the state of a running cluster together with the keys of its
-//! authorities, shows what a snapshot contains, and creates a new cluster from one.
+//! `kontiki snapshot`: saves the state of a running cluster together with the keys of its CAs,
+//! shows what a snapshot contains, and creates a new cluster from a snapshot.
 
 mod restore;
 mod retention;
@@ -41,9 +41,9 @@ enum Action {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
         keep: Option<u16>,
     },
-    /// List the scheduled backups in a folder or in S3
+    /// List the scheduled backups in a directory or in S3
     List {
-        /// A folder, or s3://BUCKET/PREFIX
+        /// A directory, or s3://BUCKET/PREFIX
         location: PathBuf,
         #[command(flatten)]
         s3: S3Config,
@@ -86,7 +86,10 @@ pub(super) fn save_before_upgrade<'a>(
 async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> Result<()> {
     let is_dir = target.is_dir();
     if target.starts_with("s3://") {
-        bail!("this command saves to a file; for S3, schedule backups (docs/operate/backups.md)");
+        bail!(
+            "this command only saves to a file. To save to S3, schedule backups. See `kontiki help \
+             operate/backups#schedule-backups`."
+        );
     }
     if keep.is_some() && !is_dir {
         let target = target.display();
@@ -115,8 +118,8 @@ async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> 
     let size = output::size(size_bytes as u64);
     progress.end(&format!("{size} in {}", file.display()));
     output::warn(
-        "the snapshot is not encrypted, and contains the cluster's private keys and all Secrets; \
-         encrypt it, for example with `age -r KEY`, before it leaves this machine",
+        "the snapshot is not encrypted, and contains the cluster's private keys and all Secrets. \
+         Encrypt it before it leaves this machine, for example with `age -r KEY`.",
     );
     keep.map_or(Ok(()), |n_kept| retention::keep(target, &file, n_kept.into()))
 }
@@ -130,7 +133,8 @@ async fn receive(mut cluster: grpc::Cluster, file: &mut NamedTempFile) -> Result
         file.write_all(&chunk.data)?;
     }
     file.as_file().sync_all()?;
-    offline::status(file.path()).context("the downloaded snapshot is damaged; try again")?;
+    offline::status(file.path())
+        .context("the downloaded snapshot is damaged. Run the command again. Cause")?;
     Ok(size_bytes)
 }
 
@@ -154,10 +158,11 @@ fn status(snapshot: &LocalSnapshot, format: FormatArgs) -> Result<()> {
     println!("cluster {}, revision {}, saved {created}", summary.cluster_id, summary.revision);
     if summary.keys.is_empty() {
         println!(
-            "it contains no keys: a restored cluster needs new credentials for all nodes and users"
+            "The snapshot contains no keys, so a restored cluster needs new credentials for all \
+             nodes and users."
         )
     } else {
-        println!("it contains the cluster's private keys: keep it secret")
+        println!("The snapshot contains the cluster's private keys, so keep it secret.")
     }
     Ok(())
 }

@@ -21,10 +21,10 @@ pub struct Args {
 enum Action {
     /// Create a token and print it once, with the command that uses it
     Create {
-        /// The kind of machine that can join with it
+        /// The kind of machine that can join with the token
         #[arg(long, default_value = "node", value_parser = ["node", "server", "gateway"])]
         role: String,
-        /// How long it is valid, such as 90s, 30m, 24h or 7d; 0 for no limit
+        /// How long the token is valid, such as 90s, 30m, 24h or 7d. 0 means no limit
         #[arg(long, default_value = "24h")]
         ttl: String,
         #[command(flatten)]
@@ -66,7 +66,8 @@ pub async fn run(args: Args) -> Result<()> {
             println!("  kontiki {join} --token-file join-token");
             if endpoint.starts_with("127.") {
                 println!(
-                    "\n{endpoint} is a loopback address: other machines cannot join a local cluster."
+                    "\n{endpoint} is a loopback address, so other machines cannot join this \
+                     cluster."
                 );
             }
         }

@@ -22,7 +22,8 @@ pub fn launcher(config: &AgentConfig) -> Launcher {
         return Launcher::Thread;
     }
     let (_, filter) = telemetry::filter(&config.log);
-    // An agent with old data starts despite an invalid filter.
+    // An agent with existing data starts even if its log filter is invalid, so its traffic process
+    // must start too.
     let filter = if telemetry::check_filter(&filter).is_ok() { filter.as_str() } else { "info" };
     let name = &config.node_name;
     Launcher::Process(vec![

@@ -1,5 +1,6 @@
-//! `kontiki undo KIND/NAME`: restores an earlier version of an object, even of a deleted one, and
-//! what was deleted with it. With `--apply`, it takes back a whole apply.
+//! `kontiki undo KIND/NAME`: restores an earlier version of an object. It can also restore a
+//! deleted object, together with the objects that were deleted with it. With `--apply`, it undoes
+//! all changes of one `kontiki apply`.
 
 use std::time::Duration;
 
@@ -20,20 +21,21 @@ pub struct Args {
     /// The object, as deployment/web or deployment web
     #[arg(value_name = "KIND/NAME", required_unless_present = "apply", num_args = 1..=2)]
     object: Vec<String>,
-    /// Its namespace [default: the context's]
+    /// The namespace of the object [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
-    /// Take back a whole apply, by the ID that it has printed
+    /// Undo all changes of one `kontiki apply`, which has printed this ID
     #[arg(long, value_name = "ID", conflicts_with_all = ["object", "namespace", "to"])]
     apply: Option<ApplyId>,
     /// With --apply: also overwrite later changes, and go on if some objects cannot be undone
     #[arg(long, requires = "apply", conflicts_with = "object")]
     force: bool,
-    /// With --apply: also delete claims and volumes, their owners, and namespaces and CRDs with
-    /// contents
+    /// With --apply: also delete objects that hold data. These are claims, volumes and their
+    /// owners, and namespaces and CRDs that are not empty
     #[arg(long, requires = "apply", conflicts_with = "object")]
     delete_data: bool,
-    /// With --apply: finish the rollback of a failed release, and wait for the previous one
+    /// With --apply: finish the rollback of a failed release, and wait until the previous release
+    /// is ready
     #[arg(long, requires = "apply", conflicts_with_all = ["object", "force", "delete_data", "dry_run"])]
     failed: bool,
     /// The revision to restore, from `kontiki history` [default: take back the last change by a
@@ -81,14 +83,15 @@ pub async fn run(args: Args) -> Result<()> {
     match undone.contents.failure() {
         Some(failure) if args.dry_run => bail!(failure),
         Some(failure) => bail!(
-            "{failure}; `kontiki undo {title} --to {}` tries them again",
+            "{failure}. To try them again, run `kontiki undo {title} --to {}`.",
             undone.contents_revision
         ),
         None => Ok(()),
     }
 }
 
-/// Shows the result of a dry run, and only then writes.
+/// Undoes a whole apply. It first prints the result of a dry run, and only writes if nothing blocks
+/// the undo or `--force` is given.
 async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let rollback = Rollback::find(&objects, id).await?;
@@ -97,7 +100,7 @@ async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
     rollback.run(&objects, options, true, |step| plan.push(step)).await;
     output::table(&["NAMESPACE", "OBJECT", "PLAN"], &Vec::from_iter(plan.iter().map(plan_row)));
     if plan.iter().any(|it| matches!(it.outcome, RollbackOutcome::Kept(_))) {
-        eprintln!("note: objects with data are kept; --delete-data includes them");
+        eprintln!("note: objects with data are kept. Pass --delete-data to delete them too.");
     }
     let missing = &rollback.missing;
     if !missing.is_empty() {
@@ -109,7 +112,10 @@ async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
         matches!(step.outcome, RollbackOutcome::Conflict(_) | RollbackOutcome::Failed(_))
     };
     if !args.force && (plan.iter().any(is_blocked) || !missing.is_empty()) {
-        bail!("nothing was undone; --force overwrites later changes, and undoes all that it can");
+        bail!(
+            "nothing was undone, for the reasons above. Pass --force to overwrite later changes \
+             and to undo as much as possible."
+        );
     }
     if args.dry_run {
         return Ok(());
@@ -131,7 +137,10 @@ async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
     };
     rollback.run(&objects, options, false, report).await;
     if n_failed > 0 {
-        bail!("failed to undo {n_failed} of {} objects; the same command continues", plan.len());
+        bail!(
+            "failed to undo {n_failed} of {} objects. Run the same command again to continue.",
+            plan.len()
+        );
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `kontiki up`: starts a whole cluster on this machine, as separate processes.
+//! `kontiki start` and `kontiki up`: start a whole cluster on this machine. Each replica and each
+//! node is a separate process.
 
 mod config;
 mod containers;
@@ -44,29 +45,30 @@ pub struct Args {
     nodes: Option<u32>,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Return once the cluster is ready and leave it running; `start` always does
+    /// Return once the cluster is ready, and leave it running. `kontiki start` always does this
     #[arg(long)]
     detach: bool,
-    /// Give pods and Services IPv6 addresses too; cannot be changed later
+    /// Give pods and Services IPv6 addresses too. This cannot be changed later
     #[arg(long)]
     ipv6: bool,
-    /// API port; each replica's own ports follow in steps of ten. 0 chooses free ports [default:
-    /// 6443, or 0 with --name, or as before]
+    /// API port. The ports of the individual replicas follow in steps of ten. 0 chooses free ports
+    /// [default: 6443, or 0 with --name, or as before]
     #[arg(long, value_parser = clap::value_parser!(u16).range(..=MAX_PORT))]
     port: Option<u16>,
-    /// Network of pods, optionally followed by a comma and an IPv6 network; cannot be changed later
-    /// [default: a free /16 from 10.244.0.0/16 upward]
+    /// Network of pods, optionally followed by a comma and an IPv6 network. This cannot be changed
+    /// later [default: a free /16 from 10.244.0.0/16 upward]
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<String>,
-    /// The same for Services [default: a free /16 from 10.96.0.0/16 upward]
+    /// Network of Services, in the same form as --cluster-cidr. This cannot be changed later
+    /// [default: a free /16 from 10.96.0.0/16 upward]
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<String>,
-    /// Container runtime of the nodes; with builtin, which needs root, each runs its own
-    /// containerd. Cannot be changed later [default: docker]
+    /// Container runtime of the nodes. With builtin, which needs root, each node runs its own
+    /// containerd. This cannot be changed later [default: docker]
     #[arg(long, value_parser = [DOCKER, "builtin"])]
     runtime: Option<String>,
-    /// TOML file with keys for the replicas under `server`, and for the nodes under `agent`; it
-    /// becomes the cluster's config.toml [default: that file]
+    /// TOML file with keys for the replicas under `server`, and for the nodes under `agent`. The
+    /// file replaces the cluster's config.toml [default: the cluster's config.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -82,9 +84,10 @@ impl Args {
     }
 }
 
-/// The number of /24 networks in the cluster's /16.
+/// Each node needs a /24 network, and the cluster's /16 has this many of them.
 const MAX_NODES: i64 = 256;
-/// Wrappers such as `timeout` deliver one Ctrl-C twice, which must not count as a second Ctrl-C.
+/// The pause between Ctrl-C and stopping the cluster. Wrappers such as `timeout` deliver one Ctrl-C
+/// twice, and a second Ctrl-C would kill the pods.
 const REPEATED_SIGNAL_DELAY: Duration = Duration::from_millis(100);
 const DOCKER: &str = "docker";
 const DEFAULT_PORT: u16 = 6443;
@@ -96,7 +99,8 @@ const MAX_PORT: i64 = 65_400;
 pub async fn run(args: Args) -> Result<()> {
     let layout = args.cluster.layout()?;
     check_owner(&layout)?;
-    // Checked before anything is created, so that nothing is left behind if nodes are not possible.
+    // Check the nodes before creating anything, so that a machine that cannot run them is left
+    // without files.
     let containers = check_nodes(&args, &layout).await?;
     let supervisor = Supervisor::claim(&layout, containers.as_ref()).await?;
     let lock = layout.lock()?;
@@ -118,8 +122,8 @@ pub async fn run(args: Args) -> Result<()> {
         Ok((settings, config))
     });
     let (settings, config) = settings.inspect_err(|_| {
-        // The directories are only removed if they are empty, as they are after a new cluster has
-        // been refused.
+        // Remove the directories that were created for a new cluster that is now refused. This only
+        // succeeds if they are empty, so an existing cluster is safe.
         if args.cluster.data_dir.is_none() && std::fs::remove_dir(layout.dir()).is_ok() {
             clusters::remove_empty_parent(&layout);
         }
@@ -128,7 +132,8 @@ pub async fn run(args: Args) -> Result<()> {
         Some(_) => configs::pod_relay(&layout),
         None => pod_listen(&settings).await,
     };
-    if let Some(address) = pod_api.filter(|_| settings.containers.is_none())
+    if settings.containers.is_none()
+        && let Some(address) = pod_api
         && is_down(&layout)
     {
         check_free(address)?;
@@ -148,7 +153,8 @@ pub async fn run(args: Args) -> Result<()> {
     let mut end = pin!(shutdown_signal()?);
     let result = tokio::select! {
         result = start.run() => result,
-        () = &mut end => Err(anyhow!("interrupted; the processes that were started have been stopped")),
+        () = &mut end => Err(anyhow!("the start was interrupted. The processes that it had started \
+                                      have been stopped.")),
     };
     let Start { mut progress, started, .. } = start;
     if let Err(error) = result {
@@ -224,7 +230,8 @@ fn is_builtin(args: &Args, layout: &Layout) -> Result<bool> {
     let stored = settings.runtime.as_deref().unwrap_or(DOCKER);
     if given.is_some_and(|it| it != stored) {
         bail!(
-            "the cluster in {} has the runtime {stored}; delete it with `kontiki delete{}` first, or choose another --name or --data-dir",
+            "the cluster in {} has the runtime {stored}, and the runtime cannot be changed. Delete \
+             the cluster with `kontiki delete{}` first, or choose another --name or --data-dir.",
             layout.dir().display(),
             clusters::flag(layout)
         );
@@ -232,8 +239,8 @@ fn is_builtin(args: &Args, layout: &Layout) -> Result<bool> {
     Ok(stored != DOCKER)
 }
 
-/// Where the replicas listen for pods. Docker's bridge keeps its address on whichever network the
-/// machine is.
+/// Returns the address at which the replicas listen for pods. The address of Docker's bridge is
+/// preferred, because it stays the same when the machine moves to another network.
 async fn pod_listen(settings: &Settings) -> Option<SocketAddr> {
     let mut address = settings.host.pod_api_address;
     if address.is_none() && settings.nodes > 0 {
@@ -242,7 +249,8 @@ async fn pod_listen(settings: &Settings) -> Option<SocketAddr> {
             address = Some(kontiki_config::primary_address()).filter(|it| !it.is_loopback());
             match address {
                 Some(address) => println!(
-                    "Pods reach the API at {address}, as can other machines unless `lan-access` is off. Choose another address with --pod-api-address."
+                    "Pods reach the API at {address}. Other machines can reach it there too, \
+                     unless `lan-access` is off. Choose another address with --pod-api-address."
                 ),
                 None => println!(
                     "This machine has no default route, so pods cannot reach the API. Choose an address with --pod-api-address."
@@ -292,7 +300,9 @@ fn new_settings(
     };
     let pods = args.cluster_cidr.as_deref();
     let services = args.service_cidr.as_deref();
-    // Other clusters only avoid networks that are listed, or that get routes on this machine.
+    // A reservation only bridges the time until other clusters can see the networks. They see those
+    // of a cluster that `kontiki list` shows, and those that get routes on this machine. Any other
+    // cluster needs no reservation.
     let networks = if is_listed || (nodes > 0 && !has_containers) {
         reservations.choose_networks(read_used, pods, services)?
     } else {
@@ -311,9 +321,14 @@ fn new_settings(
         ("--cluster-cidr", &args.cluster_cidr, &settings.cluster_cidr),
         ("--service-cidr", &args.service_cidr, &settings.service_cidr),
     ] {
-        if let Some(route) = used.shadowed_route(cidr).filter(|_| given.is_none() && nodes > 0) {
+        if given.is_none()
+            && nodes > 0
+            && let Some(route) = used.shadowed_route(cidr)
+        {
             println!(
-                "The cluster takes {cidr} out of this machine's route to {route}. If you need hosts there, create it with another {flag}."
+                "The cluster takes {cidr} out of this machine's route to {route}, so hosts in that \
+                 range become unreachable. If you need them, create the cluster with another \
+                 {flag}."
             );
         }
     }
@@ -322,8 +337,9 @@ fn new_settings(
     Ok(settings)
 }
 
-/// Marks the networks of other local clusters as used: a stopped cluster has no routes, but must be
-/// able to start again. Networks given by a flag may overlap them.
+/// Marks the networks of other local clusters as used. A stopped cluster has no routes that would
+/// show its networks, but it must be able to start again. A network that the user gives with a flag
+/// may overlap those of other clusters.
 fn add_networks_of_other_clusters(args: &Args, used: &mut UsedNetworks) {
     let others = clusters::all().into_iter();
     for other in others.filter_map(|it| kontiki_config::load::<Settings>(&it.settings()).ok()) {
@@ -367,7 +383,8 @@ fn existing_settings(
     };
     if let Some(has) = difference {
         bail!(
-            "the cluster in {} has {has}; delete it with `kontiki delete{}` first, or choose another --name or --data-dir",
+            "the cluster in {} has {has}. To use other settings, delete the cluster with `kontiki \
+             delete{}` first, or choose another --name or --data-dir.",
             layout.dir().display(),
             clusters::flag(layout)
         );
@@ -386,7 +403,8 @@ fn existing_settings(
 fn ensure_down_if(has_changed: bool, layout: &Layout) -> Result<()> {
     if has_changed && !is_down(layout) {
         bail!(
-            "the cluster in {} runs with other settings; stop it with `kontiki stop{}`, which keeps its data, and try again",
+            "the cluster in {} runs with other settings. Stop it with `kontiki stop{}`, which \
+             keeps its data, and try again.",
             layout.dir().display(),
             clusters::flag(layout)
         );
@@ -394,14 +412,16 @@ fn ensure_down_if(has_changed: bool, layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// `down --purge` deletes the whole directory, so it must not contain anything else.
+/// Fails if the directory for a new cluster contains other files, because `kontiki delete` deletes
+/// the whole directory.
 fn ensure_no_other_files(layout: &Layout) -> Result<()> {
     // Users may put `config.toml` there before the first start.
     let has_files = std::fs::read_dir(layout.dir())
         .is_ok_and(|files| files.flatten().any(|it| it.path() != layout.config_file()));
     if has_files && !layout.has_cluster_files() {
         bail!(
-            "{} contains other files, which `kontiki delete` would delete; choose an empty directory",
+            "{} contains other files, which `kontiki delete` would delete. Choose an empty \
+             directory.",
             layout.dir().display()
         );
     }
@@ -418,7 +438,7 @@ fn print_next_steps(layout: &Layout, settings: &Settings) {
     if let Some((context, file)) = &delivery.shared {
         println!("Added the context {context} to {}.", file.display());
         if let Some(usual) = clusters::context(layout).filter(|usual| usual != context) {
-            println!("It is not called {usual}, because another cluster had that name.");
+            println!("The context is not called {usual}, because another cluster had that name.");
         }
     }
     if let Some(problem) = &delivery.problem {
@@ -435,14 +455,16 @@ fn print_next_steps(layout: &Layout, settings: &Settings) {
     println!("  kontiki status");
 }
 
-/// Reports that commands would still reach another Kontiki cluster. If that cluster's context has
-/// the name of this one's, nothing else would show the difference, so a detached start fails.
+/// Warns if the current context still leads to another Kontiki cluster. If that context has the
+/// name that this cluster would get, the user could not notice the mistake, so a detached start
+/// fails instead.
 fn check_current_context(layout: &Layout, is_detached: bool) -> Result<()> {
     let Some(context) = kubeconfigs::other_current_context(layout) else {
         return Ok(());
     };
     let message = format!(
-        "the cluster is running, but the current context {context:?} still leads to another cluster; export KUBECONFIG as shown above before you run other commands"
+        "the cluster is running, but the current context {context:?} still leads to another \
+         cluster. Export KUBECONFIG as shown above before you run other commands."
     );
     if is_detached && kubeconfigs::is_possible_context(layout, &context) {
         bail!(message);

@@ -13,7 +13,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use crate::commands::Cli;
 use crate::help;
 
-/// Values for the placeholders that stand where the parser does not take arbitrary text.
+/// Values for the placeholders in the docs, where the parser does not accept arbitrary text.
 const PLACEHOLDERS: [(&str, &str); 6] = [
     ("BENCHMARK", "get"),
     ("COMMAND", "status"),

@@ -1,5 +1,5 @@
-//! Generates the manual's pages on commands and metrics, and checks that they are up to date.
-//! `UPDATE_GOLDEN=1` writes them.
+//! Generates the manual's pages on commands and metrics, and checks that they are up to date. Set
+//! `UPDATE_GOLDEN=1` to write the pages.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -37,8 +37,10 @@ fn escape(text: &str) -> String {
 }
 
 fn argument_line(argument: &Arg) -> String {
-    let short = argument.get_short().filter(|_| argument.get_long().is_some());
-    let mut line = short.map_or("- ".to_owned(), |short| format!("- `-{short}`, "));
+    let mut line = match (argument.get_short(), argument.get_long()) {
+        (Some(short), Some(_)) => format!("- `-{short}`, "),
+        _ => "- ".to_owned(),
+    };
     write!(line, "`{argument}`").unwrap();
     if let Some(help) = argument.get_long_help().or(argument.get_help()) {
         let help = help.to_string();
@@ -59,7 +61,7 @@ fn argument_line(argument: &Arg) -> String {
     line + "\n"
 }
 
-/// A section for the command `name`, and one for each of its subcommands.
+/// Returns the Markdown section for the command `name`, followed by one for each subcommand.
 fn command_sections(command: &Command, name: &str) -> String {
     let level = if name.contains(' ') { "####" } else { "###" };
     let about = command.get_long_about().or(command.get_about()).unwrap().to_string();

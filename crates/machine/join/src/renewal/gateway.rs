@@ -1,5 +1,5 @@
-//! Repairs a gateway's certificate when an ordinary renewal cannot: it lacks a host, is out of
-//! date, or is refused.
+//! Replaces the certificate of a gateway in the cases that an ordinary renewal cannot handle: the
+//! certificate lacks a host, has expired, or is refused by the cluster.
 
 use std::sync::Arc;
 
@@ -74,15 +74,16 @@ async fn request_hosts(
     if !after.is_empty() {
         tracing::warn!(
             hosts = after.join(", "),
-            "the certificate lacks these hosts; to add them, give this gateway a new join token (`kontiki token create \
-             --role gateway`)"
+            "the certificate lacks these hosts. To add them, give this gateway a new join token \
+             from `kontiki token create --role gateway`."
         );
     }
     Ok(())
 }
 
-/// Whether a gateway has to serve `latest` instead of `served`. After a mere renewal it waits as
-/// long as it can, because clients may not know the newest authority yet.
+/// Returns whether a gateway has to start serving the certificate in `latest`. After an ordinary
+/// renewal, it keeps the old certificate for as long as possible, because clients may not trust the
+/// newest CA yet.
 pub fn supersedes(latest: &super::Credentials, served_cert_pem: &str) -> Result<bool> {
     let hosts =
         |pem: &str| anyhow::Ok(Subject::from_client_cert(&kontiki_pki::first_der(pem)?)?.hosts);

@@ -1,4 +1,5 @@
-//! The binaries of a process: the running one, the installed one, and those that it receives.
+//! Manages the binaries of a process: the one that is running, the one that is installed, and those
+//! that an upgrade sends.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -109,7 +110,10 @@ impl Files {
         seen: &mut Option<Digest>,
     ) -> Result<Option<String>, Error> {
         let mut record = self.folder.read()?;
-        let Some(recorded) = record.installed.clone().filter(|_| record.trial.is_none()) else {
+        if record.trial.is_some() {
+            return Ok(None);
+        }
+        let Some(recorded) = record.installed.clone() else {
             return Ok(None);
         };
         let installed = self.installed()?;
@@ -123,7 +127,8 @@ impl Files {
         let mut warning = None;
         if is_upgraded && found.is_older_than(&own.version) {
             self.preserve_running_binary()?;
-            (record.current, record.installed) = (Some(running), Some(installed.clone()));
+            record.current = Some(running);
+            record.installed = Some(installed.clone());
             self.folder.write(&record)?;
             warning = Some(downgrade_refused(
                 &installed.path,
@@ -208,7 +213,10 @@ impl Files {
                 if path.starts_with(&self.folder.0) {
                     fs::remove_file(&path).map_err(cannot("remove", &path))?;
                 }
-                return Err(inspected.err().filter(|_| is_intact).unwrap_or(Error::Checksum));
+                return Err(match inspected {
+                    Err(error) if is_intact => error,
+                    _ => Error::Checksum,
+                });
             }
         };
         if binary.architecture != std::env::consts::ARCH {

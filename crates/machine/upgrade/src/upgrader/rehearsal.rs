@@ -24,9 +24,11 @@ pub(super) fn run(binary: &Path) -> Result<(), Error> {
     let mut child = command.spawn().map_err(|error| {
         Error::Rehearsal(match error.kind() {
             ErrorKind::PermissionDenied => {
-                format!("{error}; the data directory must not be mounted with noexec")
+                format!("{error}. Check that the data directory is not mounted with noexec.")
             }
-            ErrorKind::NotFound => "the machine lacks the dynamic loader that it needs".to_owned(),
+            ErrorKind::NotFound => {
+                "the machine lacks the dynamic loader that the binary needs".to_owned()
+            }
             _ => error.to_string(),
         })
     })?;
@@ -40,7 +42,10 @@ pub(super) fn run(binary: &Path) -> Result<(), Error> {
         }
     }
     let _ = child.kill().and_then(|()| child.wait());
-    Err(Error::Rehearsal(format!("it did not check its config within {} s", TIMEOUT.as_secs())))
+    Err(Error::Rehearsal(format!(
+        "the binary did not check its config within {} s",
+        TIMEOUT.as_secs()
+    )))
 }
 
 fn last_line(output: &File) -> String {

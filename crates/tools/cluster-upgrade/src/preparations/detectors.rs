@@ -1,4 +1,5 @@
-//! The steps before an upgrade to 0.3.0 that the cluster's objects reveal.
+//! The steps to take before an upgrade to 0.3.0, each with functions that detect the objects to
+//! which it applies. Steps that cannot be detected from objects are only in the changelog.
 
 use std::sync::Arc;
 
@@ -94,7 +95,8 @@ pub static PREPARATIONS: &[Preparation] = &[
     },
 ];
 
-/// The size of an Ingress's routes hardly depends on the objects that it names.
+/// A resolver that finds no objects. It is good enough to measure the routes of an Ingress, because
+/// their size hardly depends on the Services and Secrets that the Ingress names.
 struct NoObjects;
 
 impl ingress::Resolver for NoObjects {

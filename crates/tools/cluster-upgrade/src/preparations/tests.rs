@@ -1,4 +1,4 @@
-//! Tests of the detectors, and of their agreement with the changelog.
+//! Tests that the detectors find the right objects, and that their titles match the changelog.
 
 use serde_json::{Value, json};
 

@@ -51,7 +51,10 @@ pub async fn server(
 /// certificate authority.
 async fn check_same_generation(draft: &Draft<ServerConfig>) -> Result<()> {
     let dir = &draft.config.data_dir;
-    let Some(endpoint) = draft.join_endpoint.as_ref().filter(|_| draft.has_joined) else {
+    if !draft.has_joined {
+        return Ok(());
+    }
+    let Some(endpoint) = &draft.join_endpoint else {
         return Ok(());
     };
     let Identity { cluster_id, .. } = kontiki_config::load(&dir.join(IDENTITY))?;
@@ -60,8 +63,10 @@ async fn check_same_generation(draft: &Draft<ServerConfig>) -> Result<()> {
     if found.is_some_and(|it| it != generation(&cluster_id)) {
         let dir = dir.display();
         bail!(
-            "this machine has a replica of cluster {cluster_id}, which a restore or recovery has separated from the cluster at \
-             {endpoint}; to join that one, run `systemctl stop kontiki@server` and `mv {dir} {dir}.old`, then this command again"
+            "this machine has a replica of cluster {cluster_id}, which a restore or recovery has \
+             separated from the cluster at {endpoint}. To join the cluster at that address, run \
+             `systemctl stop kontiki@server` and `mv {dir} {dir}.old`. Then run this command \
+             again."
         );
     }
     Ok(())
@@ -77,8 +82,9 @@ pub fn node_beside(replica: &Draft<ServerConfig>, node: &Draft<AgentConfig>) -> 
         let token = token(replica)?;
         if token.is_none_or(|token| !access::is_token_for(&token, &node.config)) {
             bail!(
-                "this machine is a node of another cluster; add a replica to that one with the command that `kontiki token \
-                 create --role server` prints there, or run `kontiki uninstall` first"
+                "this machine is a node of another cluster. To add a replica to that cluster, use \
+                 the command that `kontiki token create --role server` prints there. Otherwise, \
+                 run `kontiki uninstall` first."
             );
         }
     } else if config.join.is_none() {
@@ -93,10 +99,10 @@ pub async fn agent(draft: &Draft<AgentConfig>) -> Result<()> {
     let config = &draft.config;
     preflight::agent(config, false).ensure_valid()?;
     if config.hollow > 0 {
-        bail!("simulated nodes cannot be installed; remove `hollow` from the config");
+        bail!("simulated nodes cannot be installed. Remove `hollow` from the config.");
     }
     runtime::check(config, &config.runtime_kind()?).await?;
-    ensure!(has_program("nft"), "the program nft is missing; install the package nftables");
+    ensure!(has_program("nft"), "the program nft is missing. Install the package nftables.");
     Ok(())
 }
 
@@ -117,13 +123,14 @@ pub async fn can_join<T: RoleConfig>(draft: &Draft<T>) -> Result<()> {
         format!("`kontiki token create --role {role}` prints the whole command")
     };
     let token = token(draft).with_context(|| format!("no usable join token ({})", advice()))?;
-    let Some(join) = draft.config.join().filter(|_| token.is_some()) else {
-        bail!("--join and --token-file are missing; {}", advice());
+    let (Some(join), Some(_)) = (draft.config.join(), token) else {
+        bail!("--join and --token-file are missing. {}.", advice());
     };
     let connect = async { Ok(kontiki_outbound::tcp::connect(&join.endpoint).await?) };
     access::with_timeout(connect).await.with_context(|| {
         format!(
-            "cannot reach {}; check the address, that the replica runs, and that firewalls allow this port",
+            "cannot reach {}. Check the address, that the replica runs, and that firewalls allow \
+             this port. Cause",
             join.endpoint
         )
     })?;
@@ -150,7 +157,8 @@ async fn check_ports(machine: &Machine, role: Role, ports: &[(&str, SocketAddr)]
         };
         if error.kind() == ErrorKind::AddrInUse {
             bail!(
-                "{address} is in use; stop what listens there (`kontiki stop` stops a local cluster), or choose another {flag}"
+                "{address} is in use. Stop the program that listens there, or choose another \
+                 {flag}. If that program is a local cluster, `kontiki stop` stops it."
             );
         }
         return Err(error).context(format!("cannot listen on {address} ({flag})"));
@@ -166,7 +174,8 @@ fn check_space(data_dir: &Path) -> Result<()> {
     let free_bytes = found.blocks_available().saturating_mul(found.fragment_size());
     if free_bytes < MIN_FREE_BYTES {
         bail!(
-            "{} has {} free, but a replica needs at least {}; free space, or choose another --data-dir",
+            "{} has {} free, but a replica needs at least {}. Free some space, or choose another \
+             --data-dir.",
             data_dir.display(),
             kontiki_io::output::size(free_bytes),
             kontiki_io::output::size(MIN_FREE_BYTES)

@@ -89,8 +89,8 @@ impl<T: RoleConfig> Draft<T> {
         if let Some(((key, old), (_, new))) = pairs.find(|(old, new)| old != new) {
             let role = T::ROLE.name();
             bail!(
-                "cannot change {key} from {old} to {new}, because this {role} belongs to a cluster; to start over, run \
-                 `kontiki uninstall {role}` first"
+                "cannot change {key} from {old} to {new}, because this {role} belongs to a \
+                 cluster. To start over, run `kontiki uninstall {role}` first."
             );
         }
         Ok(())
@@ -119,7 +119,9 @@ impl<T: RoleConfig> Draft<T> {
             None if join.token.is_empty() => None,
             None => Some(Token::parse(&join.token)?),
         };
-        if let Some(token) = self.token.as_ref().filter(|_| self.has_joined) {
+        if self.has_joined
+            && let Some(token) = &self.token
+        {
             check_same_cluster(machine, &self.config, token)?;
         }
         *self.config.join_mut() = if self.has_joined && T::ROLE == Role::Server {
@@ -191,13 +193,14 @@ fn check_same_cluster<T: RoleConfig>(machine: &Machine, config: &T, token: &Toke
     let after_rotation = match T::ROLE {
         Role::Server => String::new(),
         _ => format!(
-            ". If it is the same cluster, with a new certificate authority, save the token as the `token-file` of the config \
-             (usually {})",
+            " If it is the same cluster with a new certificate authority, save the token as the \
+             `token-file` of the config instead (usually {}).",
             token_file.display()
         ),
     };
     bail!(
-        "this {role} belongs to another cluster than the token; to move it, run `kontiki uninstall {role}` first{after_rotation}"
+        "this {role} belongs to another cluster than the token. To move the {role}, run `kontiki \
+         uninstall {role}` first.{after_rotation}"
     )
 }
 

@@ -27,7 +27,7 @@ pub struct ServerFlags {
 
 #[derive(Debug, clap::Args)]
 pub struct AgentFlags {
-    /// Config file to start from; flags override its settings
+    /// Config file to start from. Flags override its settings
     #[arg(long)]
     pub config: Option<PathBuf>,
     /// Name of the node [default: the host name]
@@ -59,10 +59,10 @@ pub struct NodeFlags {
     /// Interface whose addresses the node uses and follows [default: that of the default route]
     #[arg(long, value_name = "NAME", conflicts_with = "node_address")]
     node_interface: Option<String>,
-    /// How pods reach those on other machines [default: vxlan]
+    /// How pods reach pods on other machines [default: vxlan]
     #[arg(long, value_name = "BACKEND", value_parser = ["vxlan", "routes", "wireguard"])]
     pod_network: Option<String>,
-    /// MTU of pods [default: that of the machine's link, less what a tunnel takes]
+    /// MTU of pods [default: the MTU of the machine's link, minus the overhead of the tunnel]
     #[arg(long)]
     mtu: Option<u32>,
     /// Node label; repeatable
@@ -111,15 +111,16 @@ impl NodeFlags {
     pub fn merge(self, mut config: AgentConfig) -> AgentConfig {
         // An address and an interface exclude each other, so a flag for one overrides both keys.
         if self.node_address.is_some() || self.node_interface.is_some() {
-            (config.node_address, config.node_interface) = (self.node_address, self.node_interface);
+            config.node_address = self.node_address;
+            config.node_interface = self.node_interface;
         }
         config.pod_network = self.pod_network.or(config.pod_network);
         config.mtu = self.mtu.or(config.mtu);
         if !self.labels.is_empty() {
             config.labels = self.labels;
         }
-        // The environment only counts for a new node. An existing one would lose its containers
-        // with its engine.
+        // Only a new node takes `DOCKER_HOST` from the environment. An existing node would lose its
+        // containers if it moved to another engine.
         let is_new = config.join.is_none() && config.servers.is_empty();
         match self.docker_host {
             Some(host) => config.docker_host = host,

@@ -24,14 +24,14 @@ pub async fn replica(config: &ServerConfig) -> Result<String> {
         .iter()
         .find(|it| it.id == status.replica_id)
         .filter(|it| it.voter)
-        .context("it has no vote yet")?;
+        .context("the replica has no vote yet")?;
     let name = &own.name;
     let endpoint = &own.api_endpoint;
     Ok(format!("{name} serves at {endpoint}; {}", Quorum::of(&status.members)))
 }
 
 pub async fn gateway(config: &GatewayConfig) -> Result<String> {
-    let ca_pem = config.ca_pem().ok().context("it has not joined yet")?;
+    let ca_pem = config.ca_pem().ok().context("the gateway has not joined yet")?;
     let endpoint = access::local_endpoint(config.listen);
     check_readyz(&access::client(&endpoint, ca_pem, None)).await?;
     Ok(format!("{} serves at {}", config.name(), config.listen))
@@ -41,8 +41,8 @@ async fn check_readyz(config: &ClientConfig) -> Result<()> {
     let response = access::with_timeout(ApiClient::new(config)?.get("/readyz")).await;
     // The client's own advice for a loopback address is about `kontiki up`.
     let response =
-        response.map_err(|error| anyhow!("it does not answer: {}", error.root_cause()))?;
-    ensure!(response.code == 200, "it has no contact with a leader yet");
+        response.map_err(|error| anyhow!("the service does not answer: {}", error.root_cause()))?;
+    ensure!(response.code == 200, "the service has no contact with a leader yet");
     Ok(())
 }
 

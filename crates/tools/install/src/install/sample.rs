@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Service};
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_base::retry::{Policy, poll_until};
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::typed::service_ports;
@@ -14,7 +15,6 @@ use kontiki_config::AgentConfig;
 use kontiki_local_engine::images::upload;
 use kontiki_runtime::images::{SAMPLE_REPOSITORY, archive_stream, build_sample};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use crate::access;
 use crate::machine::RoleConfig as _;
@@ -24,8 +24,8 @@ const VERSION: &str = "v1";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
-/// The Ingress has no host, so that its URL needs no DNS. With `/`, it would get all requests that
-/// match no other Ingress.
+/// The path of the sample's Ingress. The Ingress has no host, so that its URL needs no DNS. The
+/// path is not `/`, because the Ingress would then get all requests that match no other Ingress.
 const INGRESS_PATH: &str = "/sample";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -46,16 +46,16 @@ pub async fn deploy(
         response.check_created().context("failed to create the sample")?;
     }
     let path = format!("{DEPLOYMENTS}/{NAME}");
-    let deadline = Instant::now() + timeout;
     let is_ready = |it: Deployment| it.status.and_then(|status| status.ready_replicas) > Some(0);
-    while !access::get::<Deployment>(&client, &path).await.is_ok_and(is_ready) {
-        if Instant::now() >= deadline {
-            bail!(
-                "the sample is not ready after {} s; `kontiki explain deployment/{NAME}` says why",
-                timeout.as_secs()
-            );
-        }
-        sleep(POLL_INTERVAL).await;
+    let check = || async {
+        let deployment = access::get::<Deployment>(&client, &path).await;
+        anyhow::Ok(deployment.is_ok_and(is_ready).then_some(()))
+    };
+    if poll_until(Policy::within(timeout, POLL_INTERVAL), check).await?.is_none() {
+        bail!(
+            "the sample is not ready after {} s. `kontiki explain deployment/{NAME}` says why.",
+            timeout.as_secs()
+        );
     }
     let service: Service = access::get(&client, &format!("{SERVICES}/{NAME}")).await?;
     let mut addresses = node.status.iter().flat_map(|it| it.addresses.or_empty());

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use kontiki_base::clock::SystemClock;
+use kontiki_base::retry::Policy;
 use kontiki_io::output::{ERROR_PREFIX, Progress};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::draft::Draft;
 use crate::machine::{Machine, Role, RoleConfig};
@@ -15,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const NOTE_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the journal is read until it has the error message of a process that has exited. The
 /// journal stores that a moment after the exit.
-const JOURNAL_READS: usize = 8;
+const JOURNAL_READS: u32 = 8;
 
 /// A service that has been started, or was running already.
 pub struct Service<'a> {
@@ -73,31 +74,24 @@ impl<'a> Service<'a> {
     ) -> Result<()> {
         let systemd = self.machine.systemd();
         let unit = self.role.unit();
-        let deadline = Instant::now() + timeout;
         let mut next_note = Instant::now() + NOTE_INTERVAL;
         let mut noted = String::new();
-        loop {
+        let mut attempts = Policy::within(timeout, POLL_INTERVAL).start();
+        let mut missing = anyhow!("the service has not been probed");
+        while attempts.next().await {
             let outcome = probe().await;
             // Checked after the probe, because another process may have answered the probe.
             if self.pid.is_none() || systemd.state(&unit).await?.pid != self.pid {
                 progress.fail();
                 return Err(self.explain_exit().await);
             }
-            let missing = match outcome {
+            missing = match outcome {
                 Ok(result) => {
                     progress.end(&result);
                     return Ok(());
                 }
                 Err(missing) => missing,
             };
-            if Instant::now() >= deadline {
-                progress.fail();
-                print_journal(&unit, &self.journal().await);
-                return Err(missing.context(format!(
-                    "{unit} is not ready after {} s and keeps trying (run this command again to wait for it)",
-                    timeout.as_secs()
-                )));
-            }
             if Instant::now() >= next_note {
                 next_note = Instant::now() + NOTE_INTERVAL;
                 let mut note = format!("waiting: {missing:#}");
@@ -109,8 +103,14 @@ impl<'a> Service<'a> {
                     noted = note;
                 }
             }
-            sleep(POLL_INTERVAL).await;
         }
+        progress.fail();
+        print_journal(&unit, &self.journal().await);
+        Err(missing.context(format!(
+            "{unit} is not ready after {} s and keeps trying. Run this command again to wait for \
+             it. Cause",
+            timeout.as_secs()
+        )))
     }
 
     async fn journal(&self) -> Vec<String> {
@@ -121,12 +121,9 @@ impl<'a> Service<'a> {
 
     async fn explain_exit(&self) -> anyhow::Error {
         let unit = self.role.unit();
-        let mut lines = self.journal().await;
-        for _ in 1..JOURNAL_READS {
-            if cause(&lines).is_some() {
-                break;
-            }
-            sleep(POLL_INTERVAL).await;
+        let mut lines = Vec::new();
+        let mut attempts = Policy::attempts(JOURNAL_READS).with_delay(POLL_INTERVAL).start();
+        while cause(&lines).is_none() && attempts.next().await {
             lines = self.journal().await;
         }
         print_journal(&unit, &lines);
@@ -136,7 +133,7 @@ impl<'a> Service<'a> {
         }
         match cause(&lines) {
             Some(cause) => anyhow!("{unit} has exited: {cause}"),
-            None => anyhow!("{unit} has exited; see `journalctl -u {unit}`"),
+            None => anyhow!("{unit} has exited. See `journalctl -u {unit}`."),
         }
     }
 

@@ -12,8 +12,9 @@ use serde::de::IgnoredAny;
 /// The agent's records of its pulls, by image id, or by reference if an earlier version wrote them.
 const PULLED: &str = "pulled-images.json";
 
-/// The names of each image that the node has not pulled. A pulled image must not be copied: with
-/// another id, a private one would count as preloaded, which all pods may use.
+/// Returns the names of each image that the node has not pulled from a registry. A pulled image
+/// must not be copied. The copy would have another ID and count as preloaded, so that all pods
+/// could use it even if the image is private.
 pub async fn without_registry(runtime: &dyn Runtime, data_dir: &Path) -> Result<Vec<Vec<String>>> {
     let path = data_dir.join(PULLED);
     let mut pulled: BTreeMap<String, IgnoredAny> = BTreeMap::new();

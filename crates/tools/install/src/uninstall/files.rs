@@ -25,7 +25,7 @@ const SERVER_FILES: &[&str] = &[
     "kubeconfig",
     "identity",
 ];
-/// The same for a node.
+/// The files that a node creates in its data directory, in the same form as [`SERVER_FILES`].
 const AGENT_FILES: &[&str] = &[
     "access-log",
     "checkpoints",
@@ -93,7 +93,8 @@ pub fn remove_role<T: RoleConfig>(
     }
     let records = records(machine)?;
     let is_shared = others.iter().chain(&records).any(|path| path.starts_with(&real));
-    // Without a config, as in a second run, nothing says what the other files in the directory are.
+    // Without a config file, as in a second run, the other files in the directory may belong to
+    // anyone.
     let is_known = machine.config(T::ROLE).exists();
     let is_own = is_default && is_known && !dir.is_symlink() && !is_shared;
     remove_data(dir, &names, is_own, left)?;
@@ -173,7 +174,8 @@ fn check_no_mounts(paths: &[PathBuf], mounted: &[PathBuf]) -> Result<()> {
         if paths.iter().any(|path| point.starts_with(path)) {
             let point = point.display();
             bail!(
-                "{point} is still mounted, and its files would be deleted too; unmount it and try again"
+                "{point} is still mounted, and its files would be deleted too. Unmount it, and try \
+                 again."
             );
         }
     }
@@ -255,7 +257,7 @@ pub fn list_kept(machine: &Machine, config: &ServerConfig, left: &mut Vec<String
         ("the encryption keys", config.encryption_keyring_file.clone()),
     ] {
         if let Some(path) = path.filter(|path| path.is_absolute() && path.exists()) {
-            left.push(format!("delete {what} in {} when you no longer need that", path.display()));
+            left.push(format!("delete {what} in {} when no longer needed", path.display()));
         }
     }
 }

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{self, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_base::retry::{Policy, retry};
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::typed::{Decode as _, name_of, namespace_of};
@@ -19,7 +20,6 @@ use kontiki_local::process::KILL_PODS;
 use kontiki_pki::Subject;
 use serde_json::json;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep};
 
 use super::files;
 use crate::machine::{Machine, Role, RoleConfig as _};
@@ -85,7 +85,8 @@ impl Node {
                     Ok(()) => progress.end("evicted"),
                     Err(error) if force => progress.end(&format!("not all evicted: {error:#}")),
                     Err(error) => bail!(
-                        "{error:#}. Nothing was deleted; try again, pass --force, or keep the node with `kubectl uncordon {name}`"
+                        "{error:#}. Nothing was deleted. Try again, pass --force, or keep the node \
+                         with `kubectl uncordon {name}`."
                     ),
                 },
             }
@@ -98,7 +99,8 @@ impl Node {
         {
             if !force {
                 bail!(
-                    "{error:#}. The node's data is kept; fix this and try again, or pass --force"
+                    "{error:#}. The node's data is kept. Fix the cause and try again, or pass \
+                     --force."
                 );
             }
             left.push(format!(
@@ -109,7 +111,8 @@ impl Node {
             progress.end("removed");
         }
 
-        // The cleanup leaves it after a failure, and does not run for a node that has not joined.
+        // Remove the built-in containerd here too. The cleanup leaves it behind after a failure,
+        // and does not run at all for a node that has not joined.
         runtime::remove_builtin(&self.config).await?;
 
         progress.begin("node");
@@ -204,22 +207,13 @@ pub async fn set_unschedulable(client: &ApiClient, node: &str, value: bool) -> R
 /// waits until they have ended.
 pub async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> {
     set_unschedulable(client, node, true).await.context("cannot cordon the node")?;
-    let deadline = Instant::now() + timeout;
-    loop {
-        match evict_all(client, node).await {
-            Ok(()) => return Ok(()),
-            Err(error) if Instant::now() >= deadline => {
-                return Err(
-                    error.context(format!("the node still has pods after {} s", timeout.as_secs()))
-                );
-            }
-            Err(_) => sleep(POLL_INTERVAL).await,
-        }
-    }
+    retry(Policy::within(timeout, POLL_INTERVAL), |_| true, || evict_all(client, node))
+        .await
+        .with_context(|| format!("the node still has pods after {} s", timeout.as_secs()))
 }
 
-/// Requests the evictions that are still due. Fails, with a refusal if there was one, as long as a
-/// pod remains.
+/// Requests the eviction of each pod that is not terminating yet. Fails as long as a pod remains.
+/// If an eviction was refused, the error says why.
 async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
     let pods = Pod::decode_items(&access::with_timeout(client.get(&path)).await?.json()?)?;

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use futures::future::join_all;
 use kontiki_base::cluster_id::generation;
+use kontiki_base::retry::{Policy, retry};
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_client::health::Quorum;
@@ -78,12 +79,10 @@ impl Effect {
 
 impl Departure {
     pub async fn plan(config: &ServerConfig) -> Self {
+        let mut attempts = Policy::attempts(MAX_RISK_CHECKS).with_delay(RETRY).start();
+        attempts.next().await;
         let mut departure = Self::find(config).await;
-        for _ in 1..MAX_RISK_CHECKS {
-            if departure.risk().is_none() {
-                break;
-            }
-            tokio::time::sleep(RETRY).await;
+        while departure.risk().is_some() && attempts.next().await {
             departure = Self::find(config).await;
         }
         departure
@@ -153,16 +152,21 @@ impl Departure {
     pub fn risk(&self) -> Option<String> {
         match &self.effect {
             Effect::CostsQuorum(others) => {
-                let away: Vec<String> = others.iter().filter(|it| it.voter && it.away).map(|it| format!("{} (id {})", it.name, it.id)).collect();
+                let away: Vec<String> = others
+                    .iter()
+                    .filter(|it| it.voter && it.away)
+                    .map(|it| format!("{} (id {})", it.name, it.id))
+                    .collect();
                 Some(format!(
-                    "the cluster would lose its quorum without this replica; first start the replicas that are down, or remove \
-                     them with `kontiki member remove ID`: {}",
+                    "the cluster would lose its quorum without this replica, because these \
+                     replicas are down: {}. Start them first, or remove them with `kontiki member \
+                     remove ID`",
                     away.join(", ")
                 ))
             }
             Effect::Unknown => Some(
-                "no replica with a leader answers, so the cluster may need this one to regain its quorum, or for `kontiki \
-                 member recover`; start enough replicas first"
+                "no replica with a leader answers. The cluster may need this replica to regain its \
+                 quorum, or for `kontiki member recover`. Start enough replicas first"
                     .to_owned(),
             ),
             _ => None,
@@ -233,16 +237,17 @@ impl Departure {
 /// it would be lost.
 async fn remove(admin: &ClientConfig, id: u64, others: &[Member]) -> Result<()> {
     let running = others.iter().filter(|it| it.voter && !it.away);
-    let mut replicas = running.map(|it| admin.at(&it.api_endpoint)).cycle();
-    let mut n_attempts = 0;
-    loop {
-        let other = replicas.next().context("no other replica is up")?;
-        n_attempts += 1;
-        match try_remove(&other, id).await {
-            Err(_) if n_attempts < ATTEMPTS => tokio::time::sleep(RETRY).await,
-            result => return result,
-        }
+    let replicas: Vec<_> = running.map(|it| admin.at(&it.api_endpoint)).collect();
+    if replicas.is_empty() {
+        bail!("no other replica is up");
     }
+    let mut next = 0;
+    let ask_next_replica = || {
+        let other = &replicas[next % replicas.len()];
+        next += 1;
+        try_remove(other, id)
+    };
+    retry(Policy::attempts(ATTEMPTS).with_delay(RETRY), |_| true, ask_next_replica).await
 }
 
 async fn try_remove(other: &ClientConfig, id: u64) -> Result<()> {

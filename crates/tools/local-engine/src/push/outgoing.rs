@@ -1,5 +1,7 @@
-//! An image that is about to be pushed. `docker save` takes long for a large image, so it only runs
-//! if the image's id cannot be told otherwise, or once the cluster asks for a transfer.
+//! An image that is about to be pushed, from the Docker Engine or from an archive.
+//!
+//! `docker save` is slow for a large image, so it is avoided where possible. It only runs if the
+//! engine does not reveal the image's ID, or if the cluster asks for an upload.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -16,7 +18,7 @@ use kontiki_runtime::{Archive, Runtime as _};
 use crate::images::CHUNK_BYTES;
 
 pub struct Outgoing<'a> {
-    /// The digest of the config, in hex.
+    /// The ID of the image, which is the digest of its config in hexadecimal.
     id: String,
     pub(super) offer: Offer,
     content: Content<'a>,
@@ -44,8 +46,8 @@ impl<'a> Outgoing<'a> {
         Ok(Self { id, offer, content: Content::InEngine { engine, engine_id } })
     }
 
-    /// Reads the output of `docker save`, or an OCI archive, which may be compressed. Of several
-    /// images, it takes the first one for one of `architectures`.
+    /// Reads the output of `docker save` or an OCI archive, either of which may be compressed. If
+    /// the archive has several images, the first image for one of `architectures` is used.
     pub async fn from_file(path: &Path, architectures: &[String]) -> Result<Self> {
         let selector = Selector::Architectures(architectures.to_vec());
         let saved = SavedImage::read(decompress(path)?, &std::env::temp_dir(), selector).await?;
@@ -68,7 +70,7 @@ impl<'a> Outgoing<'a> {
         &self.offer.description
     }
 
-    /// A transfer of the config and these layers.
+    /// Returns the stream to upload, which contains the image's config and these layers.
     pub(super) async fn transfer(&mut self, layers: &[String]) -> Result<Archive> {
         match &self.content {
             Content::Saved(saved) => Ok(saved.transfer(true, layers)?),
@@ -87,13 +89,15 @@ fn config_id(image: &NamedImage) -> Option<String> {
     if image.is_config_id {
         return image.id.strip_prefix("sha256:").map(str::to_owned);
     }
-    // A node that shares the engine has tagged the image when it was first pushed.
+    // If a node uses this engine too, it tagged the image after an earlier push. That tag contains
+    // the digest.
     let of_nodes = image.tags.iter().filter(|it| it.split('/').next() == Some(HOST));
     let mut ids = of_nodes.filter_map(|it| Some(it.rsplit_once(':')?.1));
     ids.find(|id| is_digest(&format!("sha256:{id}"))).map(str::to_owned)
 }
 
-/// Saves by id, because another build may take the tag meanwhile.
+/// Runs `docker save`. It names the image by its ID, because another build may move the tag in the
+/// meantime.
 async fn save(engine: &Docker, engine_id: &str, selector: Selector) -> Result<SavedImage> {
     let archive = engine.save(&[engine_id.to_owned()]).await?;
     let saved = SavedImage::read(archive, &std::env::temp_dir(), selector).await;

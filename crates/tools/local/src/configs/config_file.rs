@@ -13,7 +13,7 @@ use crate::layout::Layout;
 use crate::settings::Settings;
 
 const TEMPLATE: &str = r#"# Your changes to the configs of this cluster; `kontiki stop` and `kontiki start` apply them.
-# docs/reference/configuration.md lists the keys.
+# `kontiki help reference/configuration` lists the keys.
 # [server-2] or [node-2] would apply to one process only.
 
 [server]
@@ -72,11 +72,11 @@ impl Role {
         }
         let letters = |text: &str| text.replace(['-', '_'], "").to_lowercase();
         if let Some(similar) = known.iter().find(|it| letters(it) == letters(name)) {
-            bail!("unknown key {name:?}; did you mean {similar}?");
+            bail!("unknown key {name:?}. Did you mean {similar}?");
         }
         let other = if self == Self::Server { Self::Agent } else { Self::Server };
         ensure!(!other.key_names().contains(&name), "{name} belongs below [{}]", other.section());
-        bail!("unknown key {name:?}; docs/reference/configuration.md lists the keys")
+        bail!("unknown key {name:?}. `kontiki help reference/configuration` lists the keys.")
     }
 
     /// What a user can do instead, if `kontiki up` has to set this key itself.
@@ -128,7 +128,7 @@ impl ConfigFile {
         // This directory shows that the files of an interrupted start are a cluster's.
         files::create_private_dir(&layout.pki())?;
         let mut backup = None;
-        if let Some(old) = old.filter(|it| it != TEMPLATE) {
+        if let Some(old) = old.filter(|it| !is_template(it)) {
             files::create_private_dir(&layout.configs())?;
             let previous = backup.insert(layout.config("previous-config"));
             files::write_private(previous, old.as_bytes())?;
@@ -161,6 +161,13 @@ impl ConfigFile {
     }
 }
 
+/// Whether the user has not changed the file. Earlier releases wrote the same template, except for
+/// the line that says where the keys are listed.
+fn is_template(text: &str) -> bool {
+    let is_stable = |line: &&str| !line.ends_with("lists the keys.");
+    text.lines().filter(is_stable).eq(TEMPLATE.lines().filter(is_stable))
+}
+
 fn parse(text: &str) -> Result<BTreeMap<String, Keys>> {
     let section = |(name, value): (String, Value)| match value {
         Value::Table(table) => Ok((name, keys::flatten(table))),
@@ -184,7 +191,7 @@ fn role_of(section: &str, settings: &Settings) -> Result<Role> {
 
 fn check_key(role: Role, key: &Key, value: &Value, settings: &Settings) -> Result<()> {
     if let Some(advice) = role.advice_if_reserved(key) {
-        bail!("`kontiki start` manages it; {advice}");
+        bail!("`kontiki start` manages this key, so {advice}");
     }
     let name = key.last().map_or("", String::as_str);
     let is_path = PATH_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
@@ -195,11 +202,11 @@ fn check_key(role: Role, key: &Key, value: &Value, settings: &Settings) -> Resul
     if role == Role::Agent && settings.containers.is_some() && value.as_bool() == Some(true) {
         ensure!(
             name != "lan-access",
-            "nodes in containers open their ports only at 127.0.0.1; remove the key"
+            "nodes in containers open their ports only at 127.0.0.1. Remove the key."
         );
         ensure!(
             name != "remote-upgrade",
-            "nodes in containers cannot replace their binary; remove the key"
+            "nodes in containers cannot replace their binary. Remove the key."
         );
     }
     Ok(())

@@ -50,7 +50,7 @@ impl<T: Serialize + DeserializeOwned> Generated<T> {
         let defaults = keys::of(defaults)?;
         let invalid_edit = || {
             format!(
-                "cannot keep the edits of {}; correct or delete that generated file",
+                "cannot keep the edits of {}. Correct or delete that generated file. Cause",
                 path.display()
             )
         };
@@ -138,13 +138,13 @@ fn notes(layout: &Layout, name: &str, kept: &Edits, dropped: &Edits) -> Vec<Stri
     if !kept.is_empty() {
         let keys = list(kept);
         notes.push(format!(
-            "{path} is generated; your edits of {keys} are kept, but belong in {file}"
+            "{path} is generated. Your edits of {keys} are kept, but belong in {file}."
         ));
     }
     if !dropped.is_empty() {
         notes.push(format!(
-            "{path} is generated; your edits of {} are replaced, because `kontiki start` or {file} \
-             sets them. The edited file is kept as {}",
+            "{path} is generated. Your edits of {} are replaced, because `kontiki start` or {file} \
+             sets these keys. The edited file is kept as {}.",
             list(dropped),
             backup_path(layout, name).display()
         ));

@@ -47,7 +47,7 @@ pub fn find_nft() -> Result<PathBuf> {
     let dirs = std::env::split_paths(&path).chain(SYSTEM_DIRS.map(PathBuf::from));
     let found = dirs.map(|dir| dir.join("nft")).find(|it| it.is_file());
     found.context(
-        "nodes need the program nft, which this machine lacks; install the package nftables",
+        "nodes need the program nft, which this machine lacks. Install the package nftables.",
     )
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use kontiki_base::retry::{Policy, retry};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::AgentConfig;
 use kontiki_io::files::DEFAULT_DOCKER_HOST;
@@ -25,7 +26,7 @@ pub(super) const DATA: &str = "/data";
 /// The socket in the data volume through which other containers connect to the nodes' 127.0.0.1.
 const PORTS_SOCKET: &str = "ports.sock";
 /// How often, and at what interval, that socket is tried while the network's container starts.
-const SOCKET_ATTEMPTS: usize = 200;
+const SOCKET_ATTEMPTS: u32 = 200;
 const SOCKET_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The name in the containers' `/etc/hosts` for the address that Docker calls `host-gateway`.
 pub(super) const HOST_GATEWAY_NAME: &str = "host.docker.internal";
@@ -101,7 +102,8 @@ impl Placement {
         )
     }
 
-    /// The user's address for the engine need not be valid on the engine's own machine.
+    /// Returns the sockets at which the engine may listen. The address that the user knows is not
+    /// always valid on the engine's own machine.
     fn possible_sockets(&self) -> Vec<String> {
         // The parent, the engine's supervisor of this container, is in the engine's network.
         let table = std::fs::read(format!("/proc/{}/net/unix", nix::unistd::getppid()));
@@ -220,13 +222,10 @@ pub async fn forward(port: u16) -> Result<()> {
 
 async fn connect_to_network() -> Result<UnixStream> {
     let path = Path::new(DATA).join(PORTS_SOCKET);
-    for _ in 1..SOCKET_ATTEMPTS {
-        if let Ok(stream) = UnixStream::connect(&path).await {
-            return Ok(stream);
-        }
-        tokio::time::sleep(SOCKET_RETRY_PAUSE).await;
-    }
-    UnixStream::connect(&path).await.context("the container of the nodes' network does not respond")
+    let policy = Policy::attempts(SOCKET_ATTEMPTS).with_delay(SOCKET_RETRY_PAUSE);
+    retry(policy, |_| true, || UnixStream::connect(&path))
+        .await
+        .context("the container of the nodes' network does not respond")
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kontiki_base::procfs::{TCP_TABLES, TcpSocket};
+use kontiki_base::retry::Policy;
 
 /// How often the kernel's counters of sockets are compared.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -22,23 +23,27 @@ pub(super) fn read() -> Ports {
 
 /// Returns the ports once they differ from `known`, or after `MAX_WAIT`.
 pub(super) async fn wait_for_change(known: &Ports) -> Ports {
-    let deadline = tokio::time::Instant::now() + MAX_WAIT;
     let mut last_counters = None;
-    loop {
+    let mut attempts = Policy::within(MAX_WAIT, POLL_INTERVAL).start();
+    while attempts.next().await {
         // Compare the counters first, because reading the tables can make the kernel walk its whole
         // hash table of sockets.
         let counters = Some(counters());
-        let is_due = tokio::time::Instant::now() >= deadline;
-        if is_due || counters != last_counters {
-            // This takes many milliseconds, and the caller's only thread carries all connections.
-            let ports = tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| known.clone());
-            if is_due || ports != *known {
+        if counters != last_counters {
+            let ports = read_or(known).await;
+            if ports != *known {
                 return ports;
             }
         }
         last_counters = counters;
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    read_or(known).await
+}
+
+/// Reads the ports on another thread. Reading takes many milliseconds, and the caller's only thread
+/// carries all connections.
+async fn read_or(fallback: &Ports) -> Ports {
+    tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| fallback.clone())
 }
 
 /// The numbers of TCP sockets in use, for IPv4 and IPv6.

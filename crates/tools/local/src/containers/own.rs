@@ -1,4 +1,5 @@
-//! The container in which a command itself runs, such as a devcontainer or the release's image.
+//! Finds the release's image if this command runs in a container of it, so that nodes can use the
+//! same image.
 
 use anyhow::Result;
 use kontiki_local_engine::own_container::RELEASE_IMAGE;

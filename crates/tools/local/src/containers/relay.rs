@@ -56,7 +56,10 @@ impl Containers {
             let result = self.connect().await;
             let error = result.map_or_else(|it| format!("{it:#}"), |()| "the tunnel ended".into());
             if error != last_error {
-                tracing::warn!(error, "lost the nodes' network; retrying");
+                tracing::warn!(
+                    error,
+                    "lost the connection to the nodes' network, and will try again"
+                );
                 last_error = error;
             }
             tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -196,7 +199,8 @@ impl Containers {
         let port = self.settings.port;
         self.publish((nodes, port).into(), self.labels()).await.with_context(|| {
             format!(
-                "cannot open the API's port {port}; stop the program that has it, or create a cluster in another volume with --port"
+                "cannot open the API's port {port}. Stop the program that uses the port, or create \
+                 a cluster in another volume with --port. Cause"
             )
         })
     }
@@ -213,6 +217,6 @@ impl Containers {
         if started.is_err() {
             self.engine.remove(&container.name).await?;
         }
-        started.context("the Docker Engine cannot publish it")
+        started.context("the Docker Engine cannot publish the port")
     }
 }

@@ -1,7 +1,8 @@
-//! The copy of a cluster's kubeconfig that the caller of sudo gets in `~/.kube`.
+//! Manages the copy of a cluster's kubeconfig in `~/.kube`. A user who starts a cluster with sudo
+//! gets this copy, because the original belongs to root.
 //!
-//! `~/.kube/kontiki.yaml` is also a natural place for the kubeconfig of another cluster, so a file
-//! is only replaced or deleted if it is such a copy.
+//! The user may keep the kubeconfig of another cluster in `~/.kube/kontiki.yaml`. A file is
+//! therefore only replaced or deleted if it is recognized as a copy.
 
 use std::path::{Path, PathBuf};
 
@@ -14,13 +15,15 @@ use crate::clusters;
 use crate::layout::Layout;
 use crate::settings::Settings;
 
-/// The first line of a copy. It identifies a copy whose cluster has other authorities by now.
+/// The first line of a copy. It identifies the copy even after the cluster's CAs have changed.
 const HEADER: &str = "# Written by `kontiki start`, and removed by `kontiki delete`.\n";
 
-/// Created with root's rights. The methods are called with the caller's rights.
+/// The copy for one cluster. Create this value as root, because it reads the cluster's files. Call
+/// its methods with the rights of the user who called sudo.
 pub struct CallersCopy {
     paths: [PathBuf; 2],
-    /// `None` if the cluster's own kubeconfig is damaged, which must not prevent a deletion.
+    /// The cluster's original kubeconfig. It is `None` if that file is damaged, which must not
+    /// prevent the deletion of the cluster.
     own: Option<ClientConfig>,
 }
 
@@ -46,7 +49,7 @@ impl CallersCopy {
         let free = || self.paths.iter().find(|path| path.symlink_metadata().is_err()).cloned();
         let path = self.find().or_else(free).with_context(|| {
             let [usual, fallback] = self.paths.each_ref().map(|path| path.display());
-            format!("{usual} and {fallback} belong to other clusters; rename one of them")
+            format!("{usual} and {fallback} belong to other clusters. Rename one of these files.")
         })?;
         if let Some(dir) = path.parent() {
             files::create_private_dir(dir)?;
@@ -55,7 +58,8 @@ impl CallersCopy {
         Ok(path)
     }
 
-    /// kubectl drops the header when it edits the file, and earlier releases wrote none.
+    /// Recognizes a copy by its header, or else by its server and CA. The header may be missing,
+    /// because kubectl drops it when it edits the file, and earlier releases wrote none.
     fn is_copy(&self, path: &Path) -> bool {
         if files::read(path).is_ok_and(|text| text.starts_with(HEADER)) {
             return true;
@@ -67,7 +71,7 @@ impl CallersCopy {
     }
 }
 
-/// The paths that the copy for a context may have, the usual one first.
+/// Returns the paths that the copy for a context may have. The usual path comes first.
 pub fn paths(home: &Path, context: &str) -> [PathBuf; 2] {
     shared::possible_names(context).map(|name| home.join(format!(".kube/{name}.yaml")))
 }

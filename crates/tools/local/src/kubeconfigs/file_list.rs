@@ -1,7 +1,8 @@
-//! The kubeconfig files that kubectl merges, and the one that gets a new context.
+//! Adds a context to the list of kubeconfig files that kubectl merges, and removes it again.
 //!
-//! As in client-go, new entries go into the first file that exists, or else into the last one. Of
-//! each entry, and of `current-context`, the first occurrence counts.
+//! The rules are those of client-go. New entries go into the first file that exists, or into the
+//! last file if none exists. If several files have the same entry or a `current-context`, the first
+//! file wins.
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -18,19 +19,21 @@ const MAX_LINKS: usize = 40;
 /// The files of `KUBECONFIG`, as absolute paths.
 pub fn listed() -> Vec<PathBuf> {
     let variable = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    // The empty path, which kubectl skips too, has no absolute form.
+    // This also skips empty entries, as kubectl does, because the empty path has no absolute form.
     std::env::split_paths(&variable).filter_map(|path| std::path::absolute(path).ok()).collect()
 }
 
-/// Makes the cluster of the kubeconfig `own` the current context of `files`. Returns the context's
-/// name and the file that has got it; `None` if kubectl reads `own` first anyway.
+/// Makes the cluster of the kubeconfig `own` the current context of `files`. Returns the name of
+/// the context and the file to which it was added. Returns `None` if `own` is the first file that
+/// kubectl reads, because nothing has to be added then.
 pub fn add(files: &[PathBuf], own: &Path, context: &str) -> Result<Option<(String, PathBuf)>> {
     let existing: Vec<&PathBuf> = files.iter().filter(|it| it.exists()).collect();
     if existing.first().is_some_and(|first| first.canonicalize().ok() == own.canonicalize().ok()) {
         return Ok(None);
     }
     let target = existing.iter().copied().find(|it| is_editable(it));
-    // Another start may have created a file since.
+    // Also accept a file that exists by now, because another `kontiki start` may have just created
+    // it.
     let is_usable = |it: &&PathBuf| !it.exists() && !is_generated(it) || is_editable(it);
     let target = target.or_else(|| files.iter().rfind(is_usable));
     let Some(target) = target else {
@@ -45,8 +48,9 @@ pub fn add(files: &[PathBuf], own: &Path, context: &str) -> Result<Option<(Strin
     Ok(Some((name, target.clone())))
 }
 
-/// The name that the cluster already has in `files`, or else the first one that is free. All files
-/// count, because a new entry would hide the entry of a later file.
+/// Returns the name that the cluster already has in `files`, or else the first free name. A name
+/// must be free in all files, because a new entry would hide an entry of the same name in a later
+/// file.
 fn choose_name(files: &[PathBuf], own: &Path, context: &str) -> Result<String> {
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).filter(|it| it.is_file()).collect();
     let names = shared::possible_names(context);
@@ -83,8 +87,8 @@ pub fn ensure_current(files: &[PathBuf], target: &Path, own: &Path, context: &st
     Ok(())
 }
 
-/// Removes the context, under either of its names, from all of the files that have it, even if that
-/// fails for some.
+/// Removes the context from all files that contain it, under both its usual and its fallback name.
+/// A failure in one file does not skip the other files.
 pub fn remove(files: &[PathBuf], own: &Path, context: &str) -> Result<()> {
     let remove_from = |file: &PathBuf, context: &str| -> Result<()> {
         let is_own = file.canonicalize().ok() == own.canonicalize().ok();
@@ -95,7 +99,8 @@ pub fn remove(files: &[PathBuf], own: &Path, context: &str) -> Result<()> {
             let _locks = acquire_locks(file)?;
             return shared::remove_as(file, own, context);
         }
-        // The deletion of another cluster may have removed the file since.
+        // Check again that the file exists, because the deletion of another cluster may have just
+        // removed it.
         let has_context = file.exists() && shared::contains(file, own, context)?;
         ensure!(!has_context, "{} is read-only", file.display());
         Ok(())
@@ -107,22 +112,24 @@ pub fn remove(files: &[PathBuf], own: &Path, context: &str) -> Result<()> {
     results.into_iter().collect()
 }
 
-/// Locks a file under the name by which kubectl knows it, and the target of a symbolic link too.
+/// Locks a file under the name that kubectl uses. If that is a symbolic link, its target is locked
+/// too.
 fn acquire_locks(file: &Path) -> Result<Vec<Option<Lock>>> {
     let mut paths = vec![file.to_owned(), resolve(file)];
     paths.dedup();
     paths.iter().map(|path| Lock::acquire(path, lock::TIMEOUT)).collect()
 }
 
-/// A file is replaced by a rename, which would also succeed for a read-only file or a device.
+/// Returns whether this command may change the file. The check is explicit, because a file is
+/// replaced by a rename, which would also succeed for a read-only file or a device.
 fn is_editable(file: &Path) -> bool {
     file.metadata().is_ok_and(|it| it.is_file() && !it.permissions().readonly())
         && OpenOptions::new().append(true).open(file).is_ok()
         && !is_generated(file)
 }
 
-/// Whether this is the kubeconfig of a local cluster or a replica. Their processes and commands
-/// rely on its current context.
+/// Returns whether Kontiki has generated this kubeconfig for a local cluster or a replica. Such a
+/// file must not be changed, because processes and commands rely on its current context.
 fn is_generated(file: &Path) -> bool {
     let file = resolve(file);
     let is_beside_keys = file.with_file_name(PKI).is_dir();

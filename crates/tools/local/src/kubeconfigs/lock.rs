@@ -17,8 +17,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct Lock(PathBuf);
 
 impl Lock {
-    /// Returns `None` if the file's directory is read-only. No program can replace or lock a file
-    /// there, but the file may be a link to one that can be changed.
+    /// Waits for the lock of a file. Returns `None` if the file's directory is read-only. That is
+    /// not an error: no program can replace or lock a file there, and the file may be a link to a
+    /// writable file elsewhere.
     pub fn acquire(file: &Path, timeout: Duration) -> Result<Option<Self>> {
         let mut path = file.as_os_str().to_owned();
         path.push(".lock");
@@ -33,11 +34,12 @@ impl Lock {
                 (ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem, _) => {
                     return Ok(None);
                 }
-                // The deletion of another cluster may also have just removed the empty directory.
+                // The directory does not exist yet, or the deletion of another cluster has just
+                // removed it.
                 (ErrorKind::NotFound, Some(dir)) if has_time => files::create_private_dir(dir)?,
                 (ErrorKind::AlreadyExists, _) if has_time => {}
                 (ErrorKind::AlreadyExists, _) => bail!(
-                    "another program has locked the file; if none is running, delete {}",
+                    "another program has locked the file. If no such program is running, delete {}.",
                     path.display()
                 ),
                 _ => {

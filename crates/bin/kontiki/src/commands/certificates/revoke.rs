@@ -1,4 +1,5 @@
-//! `kontiki certificates revoke` and `kontiki certificates revocations`.
+//! `kontiki certificates revoke` revokes the client certificates of a node, a gateway or a user.
+//! `kontiki certificates revocations` lists what has been revoked.
 
 use anyhow::{Context as _, Result, bail};
 use kontiki_apimachinery::certificates::GATEWAY_PREFIX;
@@ -62,16 +63,18 @@ pub async fn revoke(kubeconfig: &KubeconfigArgs, holder: Holder, name: &str) -> 
     }
     if name.starts_with("system:serviceaccount:") {
         bail!(
-            "ServiceAccounts have tokens, not certificates; delete the account to invalidate them"
+            "ServiceAccounts have tokens, not certificates. To invalidate the tokens, delete the \
+             ServiceAccount."
         );
     }
     let common_name = format!("{}{name}", holder.prefix());
     let keep_own_key = own_name(kubeconfig).await?.as_ref() == Some(&common_name);
     if keep_own_key {
-        // Copies of this kubeconfig have the same key.
+        // The user revokes their own name. Replace the key of this kubeconfig first, because the
+        // revocation spares that key, and copies of the kubeconfig have the old one.
         super::renew(kubeconfig, KeyChange::Required)
             .await
-            .context("failed to give this kubeconfig a new key; nothing was revoked")?;
+            .context("nothing was revoked, because this kubeconfig could not get a new key")?;
     }
     let request = RevokeRequest { name: common_name, keep_own_key };
     let response = service(kubeconfig).await?.revoke(request).await;
@@ -85,15 +88,21 @@ pub async fn revoke(kubeconfig: &KubeconfigArgs, holder: Holder, name: &str) -> 
         println!("This kubeconfig has a new key and keeps working.");
     }
     if holder == Holder::Node {
-        println!("To invalidate the tokens of its pods too, run `kubectl delete node {name}`.");
+        println!(
+            "To invalidate the tokens of the node's pods too, run `kubectl delete node {name}`."
+        );
     }
     match (holder, response.join_token_id.as_str()) {
         (Holder::User, _) => {}
         (_, "") => println!(
-            "If it may still have a valid join token, delete that: see `kontiki token list`."
+            "If the {kind} still has a valid join token, it can join again. Find the token with \
+             `kontiki token list`, and delete it."
         ),
         (_, id) => {
-            println!("If its join token is still valid, delete that: `kontiki token delete {id}`.")
+            println!(
+                "If the join token of the {kind} is still valid, delete it with `kontiki token \
+                 delete {id}`."
+            )
         }
     }
     Ok(())
@@ -159,7 +168,8 @@ async fn service(
 fn status_error(status: tonic::Status) -> anyhow::Error {
     if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
         return anyhow::anyhow!(
-            "this replica cannot revoke certificates; upgrade the cluster first"
+            "this replica cannot revoke certificates, because its version is too old. Upgrade the \
+             cluster first."
         );
     }
     grpc::status_error(status)

@@ -62,7 +62,10 @@ pub async fn stop(layout: &Layout, purges: bool, timeout: Duration) -> Result<()
     progress.end(&format!("{} stopped", counted(n_servers, "replica")));
     cleaned.with_context(|| {
         let flag = clusters::flag(layout);
-        format!("some containers or networks remain; fix the following and run `kontiki stop{flag}` again")
+        format!(
+            "some containers or networks remain. Fix the cause, and run `kontiki stop{flag}` \
+             again. Cause"
+        )
     })
 }
 
@@ -83,7 +86,7 @@ async fn unless_interrupted<T>(
     if let Ok(outcome) = tokio::time::timeout(HINT_DELAY, &mut outcome).await {
         return Ok(outcome);
     }
-    progress.note("waiting for pods to end within their grace periods; Ctrl-C kills them");
+    progress.note("waiting for pods to end within their grace periods. Ctrl-C kills them.");
     Ok(outcome.await)
 }
 
@@ -122,7 +125,8 @@ pub async fn remove_containers(layout: &Layout, cleanup: Cleanup) -> Result<()> 
     let Some(containers) = containers else {
         return clean_nodes(layout, &["agent"], cleanup).await;
     };
-    // The relay itself calls this when it restores the nodes.
+    // Stop the relay, unless this process is the relay. The relay calls this function when it
+    // restores the nodes.
     let relay = Process::new(layout, RELAY);
     if relay.pid() != Some(nix::unistd::getpid()) {
         relay.stop().await?;
@@ -166,7 +170,8 @@ async fn clean_node(config: &Path, subcommand: &[&str], cleanup: Cleanup) -> Res
         command.arg("--purge");
     }
     command.env(KILL_PODS, cleanup.kills.to_string());
-    // The relay has this variable, but the leader of a process group cannot start a session.
+    // The relay has this variable, and the child would inherit it. The child would then try to
+    // start a session, which fails because it leads a process group.
     command.env_remove(DETACHED);
     // In a process group of its own, the cleanup does not get the terminal's Ctrl-C.
     command.process_group(0).stdin(Stdio::null()).kill_on_drop(true);

@@ -1,4 +1,5 @@
-//! `kontiki image list`, `remove` and `prune`. A node that fails does not hold up the others.
+//! `kontiki image list`, `remove` and `prune`: send the same request to the agent of each node, and
+//! print the combined result. A node that fails does not hold up the others.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use serde::Serialize;
 use serde_json::json;
 
 const CONCURRENT_NODES: usize = 16;
-/// A removal waits until the layers are deleted.
+/// How long a node may take to respond. This is long, because a node only responds to a removal
+/// after it has deleted the layers.
 const NODE_TIMEOUT: Duration = Duration::from_secs(900);
 const SHORT_ID_CHARS: usize = 12;
 
@@ -68,7 +70,10 @@ pub async fn remove(args: &Args, names: &[String]) -> Result<()> {
     for name in names {
         let Answers { rows, errors } = ask_nodes(args, "DELETE", &format!("/{name}")).await?;
         if rows.is_empty() && errors.is_empty() {
-            all.errors.push(anyhow!("the image {name} was not found; see `kontiki image list`"));
+            all.errors.push(anyhow!(
+                "the image {name} was not found. `kontiki image list` shows the images of all \
+                 nodes."
+            ));
         }
         all.rows.extend(rows);
         all.errors.extend(errors);
@@ -104,8 +109,12 @@ async fn ask_nodes(args: &Args, method: &str, suffix: &str) -> Result<Answers> {
 async fn ask(client: &ApiClient, method: &str, path: String) -> Result<ImageList> {
     let request = client.send_with(method, &path, &[], Default::default());
     let response = tokio::time::timeout(NODE_TIMEOUT, request).await.context("no answer")??;
-    ensure!(response.code != 405, "its agent cannot remove images; upgrade it");
-    serde_json::from_value(agent_json(&response)?).context("its answer is not a list of images")
+    ensure!(
+        response.code != 405,
+        "the agent of this node cannot remove images. Upgrade it with `kontiki upgrade`."
+    );
+    serde_json::from_value(agent_json(&response)?)
+        .context("the node's response is not a list of images")
 }
 
 impl Answers {

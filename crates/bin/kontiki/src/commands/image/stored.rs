@@ -1,4 +1,5 @@
-//! `kontiki image push` and `list --stored`: the images that the cluster keeps for a namespace.
+//! `kontiki image push` uploads an image, which the cluster then keeps for one namespace. `kontiki
+//! image list --stored` lists these images.
 
 use std::path::Path;
 
@@ -16,10 +17,11 @@ const MAX_NAME_BYTES: usize = 63;
 
 #[derive(Debug, clap::Args)]
 pub struct PushArgs {
-    /// The name of a local image, or an archive, which needs no Docker
+    /// The name of an image in the local Docker Engine, or an image archive. An archive needs no
+    /// Docker
     #[arg(value_name = "IMAGE|ARCHIVE")]
     source: String,
-    /// Namespace whose pods may run it [default: the context's]
+    /// Namespace whose pods may run the image [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
@@ -39,7 +41,11 @@ pub async fn push(args: PushArgs) -> Result<()> {
     } else {
         let neither = || format!("{source} is neither a file nor an image of the Docker Engine");
         ensure!(Reference::parse(&source).is_some(), neither());
-        engine = images::engine().await.with_context(|| format!("{source} is not a file"))?;
+        engine = images::engine().await.with_context(|| {
+            format!(
+                "{source} is not a file, and the Docker Engine cannot be asked for such an image"
+            )
+        })?;
         let image = engine.named_image(&source).await?.with_context(neither)?;
         Outgoing::from_engine(&engine, &image).await?
     };
@@ -60,13 +66,17 @@ pub async fn push(args: PushArgs) -> Result<()> {
     }
     if list.architectures.len() > 1 {
         let architecture = &pushed.stored.description.architecture;
-        eprintln!("note: give its pods the node selector kubernetes.io/arch={architecture}");
+        eprintln!(
+            "note: the nodes have different architectures. Give the pods of this image the node \
+             selector kubernetes.io/arch={architecture}."
+        );
     }
     println!("{}", pushed.stored.image);
     Ok(())
 }
 
-/// A DNS label from the last part of an image's name or of a path, without its tag or extension.
+/// Derives a DNS label from an image name or a path. It uses the last part, without the tag or the
+/// file extension.
 fn name_of(source: &str) -> String {
     let last = source.rsplit('/').next().unwrap_or(source);
     let stem = last.split([':', '@', '.']).next().unwrap_or(last);

@@ -1,9 +1,9 @@
 //! `kontiki member recover`: creates a new cluster with one voter from a remaining replica after
 //! the quorum was lost, or from a cluster's only replica after its log was damaged.
 //!
-//! It builds a new store next to the old one and swaps them atomically. The old store is kept until
-//! the operator deletes it. Since no cluster can be queried, the command first reports what is
-//! known about writes that only the lost replicas may have had.
+//! The command builds a new store next to the old one, and swaps them atomically. The old store is
+//! kept until the operator deletes it. The lost replicas may have had writes that this one lacks,
+//! so the command first reports what its disk reveals about such writes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,9 +28,12 @@ const NEW_STORE: &str = "store.recovered";
 /// Where the old store is kept.
 const OLD_STORE: &str = "store.before-recovery";
 
-/// The steps that swap in the finished store. The command may be killed after any of them: the old
-/// store is always at `STORE` or `OLD_STORE`, which no later attempt deletes. And `STORE` always
-/// exists, because a replica that starts without a store would found an empty cluster.
+/// The steps that swap in the finished store. The command may be killed after any step, so two
+/// things always hold:
+///
+/// - The old store is at `STORE` or `OLD_STORE`, and no later attempt deletes either.
+///
+/// - `STORE` exists, because a replica that starts without a store would create an empty cluster.
 const EXCHANGE: [fn(&Path) -> std::io::Result<()>; 2] = [
     |dir| std::fs::rename(dir.join(NEW_STORE), dir.join(OLD_STORE)),
     |dir| {
@@ -49,10 +52,11 @@ pub struct Args {
     /// Config file of the replica, which must be stopped
     #[arg(long, conflicts_with = "data_dir")]
     config: Option<PathBuf>,
-    /// Its data directory, if it has no config file
+    /// Data directory of the replica, if it has no config file
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Only report the replica's state; compare the survivors, and recover the most recent one
+    /// Only report the replica's state. Use this to compare the surviving replicas, and then
+    /// recover the most recent one
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -85,9 +89,11 @@ pub async fn run(args: Args) -> Result<()> {
     let id = summary.replica_id;
     println!("\nreplica {id} is now the only member of cluster {cluster_id}.");
     println!(
-        "  Start it as before. For each lost replica, empty its data directory, remove `initial-members` and\n  \
-         `cluster-id` from its config, and join it again (`kontiki token create --role server`).\n  \
-         The old store is kept in {}; delete it when you are sure that no data is missing.",
+        "  Start it as before. For each lost replica, empty its data directory, remove \
+         `initial-members` and\n  \
+         `cluster-id` from its config, and join it again (`kontiki token create --role \
+         server`).\n  \
+         The old store is kept in {}. Delete it when you are sure that no data is missing.",
         dir.join(OLD_STORE).display()
     );
     println!(
@@ -102,11 +108,15 @@ fn unreadable(dir: &Path, error: offline::Error, on_damage: OnDamage) -> anyhow:
     let dir = dir.display();
     let advice = match on_damage {
         OnDamage::Fail if is_damaged => {
-            format!("{dir} is damaged; if no other replica is left, add --salvage")
+            format!("{dir} is damaged. If no other replica is left, add --salvage. Cause")
         }
-        OnDamage::Salvage if is_damaged => format!("{dir} cannot be salvaged; restore a snapshot"),
+        OnDamage::Salvage if is_damaged => format!(
+            "{dir} cannot be salvaged. Restore a snapshot instead, as `kontiki help \
+             operate/restore` describes. Cause"
+        ),
         _ => format!(
-            "failed to read {dir}; is it a replica's data directory, and has its process ended?"
+            "failed to read {dir}. Check that it is a replica's data directory, and that the \
+             replica has stopped. Cause"
         ),
     };
     anyhow::Error::new(error).context(advice)
@@ -124,7 +134,7 @@ fn replace(
     }
     let old = dir.join(OLD_STORE);
     if old.exists() {
-        bail!("{} is left over from an earlier recovery; delete or move it first", old.display());
+        bail!("{} is left over from an earlier recovery. Delete or move it first.", old.display());
     }
     remove_unfinished(dir)?;
     let cluster_id = next_cluster_id(&summary.cluster_id);
@@ -172,7 +182,9 @@ async fn ensure_others_are_down(dir: &Path, summary: &DiskSummary) -> Result<()>
     for other in others {
         if is_alive(dir, other).await? {
             bail!(
-                "replica {} answers at {}; stop it permanently first, or recover that one instead (compare them with --dry-run)",
+                "replica {} answers at {}, so a recovery would create a second cluster. Stop that \
+                 replica permanently first, or recover it instead of this one. To compare the \
+                 replicas, run this command with --dry-run on each.",
                 other.id,
                 other.api_endpoint
             );
@@ -181,8 +193,9 @@ async fn ensure_others_are_down(dir: &Path, summary: &DiskSummary) -> Result<()>
     Ok(())
 }
 
-/// Whether a replica of this cluster responds, or something accepts connections and stays silent,
-/// like a paused replica.
+/// Returns whether a member may still be running. That is so if a replica of this cluster responds
+/// at its address. It is also so if something accepts the connection and stays silent, as a paused
+/// replica does.
 async fn is_alive(dir: &Path, member: &Member) -> Result<bool> {
     let connected =
         timeout(PROBE_TIMEOUT, kontiki_outbound::tcp::connect(&member.api_endpoint)).await;
@@ -248,7 +261,8 @@ fn caveats(summary: &DiskSummary) -> Vec<String> {
         return vec![salvaged.unwrap_or_else(|| nothing.into())];
     }
     let mut caveats = vec![format!(
-        "writes after entry {} that the other voters acknowledged without this one; only their disks show how many",
+        "writes after entry {} that the other voters acknowledged without this replica (only their \
+         disks show how many)",
         last.index
     )];
     caveats.extend(salvaged);
@@ -260,7 +274,8 @@ fn caveats(summary: &DiskSummary) -> Vec<String> {
     }
     if summary.term > last.term {
         caveats.push(format!(
-            "it voted in term {}, after its last entry: a later leader may have written more than this replica has",
+            "this replica voted in term {}, after its last entry, so a later leader may have \
+             written more than this replica has",
             summary.term
         ));
     }

@@ -11,7 +11,8 @@ use kontiki_client::health::Quorum;
 use kontiki_client::typed::{name_of, node_condition, unix_ms};
 use kontiki_proto::cluster::Member;
 
-/// The reason of the condition `Ready` while a machine without heartbeats answers other nodes.
+/// The reason in a Node's `Ready` condition when its agent sends no heartbeats, but the machine
+/// still answers other nodes.
 const DISCONNECTED: &str = "NodeDisconnected";
 
 pub(super) struct Machine {
@@ -20,8 +21,9 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Fails if a part of the machine is alive, or the cluster has no quorum. The removal of a
-    /// replica that is down never costs a quorum that exists.
+    /// Finds the node and the replicas of the machine `name`. Fails if any of them is alive, or if
+    /// the cluster has no quorum. Removing the replicas is then safe, because a replica that is
+    /// down does not contribute to the quorum.
     pub(super) async fn find_dead(
         config: &ClientConfig,
         client: &ApiClient,
@@ -31,7 +33,8 @@ impl Machine {
         let quorum = Quorum::of(&status.members);
         ensure!(
             quorum.n_may_fail().is_some(),
-            "{quorum}; start the replicas that are down, or see docs/operate/lost-quorum.md"
+            "the cluster cannot retire a machine now ({quorum}). Start the replicas that are down. \
+             If they are lost, see `kontiki help operate/lost-quorum`."
         );
         let mut nodes = Vec::new();
         client.list_as("/api/v1/nodes", |node: Node| nodes.push(node)).await?;
@@ -46,18 +49,22 @@ impl Machine {
         replicas
             .retain(|it| it.name == name || node.as_ref().is_some_and(|node| runs_on(it, node)));
         let host = nodes.iter().find(|node| replicas.iter().any(|it| runs_on(it, node)));
-        if let Some(host) = host.filter(|_| node.is_none()).map(name_of) {
+        if node.is_none()
+            && let Some(host) = host.map(name_of)
+        {
             bail!(
-                "the replica {name} runs on the machine of the node {host}; run `kontiki retire {host}`"
+                "the replica {name} runs on the machine of the node {host}. To retire both, run \
+                 `kontiki retire {host}`."
             );
         }
         Ok(Self { node, replicas })
     }
 
     fn check_dead(&self) -> Result<()> {
-        const ADVICE: &str = "to take a working machine out, run `kontiki uninstall` on it";
+        const ADVICE: &str =
+            "To take a working machine out of the cluster, run `kontiki uninstall` on it.";
         if let Some(replica) = self.replicas.iter().find(|it| !it.away) {
-            bail!("the replica {} is alive; {ADVICE}", replica.name);
+            bail!("the replica {} is alive. {ADVICE}", replica.name);
         }
         let Some((node, ready)) =
             self.node.as_ref().and_then(|it| Some((name_of(it), node_condition(it, "Ready")?)))
@@ -66,18 +73,19 @@ impl Machine {
         };
         ensure!(
             ready.status == "Unknown",
-            "the node {node} is alive, or its grace period has not passed; {ADVICE}"
+            "the node {node} is alive, or its grace period has not passed. {ADVICE}"
         );
         ensure!(
             ready.reason.as_deref() != Some(DISCONNECTED),
-            "the machine of {node} is alive: it answers other nodes, so its pods may still be writing; \
-             start its agent, or switch it off"
+            "the machine of {node} is alive: it answers other nodes, so its pods may still be \
+             writing. Start the agent on that machine, or switch the machine off."
         );
         Ok(())
     }
 
-    /// When the cluster gave the node up. Its last heartbeat would understate a loss, because pods
-    /// may have written after it.
+    /// Returns when the cluster marked the node as down. The amount of lost data is counted up to
+    /// this time, and not up to the last heartbeat, because pods may have written after that
+    /// heartbeat.
     pub(super) fn down_since_ms(&self) -> Option<u64> {
         unix_ms(node_condition(self.node.as_ref()?, "Ready")?.last_transition_time.as_ref())
     }
@@ -101,7 +109,8 @@ mod tests {
 
     use super::*;
 
-    /// The node `m2` and the replica `cp2` have one address.
+    /// Looks up `name` in a cluster where the node `m2` and the replica `cp2` have the same
+    /// address.
     fn find(name: &str, mut ready: Value, is_replica_away: bool) -> Result<Machine> {
         ready["type"] = "Ready".into();
         let status = json!({"addresses": [{"address": "10.0.0.2"}], "conditions": [ready]});

@@ -1,4 +1,5 @@
-//! What retiring a machine will do, and how much data that loses.
+//! The plan that `kontiki retire` shows before it asks for confirmation: what it will remove, what
+//! happens to each claim, and how much data is lost.
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::time::{human_since, rfc3339};
@@ -16,7 +17,8 @@ use super::machine::Machine;
 pub(super) struct Plan<'a> {
     pub(super) name: &'a str,
     pub(super) machine: Machine,
-    /// When the node was last revoked, perhaps by an earlier run.
+    /// When the node's certificates were last revoked. An earlier run of the command may have done
+    /// that.
     pub(super) revoked_ms: Option<u64>,
     pub(super) pods: Vec<Pod>,
     pub(super) claims: Vec<StrandedClaim>,
@@ -24,11 +26,14 @@ pub(super) struct Plan<'a> {
     pub(super) empty: &'a [ClaimName],
 }
 
-/// What happens to a claim. The first field of a change is the new node.
+/// What happens to a claim whose volume is on the dead machine.
 pub(super) enum Action<'a> {
-    /// The standby copy, and the time of its files.
+    /// Use the standby copy at this location. The number is the time of its files, in Unix
+    /// milliseconds.
     Promote(&'a Location, u64),
+    /// Restore this backup on the named node.
     Restore(&'a str, &'a Backup),
+    /// Create an empty volume on the named node.
     Empty(&'a str),
     /// The claim stays as it is, for this reason.
     Keep(String),
@@ -47,13 +52,14 @@ impl Plan<'_> {
             if let Some(copy) = &claim.current_copy {
                 let command = copy.adopt_command(&claim.name.to_string());
                 return Action::Keep(format!(
-                    "its newest files are on {}; run `{command}`",
+                    "the claim's newest files are on {}. To use them, run `{command}`.",
                     copy.node
                 ));
             }
             if let Some(node) = &claim.unreachable_standby {
                 return Action::Keep(format!(
-                    "its standby copy is on {node}, which does not answer; bring that node back, or retire it too"
+                    "the claim's standby copy is on {node}, which does not answer. Bring that node \
+                     back, or retire it too."
                 ));
             }
             if let Some((copy, unix_ms)) = &claim.standby {
@@ -64,13 +70,14 @@ impl Plan<'_> {
             (Some(target), _) if self.empty.contains(&claim.name) => Action::Empty(target),
             (Some(target), Ok(backup)) => Action::Restore(target, backup),
             (Some(_), Err(error)) => Action::Keep(format!("{error:#}")),
-            (None, _) => {
-                Action::Keep("no ready node suits its pods; choose one with --node".into())
-            }
+            (None, _) => Action::Keep(
+                "no ready node suits the pods of the claim. Choose a node with --node.".into(),
+            ),
         }
     }
 
-    /// The time up to which a loss is counted. Without a Node, only an upper bound is known.
+    /// Returns the time up to which changes count as lost. If the Node is already deleted, the real
+    /// time is unknown, and the current time is an upper bound.
     fn down_since_ms(&self) -> u64 {
         self.machine.down_since_ms().unwrap_or_else(|| SystemClock::shared().unix_ms())
     }

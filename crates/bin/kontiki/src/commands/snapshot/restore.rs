@@ -19,7 +19,7 @@ use kontiki_server::{cluster_settings, next_cluster_id};
 pub struct Args {
     #[command(flatten)]
     source: Source,
-    /// Data directory to create; must be empty if it exists
+    /// Data directory to create. If it exists, it must be empty
     #[arg(long)]
     to: PathBuf,
     /// host:port at which other replicas will reach this one [default: as for `kontiki server`]
@@ -28,8 +28,9 @@ pub struct Args {
     /// host:port at which clients will reach this replica [default: as for `kontiki server`]
     #[arg(long)]
     advertise: Option<String>,
-    /// Do not continue a schedule of backups from the old replicas' files, for example in a copy
-    /// for a test. One from `kontiki config` is always paused
+    /// Do not continue the scheduled backups that the old replicas' config files defined, for
+    /// example in a copy for a test. Backups that were scheduled with `kontiki config` are always
+    /// paused
     #[arg(long)]
     no_backups: bool,
 }
@@ -38,10 +39,12 @@ pub struct Args {
 struct Restored {
     has_keys: bool,
     settings: InheritedSettings,
-    /// The destination in the cluster's settings, which the new cluster does not use unasked.
+    /// The backup destination in the restored cluster settings. The new cluster only writes there
+    /// after the user has resumed the backups.
     paused_backups: Option<String>,
     warnings: Vec<String>,
-    /// The flags that give the new cluster the old one's virtual IP or DNS name.
+    /// The flags with which the new cluster takes over the virtual IP or DNS name of the old
+    /// cluster.
     shared_address_flags: Vec<String>,
 }
 
@@ -50,7 +53,8 @@ pub async fn run(args: &Args) -> Result<()> {
     let mut progress = Progress::default();
     progress.begin("restoring");
     let is_new = check_empty(to)?;
-    // A download goes to the file system that must have room for the data anyway.
+    // Download the snapshot next to the new data directory, because that file system must have room
+    // for the data anyway.
     let scratch_dir = to.ancestors().find(|dir| dir.is_dir());
     let snapshot = source.fetch(scratch_dir.unwrap_or(Path::new("."))).await?;
     let failed = || format!("failed to restore {}", snapshot.location);
@@ -61,7 +65,7 @@ pub async fn run(args: &Args) -> Result<()> {
     files::create_private_dir(to)?;
     let restored = snapshot.read(|file| create_data_dir(file, args, &cluster_id, &member));
     let restored = restored.with_context(failed).inspect_err(|_| {
-        // A partial restore would block the next attempt.
+        // Remove the partial restore, because the next attempt needs an empty directory.
         for part in [STORE, PKI] {
             let _ = std::fs::remove_dir_all(to.join(part));
         }
@@ -116,7 +120,9 @@ fn print_settings(restored: &Restored) {
         (Some(backup), _) => {
             println!("  backups         every {} to {}", backup.interval, backup.to)
         }
-        (None, Some(to)) => println!("  backups         paused; the old cluster's go to {to}"),
+        (None, Some(to)) => {
+            println!("  backups         paused (the old cluster's backups go to {to})")
+        }
         (None, None) => println!("  backups         none{remark}"),
     }
 }
@@ -143,7 +149,8 @@ fn print_next_steps(args: &Args, restored: &Restored, cluster_id: &str) {
     }
     if !restored.has_keys {
         println!(
-            "The snapshot contains no keys. To keep the old ones, copy the old replica's pki directory there."
+            "The snapshot contains no keys. To keep the old keys, copy the old replica's pki \
+             directory to {to}."
         );
     }
 }
@@ -153,15 +160,15 @@ fn check_empty(dir: &Path) -> Result<bool> {
     match std::fs::read_dir(dir) {
         Ok(mut entries) => match entries.next() {
             None => Ok(false),
-            Some(_) => bail!("{} is not empty; choose an empty or new directory", dir.display()),
+            Some(_) => bail!("{} is not empty. Choose an empty or new directory.", dir.display()),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", dir.display())),
     }
 }
 
-/// Writes the state, the keys, the settings, and last the identity, without which the directory
-/// does not count as a replica's.
+/// Writes the state, the keys and the settings, and then the identity file. The identity comes
+/// last, because it marks the directory as a complete replica.
 fn create_data_dir(
     file: &Path,
     args: &Args,
@@ -173,7 +180,9 @@ fn create_data_dir(
     save_keys(&to.join(PKI), &keys)?;
     let state = offline::read_state(&to.join(STORE), &to.join(PKI).join(KEYRING_FILE))?;
     let (mut settings, mut warnings) = cluster_settings::from_snapshot(&state)?;
-    settings.backup.take_if(|_| args.no_backups);
+    if args.no_backups {
+        settings.backup = None;
+    }
     warnings.extend(check_settings(&settings, to));
     settings.save(to)?;
     let identity =
@@ -188,19 +197,22 @@ fn create_data_dir(
     })
 }
 
-/// A warning if the user has to check or fix the restored settings before the replica starts.
+/// Returns a warning if the user has to check or fix the restored settings before the replica
+/// starts.
 fn check_settings(settings: &InheritedSettings, to: &Path) -> Option<String> {
     if settings.assumed {
         return Some(
-            "this snapshot is from a version that did not record its settings. The networks are derived from the addresses \
-             of its Services and nodes, and the ports are the defaults. If the old config had other values or a [backup] \
-             table, put them into the new config"
+            "this snapshot is from a version that did not record its settings. The networks are \
+             derived from the addresses of its Services and nodes, and the ports are the \
+             defaults. If the old config had other values or a [backup] table, put them into the \
+             new config."
                 .to_owned(),
         );
     }
     let error = backup::validate(settings.backup.as_ref()?).err()?;
     Some(format!(
-        "the replica takes no backups unless you fix this before it starts: [backup] of {}: {error:#}",
+        "the replica takes no backups unless you correct the table [backup] of {} before it \
+         starts: {error:#}",
         to.join(INHERITED).display()
     ))
 }
@@ -211,7 +223,8 @@ fn save_keys(dir: &Path, keys: &Keys) -> Result<()> {
     }
     files::create_private_dir(dir)?;
     for (name, content) in keys {
-        // Names are used as paths, so a forged snapshot could otherwise write anywhere.
+        // Accept only known names. They become paths, so a forged snapshot could otherwise write
+        // anywhere.
         if name != KEYRING_FILE && !kontiki_pki::SERVER_FILES.contains(&name.as_str()) {
             bail!("the snapshot contains an unknown key file {name:?}");
         }

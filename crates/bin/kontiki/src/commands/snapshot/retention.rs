@@ -1,5 +1,5 @@
-//! Snapshots that `snapshot save` puts into a directory: their names contain the time, and the
-//! oldest ones are removed.
+//! Names the snapshots that `kontiki snapshot save` puts into a directory, and removes the oldest
+//! ones for `--keep`.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -26,8 +26,8 @@ fn is_snapshot_name(name: &str) -> bool {
     time.is_some_and(|time| chrono::NaiveDateTime::parse_from_str(time, TIME).is_ok())
 }
 
-/// Names a snapshot by the time. It never replaces a file, which another cluster may have saved in
-/// the same second.
+/// Gives a snapshot its final name, which contains the time. An existing file is never replaced,
+/// because another cluster may have saved it in the same second.
 pub fn persist(mut file: NamedTempFile, dir: &Path, unix_ms: u64) -> Result<PathBuf> {
     for second in 0..NAME_ATTEMPTS {
         let path = dir.join(name(unix_ms + second * 1000));
@@ -37,7 +37,11 @@ pub fn persist(mut file: NamedTempFile, dir: &Path, unix_ms: u64) -> Result<Path
             Err(failed) => bail!("cannot write {}: {}", path.display(), failed.error),
         }
     }
-    bail!("{} has no free name for the current time", dir.display())
+    bail!(
+        "cannot name the snapshot, because {} already has a file for each of the next \
+         {NAME_ATTEMPTS} seconds",
+        dir.display()
+    )
 }
 
 /// Removes the oldest snapshots of the cluster that `newest` is from, so that `n_kept` remain,
@@ -60,7 +64,7 @@ pub fn keep(dir: &Path, newest: &Path, n_kept: usize) -> Result<()> {
             precedes(&header, &newest_header).then_some((header.0.revision, path))
         })
         .collect();
-    // By revision first, because a clock may have been wrong.
+    // Sort by revision and not by name, because a clock may have been wrong.
     earlier.sort();
     for (_, old) in earlier.iter().rev().skip(n_kept.saturating_sub(1)) {
         std::fs::remove_file(old).with_context(|| format!("cannot remove {}", old.display()))?;
@@ -72,10 +76,11 @@ pub fn keep(dir: &Path, newest: &Path, n_kept: usize) -> Result<()> {
     Ok(())
 }
 
-/// Whether a snapshot is an earlier state of the same cluster. The id alone does not tell, because
-/// a cluster that is set up again from the same config file may have the same one.
+/// Returns whether a snapshot is an earlier state of the same cluster. The CAs must match as well
+/// as the ID, because a cluster that is set up again from the same config file may have the same
+/// ID.
 fn precedes((old, old_keys): &(Summary, Keys), (new, new_keys): &(Summary, Keys)) -> bool {
-    // During a rotation, the file holds both the old and the new authority.
+    // During a rotation, the file holds both the old and the new CA.
     let authorities = |keys: &Keys| {
         let pem = keys.get("api-ca.crt").map_or("", String::as_str);
         let certificates = pem.split("-----BEGIN").skip(1);

@@ -51,7 +51,7 @@ impl CheckedConfig {
             let file = layout.config_file();
             let previous = previous.display();
             output::warn(&format!(
-                "replaced {}; the old file is kept as {previous}",
+                "replaced {}. The old file is kept as {previous}.",
                 file.display()
             ));
         }

@@ -1,4 +1,5 @@
-//! Decides whether the nodes of a local cluster run in containers, and which folders they get.
+//! Decides whether the nodes of a local cluster run in containers, and which directories of this
+//! machine they get.
 
 pub mod restore;
 pub mod supervisor;
@@ -17,12 +18,13 @@ use crate::commands::agent::check_root;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct ContainerArgs {
-    /// Run the nodes in containers, as for users other than root and for a Docker Engine on
-    /// another machine; cannot be changed later
+    /// Run the nodes in containers. This is automatic for users other than root, and for a Docker
+    /// Engine on another machine. It cannot be changed later
     #[arg(long)]
     containers: bool,
-    /// Offer a folder to pods as the hostPath PATH, by default its own path; repeatable, and
-    /// implies --containers. Remembered until it is given again; `none` for no folders
+    /// Offer a directory to pods as the hostPath PATH, which defaults to the directory's own path.
+    /// The flag is repeatable, and implies --containers. The cluster remembers the directories
+    /// until the flag is given again. `none` removes them
     #[arg(long = "mount", value_name = "FOLDER[:PATH]")]
     mounts: Vec<String>,
 }
@@ -59,7 +61,8 @@ impl ContainerArgs {
         let host = &containers.docker_host;
         let cert_dir = containers.docker_cert_dir.as_deref();
         let engine = docker::connect(host, cert_dir).await.context(if is_in_image {
-            "cannot start nodes; add `-v /var/run/docker.sock:/var/run/docker.sock` to `docker run`"
+            "cannot start nodes without a Docker Engine. Add `-v \
+             /var/run/docker.sock:/var/run/docker.sock` to `docker run`. Cause"
         } else {
             advice
         })?;
@@ -71,7 +74,7 @@ impl ContainerArgs {
         if let Some(own_container) = &own_container {
             for folder in &containers.mounts {
                 own::engine_path(&own_container.mounts, Path::new(&folder.source))
-                    .context("pods cannot use the folder of --mount")?;
+                    .context("pods cannot use the directory of --mount")?;
             }
         }
         restore::wait_for_restore(layout).await;
@@ -83,7 +86,8 @@ impl ContainerArgs {
     pub fn check_for_builtin(&self, layout: &Layout, has_nodes: bool) -> Result<()> {
         ensure!(
             !self.containers && self.folders()?.is_none_or(|folders| folders.is_empty()),
-            "--containers and --mount need Docker; with the built-in runtime, pods can use any path of this machine"
+            "--containers and --mount need Docker. With the built-in runtime, pods can use any \
+             path of this machine without these flags."
         );
         if has_nodes {
             check_root().context("cannot start nodes with the built-in runtime")?;
@@ -106,12 +110,14 @@ impl ContainerArgs {
         let is_asked_for = self.containers || mounts.as_ref().is_some_and(|it| !it.is_empty());
         let mut settings = match old.and_then(|old| old.containers.clone()) {
             Some(settings) => settings,
-            // The nodes' data cannot move into a volume.
+            // Existing nodes stay outside of containers, because their data cannot move into a
+            // Docker volume.
             None if old.is_some_and(|old| old.nodes > 0) => {
                 ensure!(
                     !is_asked_for,
-                    "its nodes do not run in containers, and their pods can use any path of this machine; \
-                     leave out --containers and --mount, or create another cluster with --name"
+                    "its nodes do not run in containers, so their pods can already use any path of \
+                     this machine. Leave out --containers and --mount, or create another cluster \
+                     with --name."
                 );
                 return Ok(None);
             }
@@ -131,8 +137,11 @@ impl ContainerArgs {
         if self.mounts.is_empty() {
             return Ok(None);
         }
+        if self.mounts == ["none"] {
+            return Ok(Some(Vec::new()));
+        }
         let mut folders: Vec<Folder> = Vec::new();
-        for text in self.mounts.iter().filter(|_| self.mounts != ["none"]) {
+        for text in &self.mounts {
             let folder = parse_folder(text).with_context(|| format!("invalid --mount {text:?}"))?;
             if folders.iter().any(|it| Path::new(&it.target) == Path::new(&folder.target)) {
                 bail!("--mount names {} twice", folder.target);
@@ -149,12 +158,14 @@ fn check_folders(layout: &Layout, folders: &[Folder]) -> Result<()> {
         let path = Path::new(source);
         ensure!(
             path.exists(),
-            "the mounted folder {source} no longer exists; restore it, or run `kontiki start{} --mount none`",
+            "the mounted directory {source} no longer exists. Restore it, or run `kontiki start{} \
+             --mount none`.",
             clusters::flag(layout)
         );
         ensure!(
             data_dir.as_ref().is_none_or(|dir| !path.starts_with(dir)),
-            "the mounted folder {source} would be deleted with the cluster; choose one outside {}",
+            "the mounted directory {source} would be deleted with the cluster. Choose one outside \
+             {}.",
             layout.dir().display()
         );
     }
@@ -173,7 +184,7 @@ fn parse_folder(text: &str) -> Result<Folder> {
     let target = target.unwrap_or(if is_plain(&absolute) { &absolute } else { &real });
     ensure!(
         target.is_absolute() && is_plain(target) && target.parent().is_some(),
-        "the path for pods must be absolute, without `..`, and not /"
+        "the path for pods must be absolute, must not contain `..`, and must not be /"
     );
     let utf8 = |path: &Path| path.to_str().map(String::from).context("the path is not UTF-8");
     Ok(Folder { source: utf8(&real)?, target: utf8(target)? })

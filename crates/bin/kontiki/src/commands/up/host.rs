@@ -16,7 +16,7 @@ pub struct HostArgs {
     /// Address of the nodes [default: that of the default route, followed when it changes]
     #[arg(long, value_name = "IP", conflicts_with = "node_interface")]
     node_address: Option<OrAuto<Ipv4Addr>>,
-    /// The same for IPv6
+    /// IPv6 address of the nodes [default: detected like --node-address]
     #[arg(long, value_name = "IP")]
     node_ipv6_address: Option<OrAuto<Ipv6Addr>>,
     /// Interface whose addresses the nodes use and follow
@@ -110,25 +110,27 @@ pub fn check(host: &HostSettings) -> Result<()> {
         } else {
             continue;
         };
-        bail!("cannot use --{flag} {ip}: {reason}; give another one, or `--{flag} auto`");
+        bail!("cannot use --{flag} {ip}: {reason}. Give another address, or pass `--{flag} auto`.");
     }
     if let Some(name) = &host.node_interface
         && nix::net::if_::if_nametoindex(name.as_str()).is_err()
     {
         bail!(
-            "cannot use --node-interface {name:?}: this machine has no such interface; give another one, or `--node-interface auto`"
+            "cannot use --node-interface {name:?}: this machine has no such interface. Give \
+             another one, or pass `--node-interface auto`."
         );
     }
     if let Some(mtu) = host.mtu.filter(|mtu| !MTU_RANGE.contains(mtu)) {
         let (least, most) = MTU_RANGE.into_inner();
-        bail!("cannot use --mtu {mtu}: give one from {least} to {most}, or `--mtu auto`");
+        bail!("cannot use --mtu {mtu}. Give a value from {least} to {most}, or pass `--mtu auto`.");
     }
     if let Some(path) = &host.resolv_conf
         && !path.as_os_str().is_empty()
         && !path.exists()
     {
         bail!(
-            "cannot use --resolv-conf {}: the file does not exist; give another one, or `--resolv-conf auto`",
+            "cannot use --resolv-conf {}: the file does not exist. Give another file, or pass \
+             `--resolv-conf auto`.",
             path.display()
         );
     }

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::Node;
 use kontiki_apiserver::authn::revocation::NODE_PREFIX;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::cluster_id::generation;
+use kontiki_base::retry::Policy;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::typed::{heartbeat_ms, is_node_ready};
@@ -65,7 +66,7 @@ impl Start<'_> {
     pub async fn run(&mut self) -> Result<()> {
         let has_nodes = self.settings.nodes > 0;
         let mut processes = Vec::new();
-        if let Some(containers) = Containers::of(self.settings).filter(|_| has_nodes) {
+        if has_nodes && let Some(containers) = Containers::of(self.settings) {
             processes.push(self.node_network(&containers).await?);
         }
         let client = kubeconfig::read(&self.layout.kubeconfig())?;
@@ -74,7 +75,7 @@ impl Start<'_> {
             self.nodes(&client, processes).await?;
             // An admission webhook may not run yet, and must not keep the cluster from starting.
             if let Err(error) = storage_class::create_once(self.layout, &client).await {
-                output::warn(&format!("{error:#}; the next start tries again"));
+                output::warn(&format!("{error:#} (the next start tries again)"));
             }
         }
         Ok(())
@@ -161,7 +162,8 @@ impl Start<'_> {
         Ok(processes)
     }
 
-    /// Stops and drops the replicas whose id is not among `ids`. Their data stays.
+    /// Stops the replicas whose ID is not in `ids`, and removes them from `replicas`. Their data is
+    /// kept.
     async fn keep(
         &mut self,
         replicas: &mut Vec<Replica>,
@@ -175,10 +177,11 @@ impl Start<'_> {
         Ok(())
     }
 
-    /// The ids of the members, from the first replica that serves.
+    /// Returns the IDs of the members, as reported by the first replica that is ready.
     async fn members(&self, replicas: &[Replica]) -> Result<BTreeSet<u64>> {
         let begun = Instant::now();
-        loop {
+        let mut attempts = Policy::within(READY_TIMEOUT, POLL_INTERVAL).start();
+        while attempts.next().await {
             let asking = replicas.iter().map(|it| Box::pin(status_if_ready(&it.client)));
             if let Ok(Ok((status, _))) =
                 timeout(CHECK_TIMEOUT, futures::future::select_ok(asking)).await
@@ -193,16 +196,13 @@ impl Start<'_> {
             if should_give_up && !exits.is_empty() {
                 return Err(exits.remove(0));
             }
-            if begun.elapsed() > READY_TIMEOUT {
-                bail!(
-                    "the control plane did not become ready in {} s; start the replicas that you have added yourself, \
-                     or see `kontiki logs{}`",
-                    READY_TIMEOUT.as_secs(),
-                    clusters::flag(self.layout)
-                );
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
+        bail!(
+            "the control plane did not become ready in {} s. If you have added replicas yourself, \
+             start them too. Otherwise, see `kontiki logs{}`.",
+            READY_TIMEOUT.as_secs(),
+            clusters::flag(self.layout)
+        )
     }
 
     async fn nodes(&mut self, config: &ClientConfig, mut processes: Vec<Process>) -> Result<()> {
@@ -225,7 +225,8 @@ impl Start<'_> {
                 agent.stop().await?;
                 configs::reissue_node(self.layout, self.authority, &name, revision)?;
             }
-            // An agent only registers its node when it connects.
+            // Restart the agent if its Node was deleted, because an agent only registers its Node
+            // when it connects.
             let node = clients[0].get(&format!("/api/v1/nodes/{name}")).await;
             if node.is_ok_and(|response| response.code == 404) {
                 agent.stop().await?;
@@ -247,8 +248,8 @@ impl Start<'_> {
     }
 }
 
-/// The ids of the replicas whose data is from the latest recovery or restore, or of all if there
-/// was none.
+/// Returns the IDs of the replicas whose data is from the latest recovery or restore. If there has
+/// been none, these are all replicas.
 fn newest_generation(layout: &Layout, n_servers: u32) -> BTreeSet<u64> {
     let of = |idx: &u32| {
         identity(layout, &Settings::server_name(*idx)).map_or(0, |it| generation(&it.cluster_id))
@@ -280,7 +281,8 @@ async fn is_found(client: &ApiClient, path: &str) -> bool {
     response.is_ok_and(|response| response.code == 200)
 }
 
-/// Fails unless all these nodes are ready, with a heartbeat after the time next to their name.
+/// Fails unless each node is ready and has sent a heartbeat since the time that is paired with its
+/// name.
 async fn ensure_ready(client: &ApiClient, nodes: &[(String, u64)]) -> Result<()> {
     for (name, since_ms) in nodes {
         // Nodes are read one by one, because lists do not include heartbeats.
@@ -299,8 +301,8 @@ async fn wait_until<T, F>(processes: &[Process], what: &str, check: impl Fn() ->
 where
     F: Future<Output = Option<T>>,
 {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    loop {
+    let mut attempts = Policy::within(READY_TIMEOUT, POLL_INTERVAL).start();
+    while attempts.next().await {
         if let Ok(Some(found)) = timeout(CHECK_TIMEOUT, check()).await {
             return Ok(found);
         }
@@ -308,12 +310,9 @@ where
         for process in processes {
             process.check_running()?;
         }
-        if Instant::now() > deadline {
-            let seconds = READY_TIMEOUT.as_secs();
-            bail!("{what} did not become ready in {seconds} s; see the logs");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    let seconds = READY_TIMEOUT.as_secs();
+    bail!("{what} did not become ready in {seconds} s. The logs may show why.")
 }
 
 #[cfg(test)]

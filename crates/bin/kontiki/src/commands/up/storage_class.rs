@@ -1,4 +1,5 @@
-//! The StorageClass `standard`, which manifests for minikube and kind name.
+//! Creates the StorageClass `standard` in a local cluster, because manifests that were written for
+//! minikube or kind refer to it.
 
 use std::time::Duration;
 

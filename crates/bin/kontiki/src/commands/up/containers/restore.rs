@@ -1,5 +1,5 @@
-//! Brings back nodes in containers after the Docker Engine has restarted. The relay does this,
-//! because it runs for as long as the cluster is meant to.
+//! Restarts the nodes in containers after the Docker Engine has restarted. The relay process does
+//! this, because it runs from `kontiki start` until `kontiki stop`.
 //!
 //! Docker's restart policies are not enough: the nodes' network namespace is new after a restart,
 //! and may have another address, which the replicas must learn.
@@ -9,13 +9,14 @@ use std::time::Duration;
 use anyhow::Result;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
+use kontiki_base::retry::Policy;
 use kontiki_io::output::Progress;
 use kontiki_local::configs;
 use kontiki_local::containers::Containers;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::{Process, RELAY};
 use kontiki_local::settings::Settings;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::commands::up::start::Start;
 
@@ -31,7 +32,7 @@ pub async fn restore_after_interruptions(layout: &Layout, containers: &Container
     loop {
         containers.wait_for_interruption().await;
         tracing::warn!(
-            "the nodes are interrupted; they start again when the Docker Engine responds"
+            "the nodes are interrupted. They start again when the Docker Engine responds."
         );
         let mut backoff = Backoff::new(ENGINE_POLL_INTERVAL, MAX_RETRY_PAUSE);
         loop {
@@ -41,7 +42,9 @@ pub async fn restore_after_interruptions(layout: &Layout, containers: &Container
             }
             match restore(layout).await {
                 Ok(()) => break,
-                Err(error) => tracing::warn!("failed to start the nodes; retrying: {error:#}"),
+                Err(error) => {
+                    tracing::warn!("failed to start the nodes, and will try again: {error:#}")
+                }
             }
             sleep(backoff.next_delay(&SystemRandom)).await;
         }
@@ -51,7 +54,8 @@ pub async fn restore_after_interruptions(layout: &Layout, containers: &Container
 
 /// Starts what does not run, like `kontiki up`, but leaves the user's kubeconfigs alone.
 async fn restore(layout: &Layout) -> Result<()> {
-    // The lock would create the directory of a cluster that has been removed.
+    // Fail if the cluster has been deleted, because taking the lock would create its directory
+    // again.
     std::fs::metadata(layout.settings())?;
     let _lock = layout.lock()?;
     let settings: Settings = kontiki_config::load(&layout.settings())?;
@@ -71,8 +75,10 @@ async fn restore(layout: &Layout) -> Result<()> {
 /// right after a restart of the engine.
 pub(super) async fn wait_for_restore(layout: &Layout) {
     let relay = Process::new(layout, RELAY);
-    let deadline = Instant::now() + LOCK_TIMEOUT;
-    while relay.pid().is_some() && layout.lock().is_err() && Instant::now() < deadline {
-        sleep(LOCK_POLL_INTERVAL).await;
+    let mut attempts = Policy::within(LOCK_TIMEOUT, LOCK_POLL_INTERVAL).start();
+    while attempts.next().await {
+        if relay.pid().is_none() || layout.lock().is_ok() {
+            return;
+        }
     }
 }

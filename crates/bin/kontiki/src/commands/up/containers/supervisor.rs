@@ -1,7 +1,7 @@
-//! `kontiki up` as the main process of a container of the release's image.
+//! Runs `kontiki up` as the main process of a container that uses the release's image.
 //!
-//! The replicas and the relay are processes of that container. Nodes and pods are containers next
-//! to it, which Docker does not stop with it, so this process stops them.
+//! The replicas and the relay are processes in that container. Nodes and pods are separate
+//! containers, which Docker does not stop together with it. This process therefore stops them.
 
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write as _};
@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_base::retry::Policy;
 use kontiki_io::files;
 use kontiki_local::clusters::{self, State};
 use kontiki_local::containers::own;
@@ -20,7 +21,7 @@ use kontiki_local::settings::{ContainerSettings, Settings, loopback};
 use kontiki_local::{configs, kubeconfigs};
 use kontiki_local_engine::docker;
 use nix::unistd::{getpid, getppid};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::commands::down;
 
@@ -43,19 +44,23 @@ pub struct Supervisor {
 impl Supervisor {
     /// `None` unless this is the main process of the release's image, and the cluster has nodes.
     pub async fn claim(layout: &Layout, nodes: Option<&ContainerSettings>) -> Result<Option<Self>> {
-        let Some(nodes) = nodes.filter(|_| own::is_in_release_image() && is_main_process()) else {
+        let Some(nodes) = nodes else {
             return Ok(None);
         };
+        if !own::is_in_release_image() || !is_main_process() {
+            return Ok(None);
+        }
         let engine = docker::connect(&nodes.docker_host, nodes.docker_cert_dir.as_deref()).await?;
         let container = own::find(&engine).await?;
         // Without the cluster's files, nothing could remove its nodes after a `docker rm --force`.
         ensure!(
             container.as_ref().is_none_or(|it| own::engine_path(&it.mounts, layout.dir()).is_ok()),
-            "the cluster needs a volume for {}; add `-v kontiki:/root` to `docker run`",
+            "the cluster needs a volume for {}. Add `-v kontiki:/root` to `docker run`.",
             layout.dir().display()
         );
         let lock = lock_volume()?;
-        // The processes of the last run have ended with it, and new ones soon get their ids.
+        // Remove the old pid files. Those processes ended with the previous container, and new
+        // processes will soon reuse their IDs.
         if layout.run().exists() {
             std::fs::remove_dir_all(layout.run()).context("cannot remove the old pid files")?;
         }
@@ -86,7 +91,7 @@ impl Supervisor {
             () = end => {}
             () = self.wait_for_stale_socket() => {
                 down::stop_all(layout, |_| true).await?;
-                bail!("the Docker Engine has closed its socket; start this container again");
+                bail!("the Docker Engine has closed its socket. Start this container again.");
             }
         }
         println!("\nStopping {}.", clusters::describe(layout));
@@ -131,8 +136,8 @@ fn started_address() -> Result<SocketAddr> {
     Ok(SocketAddr::from_abstract_name(format!("kontiki-started-{}", pid_namespace()?))?)
 }
 
-const IN_USE: &str =
-    "another container runs a cluster in this volume; use `docker exec` with it, or stop it first";
+const IN_USE: &str = "another container runs a cluster in this volume. Run the command in that \
+                      container with `docker exec`, or stop that container first.";
 
 fn lock_volume() -> Result<File> {
     let path = lock_path();
@@ -167,7 +172,6 @@ pub async fn wait_for_main_process(layout: &Layout) -> Result<()> {
     if !own::is_in_release_image() || !starts_cluster {
         return Ok(());
     }
-    let deadline = Instant::now() + START_TIMEOUT;
     // `up` takes the lock before it starts the first process, and holds it until all are ready.
     let is_up = || {
         let settings = kontiki_config::load::<Settings>(&layout.settings());
@@ -176,14 +180,15 @@ pub async fn wait_for_main_process(layout: &Layout) -> Result<()> {
     // The user may have stopped or deleted the cluster since the main process has started it.
     let probe = UnixDatagram::unbound()?;
     let started = started_address()?;
-    while probe.connect_addr(&started).is_err() && !is_up() {
-        ensure!(
-            Instant::now() < deadline,
-            "{} has not started within {} s; see `docker logs`",
-            clusters::describe(layout),
-            START_TIMEOUT.as_secs()
-        );
-        sleep(START_POLL_INTERVAL).await;
+    let mut attempts = Policy::within(START_TIMEOUT, START_POLL_INTERVAL).start();
+    while attempts.next().await {
+        if probe.connect_addr(&started).is_ok() || is_up() {
+            return Ok(());
+        }
     }
-    Ok(())
+    bail!(
+        "{} has not started within {} s. `docker logs` shows why.",
+        clusters::describe(layout),
+        START_TIMEOUT.as_secs()
+    )
 }
