@@ -32,7 +32,6 @@ const OLD_STORE: &str = "store.before-recovery";
 /// things always hold:
 ///
 /// - The old store is at `STORE` or `OLD_STORE`, and no later attempt deletes either.
-///
 /// - `STORE` exists, because a replica that starts without a store would create an empty cluster.
 const EXCHANGE: [fn(&Path) -> std::io::Result<()>; 2] = [
     |dir| std::fs::rename(dir.join(NEW_STORE), dir.join(OLD_STORE)),

@@ -33,8 +33,8 @@ impl Machine {
         let quorum = Quorum::of(&status.members);
         ensure!(
             quorum.n_may_fail().is_some(),
-            "the cluster cannot retire a machine now ({quorum}). Start the replicas that are down. \
-             If they are lost, see `kontiki help operate/lost-quorum`."
+            "cannot retire a machine without a quorum ({quorum}). Start the replicas that are \
+             down. If they are lost, see `kontiki help operate/lost-quorum`."
         );
         let mut nodes = Vec::new();
         client.list_as("/api/v1/nodes", |node: Node| nodes.push(node)).await?;

@@ -115,13 +115,13 @@ mod tests {
         for (markdown, expected) in [
             ("[a](restore.md).", "a (kontiki help operate/restore)."),
             ("[`a[0]`](../reference/cli.md#output)", "`a[0]` (kontiki help reference/cli#output)"),
+            ("[a](#b)", "a (kontiki help operate/backups#b)"),
             ("[a](https://example.com/b.md)", "a (https://example.com/b.md)"),
             ("[a](../../SECURITY.md#b)", "a (SECURITY.md in Kontiki's source)"),
             ("![a picture](../dashboard.png)", ""),
         ] {
             assert_eq!(plain(markdown), expected);
         }
-        assert_eq!(plain("[a](#b)"), format!("a (kontiki help {}#b)", "operate/backups"));
     }
 
     #[test]
