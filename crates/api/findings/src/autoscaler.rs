@@ -1,6 +1,8 @@
 //! Why a HorizontalPodAutoscaler does not scale: its target or its metrics are missing, another one
 //! has the same target, or a limit or a stabilization window holds it back.
 
+use std::time::Duration;
+
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, MetricSpec,
 };
@@ -9,7 +11,20 @@ use kontiki_apimachinery::accessors::name_of;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pod::sidecars::long_running_containers;
 
-use crate::{Cause, Lookup, Reason};
+use crate::{Cause, Lookup, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub AUTOSCALER_FAILING {
+        name: "AutoscalerFailing",
+        checks: [WORKLOADS],
+        severity: Warning,
+        hold: Duration::from_mins(5),
+        page: "guides/explain",
+        meaning: "A HorizontalPodAutoscaler cannot get its metrics or scale its target.",
+    }
+}
 
 /// What the caller has read about an autoscaler.
 pub struct Related<'a> {
@@ -21,7 +36,7 @@ pub struct Related<'a> {
     pub is_served: &'a dyn Fn(&str) -> bool,
 }
 
-/// Causes that keep the autoscaler from working at all have [`Reason::AutoscalerFailing`].
+/// Causes that keep the autoscaler from working at all have [`AUTOSCALER_FAILING`].
 pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Vec<Cause> {
     let spec = &autoscaler.spec;
     // Metrics that the controller gets are not in doubt: a LimitRange may add the requests.
@@ -64,7 +79,7 @@ fn conditions(
 }
 
 fn failure(summary: impl Into<String>) -> Cause {
-    Cause::of(Reason::AutoscalerFailing, summary)
+    Cause::of(AUTOSCALER_FAILING, summary)
 }
 
 /// A utilization is a percentage of the request, so each container that counts needs one.

@@ -1,10 +1,10 @@
 //! One reason why an object does not work.
 
-use std::fmt;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::accessors::unix_ms;
 use serde::Serialize;
+
+use crate::Reason;
 
 /// The longest part of a finding's text. Events quote users' text of any length.
 const MAX_SENTENCE_BYTES: usize = 1000;
@@ -27,53 +27,6 @@ impl<T> Lookup<T> {
     }
 }
 
-/// The kind of a cause. Its name is the `reason` of a finding, so variants must not be renamed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Reason {
-    /// Only `explain` shows such a cause.
-    #[default]
-    Other,
-
-    NodeNotReady,
-    PodNetworkBroken,
-    NetworkUnavailable,
-    AssignmentsStalled,
-    DiskPressure,
-    MemoryPressure,
-    PIDPressure,
-    Cordoned,
-
-    /// A pod is not ready, but nothing has failed yet.
-    Starting,
-    /// A container has ended, but not repeatedly.
-    ContainerFailed,
-    CrashLoop,
-    OutOfMemory,
-    ImageUnavailable,
-    ConfigurationMissing,
-    VolumeUnavailable,
-    CannotStart,
-    NotReady,
-    Unschedulable,
-    ClaimPending,
-    NodeMissing,
-    PodFailed,
-    StuckTerminating,
-
-    PodsNotCreated,
-    RolloutStuck,
-    JobFailed,
-    ScheduleMissed,
-    ScheduleInvalid,
-    AutoscalerFailing,
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
-}
-
 /// The run of a container whose log shows a cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSource {
@@ -92,8 +45,9 @@ pub struct Cause {
     pub log: Vec<String>,
     /// What to do about it.
     pub remedy: Option<String>,
+    /// `None` for a cause that only `kontiki explain` shows, and that never becomes a finding.
     #[serde(skip)]
-    pub reason: Reason,
+    pub reason: Option<&'static Reason>,
     /// When the state began; 0 if the objects do not say.
     #[serde(skip)]
     pub since_ms: u64,
@@ -125,8 +79,12 @@ impl Cause {
         Self { summary: summary.into(), ..Self::default() }
     }
 
-    pub fn of(reason: Reason, summary: impl Into<String>) -> Self {
-        Self { reason, ..Self::new(summary) }
+    pub fn of(reason: &'static Reason, summary: impl Into<String>) -> Self {
+        Self { reason: Some(reason), ..Self::new(summary) }
+    }
+
+    pub fn is(&self, reason: &Reason) -> bool {
+        self.reason == Some(reason)
     }
 
     /// Adds a detail, unless it is empty.

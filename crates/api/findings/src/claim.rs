@@ -7,7 +7,22 @@ use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::volumes::claim_volume_name;
 
-use crate::{Cause, Reason};
+use crate::pod::AMBIGUOUS_HOLD;
+use crate::{Cause, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub CLAIM_PENDING {
+        name: "ClaimPending",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: AMBIGUOUS_HOLD,
+        page: "guides/volumes",
+        meaning: "A pod's claim is missing or has no volume.",
+    }
+}
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
@@ -25,7 +40,7 @@ pub fn cause(
     if claim.metadata.deletion_timestamp.is_some() {
         let finalizers = claim.metadata.finalizers.or_empty().join(", ");
         let summary = format!("Claim {name} is being deleted, and waits for: {finalizers}");
-        return Some(Cause::of(Reason::ClaimPending, summary).remedy(format!(
+        return Some(Cause::of(CLAIM_PENDING, summary).remedy(format!(
             "Delete the pods that use it; `kubectl describe pvc -n {namespace} {name}` lists them."
         )));
     }
@@ -33,9 +48,7 @@ pub fn cause(
         "Bound" => return None,
         "Lost" => {
             let summary = format!("Claim {name} has lost its volume {volume}.");
-            return Some(
-                Cause::of(Reason::ClaimPending, summary).remedy("Restore the PersistentVolume."),
-            );
+            return Some(Cause::of(CLAIM_PENDING, summary).remedy("Restore the PersistentVolume."));
         }
         _ => {}
     }
@@ -47,13 +60,10 @@ pub fn cause(
     }
     if let Some(warning) = newest(events, is_warning) {
         let message = warning.message.or_empty();
-        return Some(Cause::of(
-            Reason::ClaimPending,
-            format!("Claim {name} has no volume: {message}"),
-        ));
+        return Some(Cause::of(CLAIM_PENDING, format!("Claim {name} has no volume: {message}")));
     }
     let Some(class) = class else {
-        return Some(Cause::of(Reason::ClaimPending, format!("Claim {name} has no volume yet.")));
+        return Some(Cause::of(CLAIM_PENDING, format!("Claim {name} has no volume yet.")));
     };
     let has_node = selected_node(claim).is_some();
     if class.volume_binding_mode.or_empty() == "WaitForFirstConsumer" && !has_node {
@@ -62,14 +72,14 @@ pub fn cause(
     let provisioner = &class.provisioner;
     let summary = format!("Claim {name} waits for a volume from the provisioner {provisioner}.");
     Some(
-        Cause::of(Reason::ClaimPending, summary)
+        Cause::of(CLAIM_PENDING, summary)
             .remedy("If that lasts, check that the provisioner is running."),
     )
 }
 
 /// The cause for a pod that names a claim which does not exist.
 pub fn missing(name: &str) -> Cause {
-    Cause::of(Reason::ClaimPending, format!("The PersistentVolumeClaim {name} does not exist."))
+    Cause::of(CLAIM_PENDING, format!("The PersistentVolumeClaim {name} does not exist."))
         .remedy("Create it in the pod's namespace, or correct `claimName`.")
 }
 
@@ -96,5 +106,5 @@ fn without_class(name: &str, class_name: &str, classes: &[StorageClass]) -> Caus
         names if names.is_empty() => "Create a StorageClass or a PersistentVolume.".to_owned(),
         names => format!("Create the claim again with one of these classes: {names}."),
     };
-    Cause::of(Reason::ClaimPending, summary).remedy(remedy)
+    Cause::of(CLAIM_PENDING, summary).remedy(remedy)
 }

@@ -1,6 +1,8 @@
 //! Why a pod's containers are not ready: their images, their configuration, their exits and their
 //! probes.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{
     self, ContainerStateRunning, ContainerStateTerminated, ContainerStatus, Event, Pod, Probe,
     ResourceRequirements,
@@ -16,7 +18,90 @@ use kontiki_apimachinery::messages::{CONNECTION_REFUSED, PULL_FAILED, failed_pro
 use kontiki_apimachinery::time;
 use kontiki_pod_options::{EXITED, STOPPED};
 
-use crate::{Cause, LogSource, Reason};
+use crate::pod::{AMBIGUOUS_HOLD, STARTING};
+use crate::{Cause, LogSource, Reason, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub CRASH_LOOP {
+        name: "CrashLoop",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(1),
+        page: "guides/explain",
+        meaning: "A container has ended twice, after a run of up to 2 min, or more often, after a \
+                  run of up to 10 min.",
+    }
+
+    pub OUT_OF_MEMORY {
+        name: "OutOfMemory",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(1),
+        page: "guides/explain",
+        meaning: "A container is in such a crash loop, and its last run was killed for lack of \
+                  memory.",
+    }
+
+    /// The hold is longer than the time for which a single restart is shown.
+    pub CONTAINER_FAILED {
+        name: "ContainerFailed",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(5),
+        hold_note: "at once after two restarts, if the pod has not been ready for 15 minutes",
+        page: "guides/explain",
+        meaning: "A container has ended, but is not in a crash loop. The finding ends sooner if \
+                  the container is restarted.",
+    }
+
+    pub IMAGE_UNAVAILABLE {
+        name: "ImageUnavailable",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(1),
+        page: "guides/troubleshooting#pods-and-volumes",
+        meaning: "An image cannot be pulled.",
+    }
+
+    pub CONFIGURATION_MISSING {
+        name: "ConfigurationMissing",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(1),
+        page: "guides/troubleshooting#pods-and-volumes",
+        meaning: "A ConfigMap, a Secret or one of their keys does not exist.",
+    }
+
+    pub CANNOT_START {
+        name: "CannotStart",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(1),
+        page: "guides/troubleshooting#pods-and-volumes",
+        meaning: "The sandbox or a container cannot be created, or the container's command cannot \
+                  be run.",
+    }
+
+    pub NOT_READY {
+        name: "NotReady",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: AMBIGUOUS_HOLD,
+        hold_note: "counted from the end of the time that the probes allow; 15 min for a new pod \
+                    if another pod with its template is ready",
+        page: "guides/explain",
+        meaning: "A container runs, but fails its readiness probe.",
+    }
+}
 
 /// Two failures are a crash loop if the last run was no longer than this.
 const SHORT_RUN_MS: u64 = 120_000;
@@ -199,8 +284,9 @@ impl Container<'_> {
                         "Create it in the pod's namespace, or correct the reference to it. The \
                          container then starts by itself.",
                     ),
-                    None => Cause::of(Reason::CannotStart, summary)
-                        .remedy("Correct the container's spec."),
+                    None => {
+                        Cause::of(CANNOT_START, summary).remedy("Correct the container's spec.")
+                    }
                 })
             }
             // In a Compose project, a user may stop a container, and a policy may leave it stopped.
@@ -210,10 +296,10 @@ impl Container<'_> {
                 Some(failure.map_or_else(waits, |exit| self.exit(exit, true)))
             }
             // The message of a failed hook may quote its output.
-            _ if message.is_empty() || reason.contains("Hook") => Some(
-                Cause::of(Reason::CannotStart, format!("{title} waits: {reason}")).output(message),
-            ),
-            _ => Some(Cause::of(Reason::CannotStart, format!("{title} cannot start: {message}"))),
+            _ if message.is_empty() || reason.contains("Hook") => {
+                Some(Cause::of(CANNOT_START, format!("{title} waits: {reason}")).output(message))
+            }
+            _ => Some(Cause::of(CANNOT_START, format!("{title} cannot start: {message}"))),
         }
     }
 
@@ -235,7 +321,7 @@ impl Container<'_> {
         let failure = newest(&self.events, is_pull_failure);
         let title = &self.title;
         let image = self.spec.image.or_empty();
-        Cause::of(Reason::ImageUnavailable, format!("{title} cannot get its image {image}."))
+        Cause::of(IMAGE_UNAVAILABLE, format!("{title} cannot get its image {image}."))
             .detail(failure.map_or(waiting_message, |it| it.message.or_empty()))
             .remedy("Check the image's name and tag. A private registry needs `imagePullSecrets`, and an image of your own needs `kontiki image load`.")
     }
@@ -252,7 +338,7 @@ impl Container<'_> {
         let title = &self.title;
         let image = self.spec.image.or_empty();
         let summary = format!("{title} has been waiting {duration} for the pull of {image}.");
-        let mut cause = Cause::of(Reason::Starting, summary);
+        let mut cause = Cause::of(STARTING, summary);
         cause.since_ms = since_ms;
         Some(cause.remedy("Wait, or check the node's connection to the registry."))
     }
@@ -262,7 +348,7 @@ impl Container<'_> {
         let title = &self.title;
         let message = exit.message.or_empty();
         if matches!(exit.reason.or_empty(), "ContainerCannotRun" | "StartError") {
-            return Cause::of(Reason::CannotStart, format!("{title} cannot run its command."))
+            return Cause::of(CANNOT_START, format!("{title} cannot run its command."))
                 .detail(message)
                 .remedy("Check `command` and `args`, and that the image has that program.");
         }
@@ -292,11 +378,11 @@ impl Container<'_> {
             1 => cause = cause.detail("It has been restarted once."),
             n => cause = cause.detail(format!("It has been restarted {n} times.")),
         }
-        cause.reason = match (is_loop(self.status, exit), is_out_of_memory) {
-            (false, _) => Reason::ContainerFailed,
-            (true, false) => Reason::CrashLoop,
-            (true, true) => Reason::OutOfMemory,
-        };
+        cause.reason = Some(match (is_loop(self.status, exit), is_out_of_memory) {
+            (false, _) => CONTAINER_FAILED,
+            (true, false) => CRASH_LOOP,
+            (true, true) => OUT_OF_MEMORY,
+        });
         cause.log_source = Some(LogSource { container: self.spec.name.clone(), is_previous });
         // A status only has the time of the last exit, not that of the first one of a loop.
         let restarted = running(self.status).and_then(|it| it.started_at.as_ref());
@@ -368,8 +454,7 @@ impl Container<'_> {
         }
         // Events expire, so the reason does not depend on them.
         let is_overdue = self.now_ms >= cause.since_ms + cause.allowance_ms;
-        cause.reason =
-            if is_overdue && !is_unfinished { Reason::NotReady } else { Reason::Starting };
+        cause.reason = Some(if is_overdue && !is_unfinished { NOT_READY } else { STARTING });
         cause.log_source =
             Some(LogSource { container: self.spec.name.clone(), is_previous: false });
         cause
@@ -425,14 +510,14 @@ fn probed_port(probe: &Probe) -> Option<String> {
     }
 }
 
-/// [`Reason::ConfigurationMissing`] if a node's message is about an absent ConfigMap or Secret, or
+/// [`CONFIGURATION_MISSING`] if a node's message is about an absent ConfigMap or Secret, or
 /// one of their keys. Kubelets report that only as text.
-pub(crate) fn missing_configuration(message: &str) -> Option<Reason> {
+pub(crate) fn missing_configuration(message: &str) -> Option<&'static Reason> {
     let message = message.to_lowercase();
     let has_any = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
     let is_missing = has_any(&["not found", "couldn't find key", "non-existent"]);
     let is_configuration = has_any(&["configmap", "secret", "config key"]);
-    (is_missing && is_configuration).then_some(Reason::ConfigurationMissing)
+    (is_missing && is_configuration).then_some(CONFIGURATION_MISSING)
 }
 
 fn is_pull_failure(event: &Event) -> bool {

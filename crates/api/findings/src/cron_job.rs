@@ -1,5 +1,7 @@
 //! Why a Job has failed, and why a CronJob does not run. The caller evaluates the schedule.
 
+use std::time::Duration;
+
 use k8s_openapi::api::batch::v1::{CronJob, Job, JobCondition};
 use k8s_openapi::api::core::v1::Event;
 use kontiki_apimachinery::accessors::{
@@ -7,7 +9,40 @@ use kontiki_apimachinery::accessors::{
 };
 use kontiki_apimachinery::field_path::OrEmpty as _;
 
-use crate::{Cause, Reason};
+use crate::{Cause, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub JOB_FAILED {
+        name: "JobFailed",
+        checks: [JOBS],
+        severity: Error,
+        hold: Duration::ZERO,
+        page: "guides/explain#pods-that-are-gone",
+        meaning: "A Job has failed, or the last finished Job of a CronJob. The finding ends when \
+                  that Job is deleted, or when a later run succeeds.",
+    }
+
+    pub SCHEDULE_MISSED {
+        name: "ScheduleMissed",
+        checks: [JOBS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        hold_note: "see below for `Forbid`",
+        page: "guides/explain",
+        meaning: "A run of a CronJob was not started.",
+    }
+
+    pub SCHEDULE_INVALID {
+        name: "ScheduleInvalid",
+        checks: [JOBS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "guides/explain",
+        meaning: "The schedule of a CronJob cannot be used, or is never due.",
+    }
+}
 
 /// How long the controller may take to start a run before the run counts as missed.
 const TOLERANCE_MS: u64 = 30_000;
@@ -20,13 +55,13 @@ pub struct Due {
 }
 
 pub fn invalid_schedule(error: &str) -> Cause {
-    Cause::of(Reason::ScheduleInvalid, format!("Its schedule cannot be used: {error}"))
+    Cause::of(SCHEDULE_INVALID, format!("Its schedule cannot be used: {error}"))
         .remedy("Correct `schedule`, or set `timeZone` to a name such as Europe/Berlin.")
 }
 
 pub fn never_due(cron_job: &CronJob) -> Cause {
     let summary = format!("Its schedule {:?} is never due.", cron_job.spec.schedule);
-    Cause::of(Reason::ScheduleInvalid, summary)
+    Cause::of(SCHEDULE_INVALID, summary)
         .remedy("Correct the day of the month, which is the third field, or the month.")
 }
 
@@ -46,7 +81,7 @@ pub fn unscheduled_since_ms(cron_job: &CronJob, changed_ms: Option<u64>) -> Opti
 pub fn failed_job(job: &Job, subject: &str) -> Option<Cause> {
     let failure = true_condition(job, "Failed")?;
     let summary = format!("{subject} has failed: {}", failure.reason.or_empty());
-    let cause = Cause::of(Reason::JobFailed, summary).detail(failure.message.or_empty());
+    let cause = Cause::of(JOB_FAILED, summary).detail(failure.message.or_empty());
     Some(cause.since(failure.last_transition_time.as_ref()))
 }
 
@@ -72,7 +107,7 @@ pub fn missed_run(
     let namespace = namespace_of(cron_job);
     let spec = &cron_job.spec;
     let missed = |summary: String| {
-        let mut cause = Cause::of(Reason::ScheduleMissed, summary);
+        let mut cause = Cause::of(SCHEDULE_MISSED, summary);
         cause.since_ms = due.at_ms;
         cause
     };

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// How long a finding must last before it is sent, unless its check chooses another time.
-const DEFAULT_HOLD_S: u64 = 60;
+use crate::{Reason, ReasonName};
 
 /// A group of related checks. It is text, so that a client can show those of a newer replica.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -109,8 +108,7 @@ pub struct Remedy {
 pub struct Finding {
     pub check: Check,
     pub object: ObjectRef,
-    /// The kind of cause, as one word in CamelCase, such as `CrashLoop`.
-    pub reason: String,
+    pub reason: ReasonName,
     pub severity: Severity,
     /// When the problem began. A check that does not know leaves it 0, and the leader fills in when
     /// it first saw the finding.
@@ -119,6 +117,9 @@ pub struct Finding {
     /// container's output.
     pub cause: String,
     pub remedy: Remedy,
+    /// The page of the manual that helps; see [`Reason::page`]. Older replicas send no page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<String>,
     /// How long after `since_unix_ms` the finding is sent, so that what mends itself is not.
     #[serde(default)]
     pub hold_seconds: u64,
@@ -134,23 +135,23 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// Creates a finding with the check, severity, hold time and page that `reason` declares.
     pub fn new(
-        check: Check,
+        reason: &Reason,
         object: ObjectRef,
-        severity: Severity,
-        reason: &str,
         cause: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
         Self {
-            check,
+            check: reason.checks[0].clone(),
             object,
-            reason: reason.to_owned(),
-            severity,
+            reason: reason.into(),
+            severity: reason.severity,
             since_unix_ms: 0,
             cause: cause.into(),
             remedy: Remedy { text: remedy.into(), command: None },
-            hold_seconds: DEFAULT_HOLD_S,
+            page: Some(reason.page.to_owned()),
+            hold_seconds: reason.hold.as_secs(),
             caused_by: None,
             log_source: None,
             silenced_until_unix_ms: None,
@@ -164,10 +165,21 @@ impl Finding {
         format!("{}:{}", self.check.as_str(), self.object)
     }
 
+    /// For a reason that several checks raise.
+    pub fn with_check(self, check: Check) -> Self {
+        Self { check, ..self }
+    }
+
+    /// Overrides the declared severity. The reason's `severity_note` must say when this happens.
+    pub fn with_severity(self, severity: Severity) -> Self {
+        Self { severity, ..self }
+    }
+
     pub fn with_since(self, since_unix_ms: u64) -> Self {
         Self { since_unix_ms, ..self }
     }
 
+    /// Overrides the declared hold time. The reason's `hold_note` must say when this happens.
     pub fn with_hold(self, hold: Duration) -> Self {
         Self { hold_seconds: hold.as_secs(), ..self }
     }
@@ -175,5 +187,36 @@ impl Finding {
     pub fn with_command(mut self, command: impl Into<String>) -> Self {
         self.remedy.command = Some(command.into());
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::node::CORDONED;
+
+    #[test]
+    fn declaration_fills_in_the_finding() {
+        let finding = Finding::new(CORDONED, ObjectRef::node("a"), "Why.", "What to do.");
+        let expected = json!({
+            "check": "nodes", "reason": "Cordoned", "severity": "warning", "holdSeconds": 1800,
+            "object": {"resource": "nodes", "kind": "Node", "namespace": "", "name": "a"},
+            "sinceUnixMs": 0, "cause": "Why.", "remedy": {"text": "What to do."},
+            "page": "operate/nodes#drain-a-node",
+        });
+        assert_eq!(json!(finding), expected);
+    }
+
+    #[test]
+    fn finding_of_another_release_keeps_its_unknown_reason_and_needs_no_page() {
+        let sent = json!({
+            "check": "moon", "reason": "Eclipse", "severity": "error", "holdSeconds": 5,
+            "object": ObjectRef::cluster(), "sinceUnixMs": 1, "cause": "", "remedy": {"text": ""},
+        });
+        let finding: Finding = serde_json::from_value(sent.clone()).unwrap();
+        assert_eq!(finding.reason.to_string(), "Eclipse");
+        assert_eq!(json!(finding), sent);
     }
 }

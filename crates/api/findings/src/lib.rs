@@ -17,10 +17,28 @@ pub mod cron_job;
 mod finding;
 pub mod node;
 pub mod pod;
+mod reason;
 mod report;
 pub mod service;
+pub mod testing;
 pub mod workload;
 
-pub use cause::{Cause, LogSource, Lookup, Reason};
+pub use cause::{Cause, LogSource, Lookup};
 pub use finding::{Check, Finding, ObjectRef, Remedy, Severity};
-pub use report::{Coverage, Omission, Report};
+pub use reason::{Reason, ReasonName};
+pub use report::{Coverage, NOT_CHECKED, Omission, Report};
+
+/// The reasons that this crate declares.
+pub fn declared_reasons() -> Vec<&'static Reason> {
+    [
+        node::REASONS,
+        container::REASONS,
+        pod::REASONS,
+        claim::REASONS,
+        workload::REASONS,
+        autoscaler::REASONS,
+        cron_job::REASONS,
+        report::REASONS,
+    ]
+    .concat()
+}

@@ -1,5 +1,7 @@
 //! Why a node runs no pods, or takes no new ones.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use kontiki_apimachinery::accessors::{
     age, is_cordoned, name_of, node_condition, true_node_condition,
@@ -9,22 +11,104 @@ use kontiki_apimachinery::scheduling::UNSCHEDULABLE_TAINT;
 use kontiki_apimachinery::version::runs_stock_kubelet;
 use kontiki_routes::reachability::broken_pod_network;
 
-use crate::{Cause, Reason};
+use crate::{Cause, Reason, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub NODE_NOT_READY {
+        name: "NodeNotReady",
+        checks: [NODES, WORKLOADS, JOBS, PODS],
+        severity: Error,
+        severity_note: "for pods, as for their other reasons",
+        hold: Duration::from_mins(1),
+        hold_note: "30 min if the node was drained; for pods, with their node",
+        page: "operate/nodes#if-a-machine-is-down",
+        meaning: "The node's agent or kubelet is silent, or its container runtime is down. In a \
+                  check of pods, it means that a pod's node is down.",
+    }
+
+    /// The hold is short, because a node only reports a broken path after several rounds of probes.
+    pub POD_NETWORK_BROKEN {
+        name: "PodNetworkBroken",
+        checks: [NODES],
+        severity: Error,
+        hold: Duration::from_secs(30),
+        page: "reference/networking#probes",
+        meaning: "Pods of some nodes cannot reach each other. A finding about the cluster gives \
+                  one message for all of these nodes.",
+    }
+
+    pub NETWORK_UNAVAILABLE {
+        name: "NetworkUnavailable",
+        checks: [NODES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/troubleshooting#nodes-and-the-network",
+        meaning: "The node has no pod network.",
+    }
+
+    pub ASSIGNMENTS_STALLED {
+        name: "AssignmentsStalled",
+        checks: [NODES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "reference/nodes#a-node-that-starts-no-new-pods",
+        meaning: "The agent is not told which pods to run, and starts no new ones.",
+    }
+
+    pub DISK_PRESSURE {
+        name: "DiskPressure",
+        checks: [NODES],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "reference/storage#sizes-and-full-disks",
+        meaning: "The node is short of disk space, and evicts pods.",
+    }
+
+    pub MEMORY_PRESSURE {
+        name: "MemoryPressure",
+        checks: [NODES],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "reference/configuration#agent",
+        meaning: "The node is short of memory, and evicts pods.",
+    }
+
+    pub PID_PRESSURE {
+        name: "PIDPressure",
+        checks: [NODES],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "reference/configuration#agent",
+        meaning: "The node is short of process IDs, and evicts pods.",
+    }
+
+    /// The hold leaves time for maintenance.
+    pub CORDONED {
+        name: "Cordoned",
+        checks: [NODES],
+        severity: Warning,
+        hold: Duration::from_mins(30),
+        page: "operate/nodes#drain-a-node",
+        meaning: "The node takes no new pods.",
+    }
+}
 
 /// The condition of a node that has an `ingress-default-cert-file`. If it is false, its reason is
 /// that of the finding.
 pub const DEFAULT_CERTIFICATE_CONDITION: &str = "kontiki.io/DefaultCertificateValid";
 /// Conditions that are bad if they are true, the worst first: the type, and what it means.
-const BAD_CONDITIONS: [(&str, Reason, &str); 5] = [
-    ("NetworkUnavailable", Reason::NetworkUnavailable, "has no pod network"),
+const BAD_CONDITIONS: [(&str, &Reason, &str); 5] = [
+    ("NetworkUnavailable", NETWORK_UNAVAILABLE, "has no pod network"),
     (
         "kontiki.io/AssignmentsStalled",
-        Reason::AssignmentsStalled,
+        ASSIGNMENTS_STALLED,
         "is not told about its pods, and starts no new ones",
     ),
-    ("DiskPressure", Reason::DiskPressure, "is short of disk space, and evicts pods"),
-    ("MemoryPressure", Reason::MemoryPressure, "is short of memory, and evicts pods"),
-    ("PIDPressure", Reason::PIDPressure, "is short of process IDs, and evicts pods"),
+    ("DiskPressure", DISK_PRESSURE, "is short of disk space, and evicts pods"),
+    ("MemoryPressure", MEMORY_PRESSURE, "is short of memory, and evicts pods"),
+    ("PIDPressure", PID_PRESSURE, "is short of process IDs, and evicts pods"),
 ];
 
 /// The worst cause comes first. Empty if the node is ready and takes pods.
@@ -43,7 +127,7 @@ pub fn causes(node: &Node, now_ms: u64) -> Vec<Cause> {
     let mut causes = Vec::new();
     if let Some(network) = broken_pod_network(node) {
         let summary = format!("Pods on node {name} cannot reach the pods of all other nodes.");
-        causes.push(of_condition(Reason::PodNetworkBroken, summary, network));
+        causes.push(of_condition(POD_NETWORK_BROKEN, summary, network));
     }
     for (type_, reason, meaning) in BAD_CONDITIONS {
         if let Some(condition) = true_node_condition(node, type_) {
@@ -54,7 +138,7 @@ pub fn causes(node: &Node, now_ms: u64) -> Vec<Cause> {
         let mut taints = node.spec.iter().flat_map(|it| it.taints.or_empty());
         let taint = taints.find(|it| it.key == UNSCHEDULABLE_TAINT);
         causes.push(
-            Cause::of(Reason::Cordoned, format!("Node {name} is cordoned, and takes no new pods."))
+            Cause::of(CORDONED, format!("Node {name} is cordoned, and takes no new pods."))
                 .since(taint.and_then(|it| it.time_added.as_ref()))
                 .remedy_command(&["kubectl", "uncordon", name], "."),
         );
@@ -79,7 +163,7 @@ pub fn not_ready(node: &Node, now_ms: u64) -> Option<Cause> {
     );
     let Some(ready) = ready else {
         let summary = format!("The {program} of node {name} has never reported.");
-        let cause = Cause::of(Reason::NodeNotReady, summary).remedy(if_silent);
+        let cause = Cause::of(NODE_NOT_READY, summary).remedy(if_silent);
         return Some(cause.since(node.metadata.creation_timestamp.as_ref()));
     };
     let since = ready.last_transition_time.as_ref();
@@ -96,7 +180,7 @@ pub fn not_ready(node: &Node, now_ms: u64) -> Option<Cause> {
     } else {
         (format!("The {program} of node {name} has not reported for {age}."), if_silent)
     };
-    let cause = Cause::of(Reason::NodeNotReady, summary).since(since);
+    let cause = Cause::of(NODE_NOT_READY, summary).since(since);
     Some(cause.detail(ready.message.or_empty()).remedy(remedy))
 }
 
@@ -106,29 +190,27 @@ fn runs_docker(node: &Node) -> bool {
 }
 
 /// What helps against a condition of a node that is ready.
-fn remedy(node: &Node, reason: Reason) -> String {
-    let text = match reason {
-        Reason::DiskPressure => {
-            let name = name_of(node);
-            let command = match (runs_docker(node), runs_stock_kubelet(node)) {
-                (true, _) => "`docker image prune`".to_owned(),
-                (false, true) => "`crictl rmi --prune`".to_owned(),
-                (false, false) => format!("`kontiki image prune --node {name}`"),
-            };
-            return format!("Free disk space on its machine, for example with {command}.");
-        }
-        Reason::MemoryPressure => "Add memory or nodes, or give its pods memory limits.",
-        Reason::PIDPressure => {
-            "Find the pod or program that starts so many processes on its machine."
-        }
-        Reason::PodNetworkBroken => {
-            "Follow the advice in the node's message. Most often, a firewall has to allow 8472/udp between the nodes, or 8473/udp with WireGuard (docs/operate/firewalls.md)."
-        }
-        Reason::AssignmentsStalled => {
-            "See the logs of its agent and of the replicas for the reason why its sessions end."
-        }
-        _ if runs_stock_kubelet(node) => "See the log of its CNI plugin.",
-        _ => "See the log of its agent, or of its CNI plugin.",
+fn remedy(node: &Node, reason: &Reason) -> String {
+    let text = if reason == DISK_PRESSURE {
+        let name = name_of(node);
+        let command = match (runs_docker(node), runs_stock_kubelet(node)) {
+            (true, _) => "`docker image prune`".to_owned(),
+            (false, true) => "`crictl rmi --prune`".to_owned(),
+            (false, false) => format!("`kontiki image prune --node {name}`"),
+        };
+        return format!("Free disk space on the node's machine, for example with {command}.");
+    } else if reason == MEMORY_PRESSURE {
+        "Add memory or nodes, or give the pods on this node memory limits."
+    } else if reason == PID_PRESSURE {
+        "On the node's machine, find the pod or program that starts so many processes."
+    } else if reason == POD_NETWORK_BROKEN {
+        "Follow the advice in the node's message. Most often, a firewall has to allow 8472/udp between the nodes, or 8473/udp with WireGuard. See `kontiki help operate/firewalls`."
+    } else if reason == ASSIGNMENTS_STALLED {
+        "Read the logs of the node's agent and of the replicas, to find out why the agent's sessions end."
+    } else if runs_stock_kubelet(node) {
+        "See the log of the node's CNI plugin."
+    } else {
+        "See the log of the node's agent, or of its CNI plugin."
     };
     text.to_owned()
 }

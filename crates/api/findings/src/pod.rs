@@ -1,6 +1,8 @@
 //! Why a pod does not run: it has no node, its node is down, its volumes or its sandbox fail, or
 //! one of its containers does.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::accessors::{
@@ -10,7 +12,80 @@ use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::messages::PREEMPTION;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase, node_name};
 
-use crate::{Cause, Lookup, Reason, container, node};
+use crate::container::CANNOT_START;
+use crate::{Cause, Lookup, container, node, reasons};
+
+/// The hold time for states that also occur in many healthy starts, such as a failing readiness
+/// probe. Even with the wait for the next round of checks, an outage is sent within two minutes.
+pub const AMBIGUOUS_HOLD: Duration = Duration::from_secs(90);
+
+reasons! {
+    list: REASONS;
+
+    pub VOLUME_UNAVAILABLE {
+        name: "VolumeUnavailable",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: AMBIGUOUS_HOLD,
+        page: "guides/troubleshooting#pods-and-volumes",
+        meaning: "A volume cannot be mounted.",
+    }
+
+    pub UNSCHEDULABLE {
+        name: "Unschedulable",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: AMBIGUOUS_HOLD,
+        hold_note: "15 min for a Job",
+        page: "guides/explain",
+        meaning: "No node can take a pod.",
+    }
+
+    pub STARTING {
+        name: "Starting",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(15),
+        page: "guides/explain",
+        meaning: "A pod is not ready after a minute, but nothing has failed. The pod waits for a \
+                  pull, an init container, a startup probe or a gate.",
+    }
+
+    pub STUCK_TERMINATING {
+        name: "StuckTerminating",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(5),
+        hold_note: "90 s for a StatefulSet that is down",
+        page: "guides/explain",
+        meaning: "A pod has outlasted its grace period.",
+    }
+
+    pub NODE_MISSING {
+        name: "NodeMissing",
+        checks: [WORKLOADS, JOBS, PODS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(5),
+        hold_note: "counted from the pod's deletion",
+        page: "operate/retire",
+        meaning: "A pod's Node has been deleted.",
+    }
+
+    pub POD_FAILED {
+        name: "PodFailed",
+        checks: [WORKLOADS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(1),
+        page: "guides/troubleshooting#pods-and-volumes",
+        meaning: "Pods are missing, and a node has evicted or rejected the last pod.",
+    }
+}
 
 /// What the caller has read about a pod.
 pub struct Related<'a> {
@@ -82,7 +157,7 @@ fn node_failure(name: &str, node: &Lookup<&Node>, now_ms: u64) -> Option<Cause> 
     match node {
         Lookup::Found(node) => node::not_ready(node, now_ms),
         Lookup::Missing => {
-            Some(Cause::of(Reason::NodeMissing, format!("Its node {name} does not exist.")))
+            Some(Cause::of(NODE_MISSING, format!("Its node {name} does not exist.")))
         }
         Lookup::Unknown => None,
     }
@@ -91,12 +166,12 @@ fn node_failure(name: &str, node: &Lookup<&Node>, now_ms: u64) -> Option<Cause> 
 fn terminating(pod: &Pod) -> Cause {
     let cause = match pod.metadata.finalizers.or_empty().join(", ").as_str() {
         "" => Cause::of(
-            Reason::StuckTerminating,
+            STUCK_TERMINATING,
             "The pod is being deleted, and waits for its containers to stop.",
         ),
         finalizers => {
             let summary = format!("The pod's deletion is blocked by finalizers: {finalizers}");
-            Cause::of(Reason::StuckTerminating, summary)
+            Cause::of(STUCK_TERMINATING, summary)
                 .remedy("Check the controllers that own these finalizers.")
         }
     };
@@ -111,7 +186,7 @@ fn unscheduled(pod: &Pod, claims: Vec<Cause>) -> Vec<Cause> {
     let gates = Vec::from_iter(gates.map(|gate| gate.name.as_str())).join(", ");
     if !gates.is_empty() {
         let summary = format!("The pod is blocked by scheduling gates: {gates}");
-        return vec![Cause::of(Reason::Starting, summary).since(since)];
+        return vec![Cause::of(STARTING, summary).since(since)];
     }
     if !claims.is_empty() {
         return claims.into_iter().map(|cause| cause.since(since)).collect();
@@ -119,17 +194,17 @@ fn unscheduled(pod: &Pod, claims: Vec<Cause>) -> Vec<Cause> {
     let verdict = pod_condition(pod, "PodScheduled").map_or("", |it| it.message.or_empty());
     let cause = match (verdict, spec.map_or("", |it| it.scheduler_name.or_empty())) {
         ("", "" | "default-scheduler") => {
-            Cause::of(Reason::Starting, "The scheduler has not seen the pod yet.")
+            Cause::of(STARTING, "The scheduler has not seen the pod yet.")
         }
         ("", scheduler) => {
             let summary = format!("The pod waits for the scheduler or profile {scheduler:?}.");
-            Cause::of(Reason::Unschedulable, summary)
+            Cause::of(UNSCHEDULABLE, summary)
                 .remedy("Start that scheduler, or remove `schedulerName`.")
         }
         // What follows "preemption:" repeats the count of nodes, and is rarely the point.
         (verdict, _) => {
             let (filters, _) = verdict.split_once(PREEMPTION).unwrap_or((verdict, ""));
-            Cause::of(Reason::Unschedulable, format!("No node can take the pod: {filters}"))
+            Cause::of(UNSCHEDULABLE, format!("No node can take the pod: {filters}"))
         }
     };
     vec![cause.since(since)]
@@ -141,7 +216,7 @@ fn ended_by_node(pod: &Pod) -> Option<Cause> {
     let status = pod.status.as_ref()?;
     let reason = status.reason.or_empty();
     let has_failed = pod.phase() == PodPhase::Failed && !reason.is_empty();
-    let cause = Cause::of(Reason::PodFailed, format!("The pod was ended by its node: {reason}"));
+    let cause = Cause::of(POD_FAILED, format!("The pod was ended by its node: {reason}"));
     has_failed.then(|| cause.detail(status.message.or_empty()))
 }
 
@@ -155,7 +230,7 @@ fn closed_readiness_gates(pod: &Pod) -> impl Iterator<Item = Cause> {
         .map(|gate| gate.condition_type.as_str())
         .filter(move |gate| has_containers && !has_pod_condition(pod, gate))
         .map(|gate| format!("The pod waits for its readiness gate {gate}."))
-        .map(move |summary| Cause::of(Reason::Starting, summary).since(since))
+        .map(move |summary| Cause::of(STARTING, summary).since(since))
 }
 
 /// The cause if no container shows a problem: the pod is held up by a volume or its sandbox, or has
@@ -165,23 +240,23 @@ fn not_started(pod: &Pod, events: &[Event], now_ms: u64) -> Cause {
     let Some(warning) = newest(events, is_relevant) else {
         let age = age(pod.metadata.creation_timestamp.as_ref(), now_ms);
         let summary = format!("The pod is still starting, after {age}.");
-        return Cause::of(Reason::Starting, summary).since(latest_start(pod));
+        return Cause::of(STARTING, summary).since(latest_start(pod));
     };
     let message = warning.message.or_empty();
     let (reason, summary) = match warning.reason.or_empty() {
         "FailedMount" | "FailedMapVolume" => (
-            container::missing_configuration(message).unwrap_or(Reason::VolumeUnavailable),
+            container::missing_configuration(message).unwrap_or(VOLUME_UNAVAILABLE),
             "A volume cannot be mounted",
         ),
         // Attaching fails until the volume has been detached from the previous pod's node.
-        "FailedAttachVolume" => (Reason::Starting, "A volume cannot be mounted"),
-        "FailedCreatePodSandBox" => (Reason::CannotStart, "The pod's sandbox cannot be created"),
+        "FailedAttachVolume" => (STARTING, "A volume cannot be mounted"),
+        "FailedCreatePodSandBox" => (CANNOT_START, "The pod's sandbox cannot be created"),
         // These events may quote the output of a command.
         reason if reason.contains("Hook") || matches!(reason, "Unhealthy" | "ProbeWarning") => {
-            let cause = Cause::of(Reason::Starting, format!("The pod cannot start: {reason}"));
+            let cause = Cause::of(STARTING, format!("The pod cannot start: {reason}"));
             return cause.output(message).since(latest_start(pod));
         }
-        _ => (Reason::Starting, "The pod cannot start"),
+        _ => (STARTING, "The pod cannot start"),
     };
     let since = warning.first_timestamp.as_ref().max(latest_start(pod));
     Cause::of(reason, format!("{summary}: {message}")).since(since)

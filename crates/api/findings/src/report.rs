@@ -1,8 +1,24 @@
 //! The outcome of one round of all checks.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Check, Finding};
+use crate::{Check, Finding, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub NOT_CHECKED {
+        name: "NotChecked",
+        checks: [DISK, CERTIFICATES, SETTINGS],
+        severity: Warning,
+        hold: Duration::from_hours(1),
+        hold_note: "as an effect, with its cause",
+        page: "operate/nodes#if-a-machine-is-down",
+        meaning: "The machine is down, so this was not checked.",
+    }
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -1,11 +1,27 @@
 //! The check for add-ons that compete with a built-in component. It belongs to the check of the
 //! settings, because a setting resolves each of its findings.
 
+use std::time::Duration;
+
 use kontiki_base::resources::{DAEMON_SETS, DEPLOYMENTS, SERVICES};
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, reasons};
 use kontiki_queries::{Competition, competition, may_compete};
 
 use crate::Input;
+
+reasons! {
+    list: REASONS;
+
+    COMPETING_ADD_ON {
+        name: "CompetingAddOn",
+        checks: [SETTINGS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "operate/replace-component",
+        meaning: "An add-on competes with a built-in component that the setting `disable` does not \
+                  list.",
+    }
+}
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     let snapshot = input.snapshot;
@@ -28,10 +44,7 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         if report.findings.iter().any(is_reported) {
             continue;
         }
-        let reason = "CompetingAddOn";
-        let finding =
-            Finding::new(Check::SETTINGS, object, Severity::Warning, reason, cause, remedy);
-        report.findings.push(finding);
+        report.findings.push(Finding::new(COMPETING_ADD_ON, object, cause, remedy));
     }
 }
 

@@ -11,16 +11,53 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kontiki_findings::addresses::Refusal;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_queries::cluster_settings;
 
 use self::records::{NodeRecord, Pool};
 use crate::Input;
 
+/// The hold time is short, because an address moves within seconds and the allocator answers at
+/// once.
+const HOLD: Duration = Duration::from_secs(30);
+
+reasons! {
+    list: REASONS;
+
+    NO_ADDRESS {
+        name: "NoAddress",
+        checks: [ADDRESSES],
+        severity: Error,
+        severity_note: "warning if the object has another address",
+        hold: HOLD,
+        page: "guides/load-balancer#if-the-service-stays-pending",
+        meaning: "A Service, a Gateway or the Ingresses get no address. Either the pool is used \
+                  up, or the requested address or port is not available.",
+    }
+
+    ADDRESS_UNREACHABLE {
+        name: "AddressUnreachable",
+        checks: [ADDRESSES],
+        severity: Error,
+        hold: HOLD,
+        page: "operate/address-pool#if-an-address-does-not-answer",
+        meaning: "No node holds an address of the pool. Or several nodes hold it and do not hear \
+                  each other, as happens in a provider's network.",
+    }
+
+    NO_DEFAULT_ROUTE {
+        name: "NoDefaultRoute",
+        checks: [ADDRESSES],
+        severity: Warning,
+        hold: HOLD,
+        page: "reference/load-balancing#which-nodes-hold-an-address",
+        meaning: "A node lost its default route while it held addresses of the pool. It leaves \
+                  these addresses to a node that has a default route.",
+    }
+}
+
 /// How long a node that has become ready may take to hold addresses and to report that.
 const STARTUP_MS: u64 = 30_000;
-/// An address moves within seconds, and the allocator answers at once.
-const HOLD: Duration = Duration::from_secs(30);
 /// The most nodes that a sentence names.
 const MAX_NAMES: usize = 3;
 const POOL_GUIDE: &str = "docs/operate/address-pool.md";
@@ -67,7 +104,7 @@ impl Found {
             let first = first.or_insert_with(|| finding.object.clone());
             finding.caused_by = (*first != finding.object).then(|| first.clone());
         }
-        self.by_object.insert(finding.object.clone(), finding.with_hold(HOLD));
+        self.by_object.insert(finding.object.clone(), finding);
     }
 }
 
@@ -75,14 +112,14 @@ fn no_address(Refusal { object, cause, is_served }: &Refusal) -> Finding {
     let (severity, effect) = if *is_served {
         (Severity::Warning, "lacks an address that it needs")
     } else {
-        (Severity::Error, "has no address")
+        (NO_ADDRESS.severity, "has no address")
     };
     let cause = format!("{} {effect}: {cause}.", subject(object));
     let remedy = format!(
         "Add addresses to the setting address-pool, or change the address or port that the object \
          asks for; see {POOL_GUIDE}."
     );
-    Finding::new(Check::ADDRESSES, object.clone(), severity, "NoAddress", cause, remedy)
+    Finding::new(NO_ADDRESS, object.clone(), cause, remedy).with_severity(severity)
 }
 
 /// Returns what could not be checked.
@@ -133,9 +170,7 @@ fn check_holders(
 
 fn unreachable(address: IpAddr, user: &ObjectRef, why: &str, remedy: String) -> Finding {
     let cause = format!("{} cannot be reached at {address}: {why}.", subject(user));
-    let check = Check::ADDRESSES;
-    let severity = Severity::Error;
-    Finding::new(check, user.clone(), severity, "AddressUnreachable", cause, remedy)
+    Finding::new(ADDRESS_UNREACHABLE, user.clone(), cause, remedy)
 }
 
 fn held_by_several(address: IpAddr, user: &ObjectRef, holders: &[&NodeRecord]) -> Finding {
@@ -175,9 +210,7 @@ fn lost_route(node: &NodeRecord) -> Option<Finding> {
         ),
     };
     let remedy = format!("Restore the default route of {name}'s machine.");
-    let object = ObjectRef::node(name);
-    let reason = "NoDefaultRoute";
-    Some(Finding::new(Check::ADDRESSES, object, Severity::Warning, reason, cause, remedy))
+    Some(Finding::new(NO_DEFAULT_ROUTE, ObjectRef::node(name), cause, remedy))
 }
 
 /// Names an object at the start of a sentence. The cluster stands for all Ingresses.

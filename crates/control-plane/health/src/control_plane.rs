@@ -1,6 +1,6 @@
 //! The checks of replicas, the store, the cluster's certificates and its settings.
 
-mod settings;
+pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -8,19 +8,98 @@ use std::time::Duration;
 
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_client::health::Quorum;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_io::output::size;
 
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, Machines, summarize_unchecked};
 use crate::facts::{Backlog, Replica, RotationStep, Silence, StoreUsage};
 
-/// Longer than a restart, and than the time until a node on the same machine is marked `Unknown`.
-const DOWN_HOLD: Duration = Duration::from_secs(70);
+reasons! {
+    list: REASONS;
+
+    /// The hold covers a restart of the replica, and the time until a node on the same machine is
+    /// marked `Unknown`.
+    REPLICA_DOWN {
+        name: "ReplicaDown",
+        checks: [REPLICAS],
+        severity: Error,
+        hold: Duration::from_secs(70),
+        page: "operate/replace-replica",
+        meaning: "A control-plane replica does not answer the leader. This is an effect if the \
+                  node on the same machine is down too.",
+    }
+
+    REPLICA_LAGGING {
+        name: "ReplicaLagging",
+        checks: [REPLICAS],
+        severity: Warning,
+        hold: Duration::from_mins(2),
+        page: "reference/availability#slow-disks-and-links",
+        meaning: "A replica is more than 50,000 log entries behind. Or it answers but has stored \
+                  none of the leader's entries, as after its disk was put back. Such a replica \
+                  does not count as up.",
+    }
+
+    /// A replica that joins is a learner until it has received the store, so the hold is long.
+    REPLICA_HAS_NO_VOTE {
+        name: "ReplicaHasNoVote",
+        checks: [REPLICAS],
+        severity: Warning,
+        hold: Duration::from_mins(15),
+        page: "operate/replace-replica",
+        meaning: "A replica is still a learner.",
+    }
+
+    CONTROL_PLANE_BEHIND {
+        name: "ControlPlaneBehind",
+        checks: [REPLICAS],
+        severity: Warning,
+        hold: Duration::from_mins(2),
+        page: "operate/overload",
+        meaning: "Work has waited 10 s for the leader's controllers.",
+    }
+
+    STORE_FILLING {
+        name: "StoreFilling",
+        checks: [STORE],
+        severity: Warning,
+        severity_note: "error from 95%",
+        hold: Duration::from_mins(1),
+        page: "operate/out-of-space#the-store-fills-up",
+        meaning: "Objects use 80% of the store's quota.",
+    }
+
+    EVENTS_FILLING {
+        name: "EventsFilling",
+        checks: [STORE],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "operate/out-of-space#the-store-fills-up",
+        meaning: "Events use 80% of their quota.",
+    }
+
+    CLUSTER_CERTIFICATE_EXPIRING {
+        name: "ClusterCertificateExpiring",
+        checks: [CERTIFICATES],
+        severity: Warning,
+        severity_note: "error within 14 days",
+        hold: Duration::from_mins(1),
+        page: "reference/security#certificates",
+        meaning: "The certificate of a replica or a CA expires within 21 days.",
+    }
+
+    ROTATION_UNFINISHED {
+        name: "RotationUnfinished",
+        checks: [CERTIFICATES],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        page: "operate/rotate-cas",
+        meaning: "A rotation of the CAs waits for its next step.",
+    }
+}
+
 const MAX_LAG_ENTRIES: u64 = 50_000;
-const LAG_HOLD: Duration = Duration::from_secs(120);
-/// A replica that joins is a learner until it has received the store.
-const LEARNER_HOLD: Duration = Duration::from_secs(900);
 /// The controllers count as behind while any of their work has waited for this long.
 const MAX_DELAY_S: u64 = 10;
 const STORE_WARNING_PERCENT: u64 = 80;
@@ -52,24 +131,23 @@ fn check_replicas(replicas: &[Replica], machines: &Machines<'_>, report: &mut Re
     for replica in replicas {
         let Replica { id, name, lag, .. } = replica;
         let warning = |reason, cause: String, remedy: String| {
-            let object = ObjectRef::replica(name);
-            Finding::new(Check::REPLICAS, object, Severity::Warning, reason, cause, remedy)
+            Finding::new(reason, ObjectRef::replica(name), cause, remedy)
         };
         if let Err(silence) = &replica.answer {
             report.findings.push(replica_down(replica, silence, quorum, machines));
         } else if !replica.is_voter {
             let command = format!("kontiki member promote {id}");
             let cause = format!("The replica {name} is a learner and has no vote.");
-            let finding = warning("ReplicaHasNoVote", cause, format!("Run `{command}`."));
-            report.findings.push(finding.with_command(command).with_hold(LEARNER_HOLD));
+            let finding = warning(REPLICA_HAS_NO_VOTE, cause, format!("Run `{command}`."));
+            report.findings.push(finding.with_command(command));
         } else if lag.is_none() {
             let cause = format!("The replica {name} answers, but takes no writes ({quorum}).");
             let remedy = "It may be receiving a snapshot. If this lasts, look for errors in its log and the leader's, and for a slow disk or network.".to_owned();
-            report.findings.push(warning("ReplicaLagging", cause, remedy).with_hold(LAG_HOLD));
+            report.findings.push(warning(REPLICA_LAGGING, cause, remedy));
         } else if let Some(lag) = lag.filter(|lag| *lag > MAX_LAG_ENTRIES) {
             let cause = format!("The replica {name} is {lag} log entries behind the leader.");
             let remedy = "Look for a slow disk or network on its machine.".to_owned();
-            report.findings.push(warning("ReplicaLagging", cause, remedy).with_hold(LAG_HOLD));
+            report.findings.push(warning(REPLICA_LAGGING, cause, remedy));
         }
     }
 }
@@ -82,10 +160,7 @@ fn behind(Backlog { delay_s, n_rollouts }: Backlog) -> Option<Finding> {
     let cause = format!(
         "The control plane is {delay_s} s behind with its work, and drops most Normal Events. Rollouts that wait to begin: {n_rollouts}."
     );
-    let object = ObjectRef::cluster();
-    let reason = "ControlPlaneBehind";
-    let finding = Finding::new(Check::REPLICAS, object, Severity::Warning, reason, cause, REMEDY);
-    Some(finding.with_hold(LAG_HOLD))
+    Some(Finding::new(CONTROL_PLANE_BEHIND, ObjectRef::cluster(), cause, REMEDY))
 }
 
 fn replica_down(
@@ -102,11 +177,8 @@ fn replica_down(
         (_, Some(node)) => format!("Start its machine. If that is lost for good, run `kontiki retire {node}` and add a new one."),
         (_, None) => format!("Start it with `systemctl start kontiki@server` on its machine, or with `kontiki start` in a local cluster. If it is lost for good, run `kontiki member remove {id}` and add a new one."),
     };
-    let object = ObjectRef::replica(name);
-    let finding =
-        Finding::new(Check::REPLICAS, object, Severity::Error, "ReplicaDown", cause, remedy);
-    let finding = finding.with_since(silence.since_ms).with_hold(DOWN_HOLD);
-    Finding { caused_by: dead_node.map(ObjectRef::node), ..finding }
+    let finding = Finding::new(REPLICA_DOWN, ObjectRef::replica(name), cause, remedy);
+    Finding { caused_by: dead_node.map(ObjectRef::node), ..finding.with_since(silence.since_ms) }
 }
 
 fn check_store(usage: &StoreUsage, report: &mut Report) {
@@ -131,16 +203,17 @@ fn check_store(usage: &StoreUsage, report: &mut Report) {
         ));
     }
     report.add_check(Check::STORE, used);
-    let (severity, reason, remedy) = match objects {
-        STORE_ERROR_PERCENT.. => (Severity::Error, "StoreFilling", "Delete objects"),
-        STORE_WARNING_PERCENT.. => (Severity::Warning, "StoreFilling", "Delete objects"),
+    let (reason, remedy) = match objects {
+        STORE_WARNING_PERCENT.. => (STORE_FILLING, "Delete objects"),
         _ if causes.is_empty() => return,
-        _ => (Severity::Warning, "EventsFilling", "Shorten event-ttl"),
+        _ => (EVENTS_FILLING, "Shorten event-ttl"),
     };
-    let object = ObjectRef::cluster();
-    let cause = causes.join(" ");
     let remedy = format!("{remedy}, {MORE_ROOM}");
-    report.findings.push(Finding::new(Check::STORE, object, severity, reason, cause, remedy));
+    let mut finding = Finding::new(reason, ObjectRef::cluster(), causes.join(" "), remedy);
+    if objects >= STORE_ERROR_PERCENT {
+        finding.severity = Severity::Error;
+    }
+    report.findings.push(finding);
 }
 
 /// All replicas hold the same authorities, so the finding is about the cluster.
@@ -162,19 +235,19 @@ fn check_certificates(input: &Input<'_>, machines: &Machines<'_>, report: &mut R
     report.findings.extend(machines.unchecked_replicas(&Check::CERTIFICATES, "certificates"));
 
     const UNFINISHED: &str = "A rotation of the certificate authorities has not been finished.";
-    let finding = |severity, reason, cause: &str, remedy: &str| {
-        Finding::new(Check::CERTIFICATES, ObjectRef::cluster(), severity, reason, cause, remedy)
-    };
     let left_s = |expiry_s: i64| expiry_s.saturating_sub((input.now_ms / 1000).cast_signed());
     let rotation = input.facts.unfinished_rotation;
     if let Some((expiry_s, name, replica)) = first.filter(|it| left_s(it.0) < EXPIRY_WARNING_S) {
-        let is_close = left_s(expiry_s) < EXPIRY_ERROR_S;
-        let severity = if is_close { Severity::Error } else { Severity::Warning };
         let mut cause =
             format!("The certificate {name} of replica {replica} expires at {}.", date(expiry_s));
         cause.extend(rotation.map(|_| format!(" {UNFINISHED}")));
         let remedy = "Check that replica's clock and log. An authority is replaced with `kontiki certificates rotate`.";
-        report.findings.push(finding(severity, "ClusterCertificateExpiring", &cause, remedy));
+        let mut finding =
+            Finding::new(CLUSTER_CERTIFICATE_EXPIRING, ObjectRef::cluster(), cause, remedy);
+        if left_s(expiry_s) < EXPIRY_ERROR_S {
+            finding.severity = Severity::Error;
+        }
+        report.findings.push(finding);
     } else if let Some(step) = rotation {
         let remedy = match step {
             RotationStep::Trust => "Continue it with `kontiki certificates rotate`.",
@@ -182,7 +255,7 @@ fn check_certificates(input: &Input<'_>, machines: &Machines<'_>, report: &mut R
                 "Renew all kubeconfigs, then run `kontiki certificates rotate --retire`."
             }
         };
-        let finding = finding(Severity::Warning, "RotationUnfinished", UNFINISHED, remedy);
-        report.findings.push(finding.with_hold(ADVICE_HOLD));
+        let finding = Finding::new(ROTATION_UNFINISHED, ObjectRef::cluster(), UNFINISHED, remedy);
+        report.findings.push(finding);
     }
 }

@@ -7,16 +7,42 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION;
 use kontiki_base::resources::NODES;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_queries::{POOL_ADDRESSES_FIELD, cluster_settings, pool_addresses_key};
 use kontiki_state::Object;
 use serde::Deserialize;
 
 use crate::Input;
+
+reasons! {
+    list: REASONS;
+
+    NO_FLOATING_IP_HOLDER {
+        name: "NoFloatingIPHolder",
+        checks: [ADDRESSES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/rented-machines#move-a-floating-ip",
+        meaning: "A floating IP is in use, but no ready node with a `floating-ip-hook` can hold \
+                  it.",
+    }
+
+    FLOATING_IP_HOOK_FAILING {
+        name: "FloatingIPHookFailing",
+        checks: [ADDRESSES],
+        severity: Warning,
+        severity_note: "error if it fails on the holder",
+        hold: Duration::from_mins(1),
+        page: "operate/rented-machines#how-the-hook-is-run",
+        meaning: "The hook of a node keeps failing, or has not succeeded since it failed. One \
+                  finding names all such nodes.",
+    }
+}
 
 /// The most nodes that a finding names.
 const MAX_NAMED_NODES: usize = 5;
@@ -85,10 +111,10 @@ fn hook_node(node: &Object) -> Arc<Option<HookNode>> {
 }
 
 fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Finding> {
-    let finding = |severity, reason: &str, cause: String, remedy: &str| {
+    let finding = |reason, cause: String, remedy: &str| {
         let object = ObjectRef::new("", "FloatingIP", "", "");
         let remedy = format!("{remedy} See {DOCS}.");
-        Finding::new(Check::ADDRESSES, object, severity, reason, cause, remedy)
+        Finding::new(reason, object, cause, remedy)
     };
     let node = |name: &str| Option::as_ref(nodes.get(name)?);
     let holders = || record.floating_ips.iter().map(|(address, name)| (address, name.as_deref()));
@@ -99,7 +125,7 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
                       not excluded from load balancing, and restart these agents.";
         let has_finding = |node: &ObjectRef| earlier.iter().any(|it| it.object == *node);
         let caused_by = last.map(ObjectRef::node).filter(has_finding);
-        let found = finding(Severity::Error, "NoFloatingIPHolder", cause, remedy);
+        let found = finding(NO_FLOATING_IP_HOLDER, cause, remedy);
         return Some(Finding { caused_by, ..found });
     }
     let error = |name: &str| node(name)?.error.as_deref();
@@ -113,12 +139,15 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
         Some((address, _)) => {
             (Severity::Error, format!("No node's hook can route the floating IP {address}."))
         }
-        None => (Severity::Warning, "Not every node can take over a floating IP.".to_owned()),
+        None => (
+            FLOATING_IP_HOOK_FAILING.severity,
+            "Not every node can take over a floating IP.".to_owned(),
+        ),
     };
     let remedy = "Read the hook's output in the agent's log on each of these nodes, repair the \
                   hook or its credentials, and restart the agent.";
     let cause = format!("{effect} {}", failures.join(" "));
-    Some(finding(severity, "FloatingIPHookFailing", cause, remedy))
+    Some(finding(FLOATING_IP_HOOK_FAILING, cause, remedy).with_severity(severity))
 }
 
 #[cfg(test)]
@@ -151,7 +180,7 @@ mod tests {
         assert_eq!(found(Some("n1"), [working, ["Unknown", "True"]], &[]), None);
         let warning = found(Some("n1"), [working, ["True", "Unknown"]], &[]).unwrap();
         assert_eq!(
-            (warning.severity, &*warning.reason),
+            (warning.severity, warning.reason.as_str()),
             (Severity::Warning, "FloatingIPHookFailing")
         );
         assert!(warning.cause.ends_with("IP. On node n2, the hook failed."), "{warning:?}");
@@ -163,10 +192,20 @@ mod tests {
     fn address_without_a_ready_holder_is_blamed_on_its_dead_node() {
         let dead = ["Unknown", "True"];
         let node = ObjectRef::node("n1");
-        let earlier = [Finding::new(Check::NODES, node.clone(), Severity::Error, "Down", "", "")];
+        let earlier = [kontiki_findings::testing::finding(
+            Check::NODES,
+            node.clone(),
+            Severity::Error,
+            "Down",
+            "",
+            "",
+        )];
         for (holder, caused_by) in [(None, None), (Some("n1"), Some(node))] {
             let finding = found(holder, [dead, dead], &earlier).unwrap();
-            assert_eq!((&*finding.reason, finding.caused_by), ("NoFloatingIPHolder", caused_by));
+            assert_eq!(
+                (finding.reason.as_str(), finding.caused_by),
+                ("NoFloatingIPHolder", caused_by)
+            );
         }
     }
 }

@@ -10,13 +10,15 @@ pub mod facts;
 mod floating_ips;
 mod hold;
 mod nodes;
+#[cfg(test)]
+mod reference;
 mod sites;
 mod storage;
 #[cfg(test)]
 mod testing;
 mod workloads;
 
-use kontiki_findings::Report;
+use kontiki_findings::{Reason, Report};
 use kontiki_state::Snapshot;
 
 pub use self::facts::Facts;
@@ -41,4 +43,28 @@ pub fn check(input: &Input<'_>) -> Report {
     sites::check(input, &mut report);
     add_ons::check(input, &mut report);
     report
+}
+
+/// The reasons that this crate declares.
+pub fn declared_reasons() -> Vec<&'static Reason> {
+    [
+        nodes::REASONS,
+        control_plane::REASONS,
+        control_plane::settings::REASONS,
+        add_ons::REASONS,
+        storage::disks::REASONS,
+        storage::volumes::REASONS,
+        storage::standbys::REASONS,
+        storage::backups::REASONS,
+        storage::volume_backups::REASONS,
+        storage::images::REASONS,
+        workloads::controllers::REASONS,
+        addresses::REASONS,
+        floating_ips::REASONS,
+        sites::routes::REASONS,
+        sites::endpoints::REASONS,
+        sites::proxies::REASONS,
+        sites::https::REASONS,
+    ]
+    .concat()
 }

@@ -9,20 +9,28 @@ use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::accessors::{is_cordoned, is_node_ready};
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::resources::{NODES, PODS};
-use kontiki_findings::{Cause, Check, Finding, ObjectRef, Reason, Report, Severity, node};
+use kontiki_findings::node::{self, CORDONED, NODE_NOT_READY, POD_NETWORK_BROKEN};
+use kontiki_findings::{Cause, Check, Finding, ObjectRef, Report, reasons};
 use kontiki_registry::pod_header::sole_controller;
 use kontiki_state::Snapshot;
 
 use crate::Input;
 use crate::hold::hold_until;
 
-const HOLD: Duration = Duration::from_secs(60);
-/// A node only reports a broken path after several rounds of probes.
-const NETWORK_HOLD: Duration = Duration::from_secs(30);
-/// For a node that is cordoned, or that is down after it was drained.
-const MAINTENANCE_HOLD: Duration = Duration::from_secs(30 * 60);
-/// A new cluster has no nodes until its first agent has joined.
-const NO_NODES_HOLD: Duration = Duration::from_secs(90);
+reasons! {
+    list: REASONS;
+
+    /// The hold covers the time until the first agent of a new cluster has joined.
+    NO_NODES {
+        name: "NoNodes",
+        checks: [NODES],
+        severity: Warning,
+        hold: Duration::from_secs(90),
+        page: "operate/create-cluster#add-machines",
+        meaning: "The cluster has no nodes.",
+    }
+}
+
 /// The finding about the pod network quotes the conditions of this many nodes.
 const MAX_QUOTED_NODES: usize = 2;
 
@@ -43,24 +51,19 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         let Some(worst) = causes.first() else {
             continue;
         };
-        if worst.reason == Reason::PodNetworkBroken {
-            broken_paths.push(worst.clone());
-        }
         let name = &*object.key.name;
-        let (severity, hold) = match worst.reason {
-            Reason::NodeNotReady if is_cordoned(&node) && is_empty(input.snapshot, name) => {
-                (Severity::Error, MAINTENANCE_HOLD)
-            }
-            Reason::PodNetworkBroken => (Severity::Error, NETWORK_HOLD),
-            Reason::Cordoned => (Severity::Warning, MAINTENANCE_HOLD),
-            Reason::DiskPressure | Reason::MemoryPressure | Reason::PIDPressure => {
-                (Severity::Warning, HOLD)
-            }
-            _ => (Severity::Error, HOLD),
-        };
         let text = Vec::from_iter(causes.iter().map(Cause::text)).join(" ");
-        let mut finding = finding(ObjectRef::node(name), severity, worst, text).with_hold(hold);
-        finding.caused_by = (worst.reason == Reason::PodNetworkBroken).then(ObjectRef::cluster);
+        let Some(mut finding) = finding(ObjectRef::node(name), worst, text) else {
+            continue;
+        };
+        if worst.is(POD_NETWORK_BROKEN) {
+            broken_paths.push(worst.clone());
+            finding.caused_by = Some(ObjectRef::cluster());
+        }
+        // A node that goes down after a drain is under maintenance, just like a cordoned node.
+        if worst.is(NODE_NOT_READY) && is_cordoned(&node) && is_empty(input.snapshot, name) {
+            finding = finding.with_hold(CORDONED.hold);
+        }
         report.findings.push(hold_until(finding, 0, input.now_ms));
     }
     report.findings.extend(pod_network(&broken_paths));
@@ -70,12 +73,11 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     *report.add_check(Check::NODES, format!("{n_ready} ready")) = unchecked;
 }
 
-fn finding(object: ObjectRef, severity: Severity, cause: &Cause, text: String) -> Finding {
-    let reason = cause.reason.to_string();
+fn finding(object: ObjectRef, cause: &Cause, text: String) -> Option<Finding> {
     let remedy = cause.remedy.clone().unwrap_or_default();
-    let mut finding = Finding::new(Check::NODES, object, severity, &reason, text, remedy);
+    let mut finding = Finding::new(cause.reason?, object, text, remedy);
     finding.remedy.command.clone_from(&cause.command);
-    finding.with_since(cause.since_ms)
+    Some(finding.with_since(cause.since_ms))
 }
 
 /// Whether a node only has pods that a drain leaves on it.
@@ -96,12 +98,11 @@ fn pod_network(causes: &[Cause]) -> Option<Finding> {
         parts.push(format!("In all, {} nodes report broken paths.", causes.len()));
     }
     let text = format!("The pod network is broken. {}", parts.join(" "));
-    Some(finding(ObjectRef::cluster(), Severity::Error, first, text).with_hold(NETWORK_HOLD))
+    finding(ObjectRef::cluster(), first, text)
 }
 
 fn no_nodes() -> Finding {
     let cause = "The cluster has no nodes, so no pod can run.";
     let remedy = "Add one with `kontiki start --nodes 1`, or with the command that `kontiki token create --role node` prints.";
-    Finding::new(Check::NODES, ObjectRef::cluster(), Severity::Warning, "NoNodes", cause, remedy)
-        .with_hold(NO_NODES_HOLD)
+    Finding::new(NO_NODES, ObjectRef::cluster(), cause, remedy)
 }

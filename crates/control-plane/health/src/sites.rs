@@ -1,11 +1,11 @@
 //! The checks of Ingresses, Gateways and routes, and of the certificates that they serve.
 
-mod endpoints;
+pub(crate) mod endpoints;
 mod faults;
-mod https;
+pub(crate) mod https;
 mod objects;
-mod proxies;
-mod routes;
+pub(crate) mod proxies;
+pub(crate) mod routes;
 #[cfg(test)]
 mod tests;
 

@@ -1,13 +1,13 @@
 //! The checks of disks, volumes, images and backups.
 
-mod backups;
-mod disks;
-mod images;
-mod standbys;
+pub(crate) mod backups;
+pub(crate) mod disks;
+pub(crate) mod images;
+pub(crate) mod standbys;
 #[cfg(test)]
 mod tests;
-mod volume_backups;
-mod volumes;
+pub(crate) mod volume_backups;
+pub(crate) mod volumes;
 
 use std::borrow::Cow;
 

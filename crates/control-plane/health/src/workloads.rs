@@ -5,7 +5,7 @@
 //! that `kontiki explain` uses too.
 
 mod autoscalers;
-mod controllers;
+pub(crate) mod controllers;
 mod jobs;
 mod owners;
 mod pods;

@@ -25,6 +25,8 @@ mod testing;
 mod tracker;
 mod transport;
 
+use kontiki_findings::Reason;
+
 pub use self::config::Config;
 pub use self::destination::{Destination, Heartbeat, InvalidUrl};
 pub use self::message::{LOG_LINES, Message};
@@ -32,3 +34,8 @@ pub use self::notifier::{Host, Notifier, Reports, send_tests};
 pub use self::silence::{MAX_SILENCE, Silence, Silences, Target};
 pub use self::tracker::Record;
 pub use self::transport::{DeliveryError, Network, Transport};
+
+/// The reasons that this crate declares.
+pub fn declared_reasons() -> Vec<&'static Reason> {
+    [notifier::REASONS, tracker::REASONS, message::REASONS].concat()
+}

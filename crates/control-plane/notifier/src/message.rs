@@ -1,12 +1,27 @@
 //! A notification, and its wording.
 
+use std::time::Duration;
+
 use kontiki_apimachinery::time::{human_since, rfc3339};
-use kontiki_findings::{Check, Finding, ObjectRef, Severity};
+use kontiki_findings::{Finding, NOT_CHECKED, ObjectRef, reasons};
 use kontiki_io::output::{printable, single_line};
 use kontiki_io::redact;
 use serde::{Deserialize, Serialize};
 
 use crate::tracker::storm_id;
+
+reasons! {
+    list: REASONS;
+
+    TEST {
+        name: "Test",
+        checks: [NOTIFICATIONS],
+        severity: Warning,
+        hold: Duration::ZERO,
+        page: "operate/notifications#choose-a-destination",
+        meaning: "This is only a message, which `kontiki notify test` sends.",
+    }
+}
 
 /// How many lines of a log a message quotes.
 pub const LOG_LINES: usize = 10;
@@ -43,7 +58,7 @@ pub struct Message {
 impl Message {
     pub(crate) fn firing(finding: &Finding, affected: &[&Finding], unix_ms: u64) -> Self {
         // That a dead machine cannot be checked tells the reader nothing.
-        let affected = Vec::from_iter(affected.iter().filter(|it| it.reason != "NotChecked"));
+        let affected = Vec::from_iter(affected.iter().filter(|it| !it.reason.is(NOT_CHECKED)));
         Self {
             status: Status::Firing,
             unix_ms,
@@ -56,10 +71,8 @@ impl Message {
 
     pub(crate) fn test(unix_ms: u64) -> Self {
         let finding = Finding::new(
-            Check::NOTIFICATIONS,
+            TEST,
             ObjectRef::cluster(),
-            Severity::Warning,
-            "Test",
             "This is a test from `kontiki notify test`. The cluster's notifications arrive here.",
             "Nothing.",
         );
@@ -138,7 +151,8 @@ pub(crate) fn clip(text: &str, max_bytes: usize) -> String {
 }
 
 fn shortened(finding: &Finding) -> Finding {
-    let mut short = finding.clone();
+    // The stored record and the JSON of webhooks have no field for the page.
+    let mut short = Finding { page: None, ..finding.clone() };
     short.cause = clip(&finding.cause, MAX_TEXT_BYTES);
     short.remedy.text = clip(&finding.remedy.text, MAX_TEXT_BYTES);
     // A part of a command could do harm.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, reasons};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -24,6 +24,30 @@ use crate::message::Status;
 use crate::protocol::{TestResult, TestResults};
 use crate::tracker::Tracker;
 use crate::{Config, DeliveryError, Destination, Message, Record, Transport};
+
+reasons! {
+    list: REASONS;
+
+    DELIVERY_FAILED {
+        name: "DeliveryFailed",
+        checks: [NOTIFICATIONS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        hold_note: "at once after a refusal",
+        page: "operate/notifications#choose-a-destination",
+        meaning: "A destination of `notify.to` does not accept messages.",
+    }
+
+    HEARTBEAT_FAILED {
+        name: "HeartbeatFailed",
+        checks: [NOTIFICATIONS],
+        severity: Warning,
+        hold: Duration::from_mins(5),
+        hold_note: "at once after a refusal",
+        page: "operate/notifications#notice-a-dead-cluster",
+        meaning: "The URL of `notify.heartbeat` cannot be called.",
+    }
+}
 
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const MAX_RETRY: Duration = Duration::from_secs(60);
@@ -271,21 +295,20 @@ impl Notifier {
 impl Failure {
     fn finding(&self, name: &str) -> Finding {
         let error = &self.error;
-        let (reason, hold_min, cause, remedy) = if name == HEARTBEAT {
+        let (reason, cause, remedy) = if name == HEARTBEAT {
             let cause = format!("The URL of notify.heartbeat cannot be called: {error}.");
-            ("HeartbeatFailed", 5, cause, "Check that service, and the setting notify.heartbeat.")
+            (HEARTBEAT_FAILED, cause, "Check that service, and the setting notify.heartbeat.")
         } else {
             let cause = format!("The destination {name} of notify.to gets no messages: {error}.");
             let remedy = "Check that server, and its URL in the setting notify.to. \
                           `kontiki notify test` tries each destination.";
-            ("DeliveryFailed", 1, cause, remedy)
+            (DELIVERY_FAILED, cause, remedy)
         };
         // A refusal, such as that of a revoked URL, does not mend itself.
-        let hold_min = if matches!(error, DeliveryError::Refused(_)) { 0 } else { hold_min };
+        let is_refused = matches!(error, DeliveryError::Refused(_));
+        let hold = if is_refused { Duration::ZERO } else { reason.hold };
         let object = ObjectRef::new("", "Destination", "", name);
-        Finding::new(Check::NOTIFICATIONS, object, Severity::Warning, reason, cause, remedy)
-            .with_since(self.since_ms)
-            .with_hold(Duration::from_secs(60 * hold_min))
+        Finding::new(reason, object, cause, remedy).with_since(self.since_ms).with_hold(hold)
     }
 }
 

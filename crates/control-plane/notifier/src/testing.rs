@@ -9,15 +9,29 @@ pub(crate) fn workload(namespace: &str, name: &str, since_ms: u64) -> Finding {
     let object = ObjectRef::new("deployments.apps", "Deployment", namespace, name);
     let cause = "It crashes.";
     let remedy = "Read its log.";
-    Finding::new(Check::WORKLOADS, object, Severity::Error, "CrashLoop", cause, remedy)
-        .with_since(since_ms)
+    kontiki_findings::testing::finding(
+        Check::WORKLOADS,
+        object,
+        Severity::Error,
+        "CrashLoop",
+        cause,
+        remedy,
+    )
+    .with_since(since_ms)
 }
 
 /// An error of a node, which is held for a minute.
 pub(crate) fn node(name: &str, since_ms: u64) -> Finding {
     let object = ObjectRef::node(name);
-    Finding::new(Check::NODES, object, Severity::Error, "NodeNotReady", "It is down.", "Start it.")
-        .with_since(since_ms)
+    kontiki_findings::testing::finding(
+        Check::NODES,
+        object,
+        Severity::Error,
+        "NodeNotReady",
+        "It is down.",
+        "Start it.",
+    )
+    .with_since(since_ms)
 }
 
 pub(crate) fn effect_of(cause: &Finding, effect: Finding) -> Finding {

@@ -15,13 +15,28 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Finding, ObjectRef, ReasonName, Report, Severity, reasons};
 use serde::{Deserialize, Serialize};
 
 use crate::causes;
 use crate::message::{Message, clip};
 use crate::outbox::Outbox;
 use crate::rate::{Limiter, OpenCounts};
+
+reasons! {
+    list: REASONS;
+
+    TOO_MANY_FINDINGS {
+        name: "TooManyFindings",
+        checks: [NOTIFICATIONS],
+        severity: Warning,
+        severity_note: "error if it covers an error",
+        hold: Duration::ZERO,
+        page: "operate/notifications#limits",
+        meaning: "This is only a message. It sums up the findings beyond the limits of \
+                  notifications.",
+    }
+}
 
 /// How long a finding must stay away to be over. Each flap doubles it.
 const QUIET_MS: u64 = 30_000;
@@ -74,7 +89,8 @@ struct Open {
 struct Flaps {
     count: u32,
     last_ms: u64,
-    reason: String,
+    /// The reason with which the finding last ended.
+    reason: Option<ReasonName>,
 }
 
 #[derive(Default)]
@@ -189,7 +205,11 @@ impl Tracker {
                     continue;
                 }
                 counts.add(namespace);
-                if self.flaps.get(&ids[idx]).is_some_and(|it| it.reason == finding.reason) {
+                if self
+                    .flaps
+                    .get(&ids[idx])
+                    .is_some_and(|it| it.reason.as_ref() == Some(&finding.reason))
+                {
                     self.count_flap(&ids[idx], now_ms);
                 } else {
                     self.flaps.remove(&ids[idx]);
@@ -252,7 +272,7 @@ impl Tracker {
     }
 
     fn flaps_of(&mut self, id: &str, now_ms: u64) -> &mut Flaps {
-        let none = Flaps { count: 0, last_ms: now_ms, reason: String::new() };
+        let none = Flaps { count: 0, last_ms: now_ms, reason: None };
         let flaps = self.flaps.entry(id.to_owned()).or_insert(none);
         flaps.last_ms = now_ms;
         flaps
@@ -267,7 +287,7 @@ impl Tracker {
         self.explained_ms.remove(id);
         self.version += u64::from(self.record.summarized.remove(id).is_some());
         if let Some(Open { message, episode }) = self.record.open.remove(id) {
-            self.flaps_of(id, ended_ms).reason.clone_from(&message.finding.reason);
+            self.flaps_of(id, ended_ms).reason = Some(message.finding.reason.clone());
             let Record { outbox, destinations, .. } = &mut self.record;
             outbox.push(message.resolved(ended_ms), Some(episode), destinations);
             self.version += 1;
@@ -304,10 +324,7 @@ impl Tracker {
 
 fn storm(severity: Severity, cause: String) -> Finding {
     let remedy = "Run `kontiki doctor` to see them all.";
-    let check = Check::NOTIFICATIONS;
-    let object = ObjectRef::cluster();
-    Finding::new(check, object, severity, "TooManyFindings", cause, remedy)
-        .with_hold(Duration::ZERO)
+    Finding::new(TOO_MANY_FINDINGS, ObjectRef::cluster(), cause, remedy).with_severity(severity)
 }
 
 pub(crate) fn storm_id() -> String {

@@ -66,7 +66,14 @@ mod tests {
     fn finding_adds_to_causes_unless_they_say_the_same() {
         let adds = |check, summaries: &[&str]| {
             let object = kontiki_findings::ObjectRef::node("a");
-            let finding = Finding::new(check, object, Severity::Error, "", "It is full: 99%.", "");
+            let finding = kontiki_findings::testing::finding(
+                check,
+                object,
+                Severity::Error,
+                "",
+                "It is full: 99%.",
+                "",
+            );
             let cause = |it: &&str| Cause { summary: it.to_string(), ..Cause::default() };
             adds_to(&finding, &summaries.iter().map(cause).collect::<Vec<_>>())
         };

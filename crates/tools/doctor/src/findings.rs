@@ -91,7 +91,16 @@ mod tests {
 
     #[test]
     fn check_is_only_ok_if_complete_and_applications_only_warn() {
-        let error = |check| Finding::new(check, ObjectRef::node("a"), Severity::Error, "A", "", "");
+        let error = |check| {
+            kontiki_findings::testing::finding(
+                check,
+                ObjectRef::node("a"),
+                Severity::Error,
+                "A",
+                "",
+                "",
+            )
+        };
         let mut of_leader = kontiki_findings::Report {
             findings: vec![error(Check::WORKLOADS), error(Check::NODES)],
             omitted: vec![Omission { check: Check::PODS, namespace: "a".into(), count: 1 }],

@@ -36,7 +36,14 @@ fn node(name: &str, ready: &str, message: &str) -> Value {
 
 /// Runs the check after that of nodes has found the node `dead`.
 fn run(objects: impl IntoIterator<Item = Value>) -> Report {
-    let dead = Finding::new(Check::NODES, ObjectRef::node("dead"), Severity::Error, "", "", "");
+    let dead = kontiki_findings::testing::finding(
+        Check::NODES,
+        ObjectRef::node("dead"),
+        Severity::Error,
+        "",
+        "",
+        "",
+    );
     let mut report = Report { findings: vec![dead], ..Report::default() };
     let snapshot = snapshot(objects);
     let facts = Facts::default();

@@ -2,18 +2,49 @@
 
 use kontiki_apimachinery::cluster_settings::is_replica_key;
 use kontiki_client::settings::{ReplicaState, Row, Settings, Source, disagree};
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Reason, Report, reasons};
 
 use crate::facts::Facts;
 use crate::facts::machines::{LONG_HOLD, Machines, summarize_unchecked};
 use crate::storage::BACKUP_TO;
 
+// The holds are long, because replicas differ during an upgrade or a change of their config files.
+reasons! {
+    list: REASONS;
+
+    REPLICA_OUTDATED {
+        name: "ReplicaOutdated",
+        checks: [SETTINGS],
+        severity: Error,
+        hold: LONG_HOLD,
+        page: "operate/upgrade",
+        meaning: "A replica runs a release that ignores a stored setting.",
+    }
+
+    SETTING_NOT_IN_EFFECT {
+        name: "SettingNotInEffect",
+        checks: [SETTINGS],
+        severity: Warning,
+        hold: LONG_HOLD,
+        page: "operate/settings#see-what-is-in-effect",
+        meaning: "A replica cannot use a stored setting.",
+    }
+
+    SETTINGS_DIFFER {
+        name: "SettingsDiffer",
+        checks: [SETTINGS],
+        severity: Warning,
+        hold: LONG_HOLD,
+        page: "operate/settings#move-a-setting-from-the-files-to-the-cluster",
+        meaning: "Replicas use different values of a key.",
+    }
+}
+
 /// A longer value, such as a whole file, is left out of a finding.
 const MAX_SHOWN_CHARS: usize = 60;
 
 struct Problem {
-    severity: Severity,
-    reason: &'static str,
+    reason: &'static Reason,
     cause: String,
     remedy: &'static str,
 }
@@ -35,12 +66,9 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     report.findings.extend(machines.unchecked_replicas(&Check::SETTINGS, "settings"));
 
     let problems = problems(facts, &settings);
-    if let Some(Problem { severity, reason, remedy, .. }) = problems.first() {
+    if let Some(Problem { reason, remedy, .. }) = problems.first() {
         let cause = problems.iter().map(|it| it.cause.as_str()).collect::<Vec<_>>().join(" ");
-        let object = ObjectRef::cluster();
-        let finding = Finding::new(Check::SETTINGS, object, *severity, reason, cause, *remedy);
-        // Replicas differ for as long as an upgrade or a change of their files takes.
-        report.findings.push(finding.with_hold(LONG_HOLD));
+        report.findings.push(Finding::new(reason, ObjectRef::cluster(), cause, *remedy));
     }
 }
 
@@ -53,8 +81,7 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
     let stored = stored.map(|(key, _)| *key).collect::<Vec<_>>().join(", ");
     for name in settings.names(ReplicaState::Outdated).into_iter().filter(|_| !stored.is_empty()) {
         problems.push(Problem {
-            severity: Severity::Error,
-            reason: "ReplicaOutdated",
+            reason: REPLICA_OUTDATED,
             cause: format!("The replica {name} runs an earlier release, which ignores {stored}."),
             remedy: "Upgrade it (docs/operate/upgrade.md).",
         });
@@ -66,8 +93,7 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
             let problem = row.setting.problem.as_ref()?;
             let replicas = row.replicas.join(", ");
             Some(Problem {
-                severity: Severity::Warning,
-                reason: "SettingNotInEffect",
+                reason: SETTING_NOT_IN_EFFECT,
                 cause: format!("The setting {key} on {replicas}: {problem}."),
                 remedy: "Correct it, and check with `kontiki config list`.",
             })
@@ -76,8 +102,7 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
     for (key, rows) in keys.iter().filter(|(_, rows)| disagree(rows)) {
         let values = rows.iter().map(describe).collect::<Vec<_>>().join("; ");
         problems.push(Problem {
-            severity: Severity::Warning,
-            reason: "SettingsDiffer",
+            reason: SETTINGS_DIFFER,
             cause: format!("The replicas disagree on {key}: {values}."),
             remedy: if is_replica_key(key) {
                 "Set it for the whole cluster with `kontiki config set` (docs/operate/settings.md)."

@@ -20,7 +20,10 @@ fn control_plane_that_falls_behind_is_a_warning() {
     assert_eq!(cluster.report().findings, []);
     cluster.facts.backlog.delay_s += 1;
     let finding = cluster.only_cause();
-    assert_eq!((&*finding.reason, finding.severity), ("ControlPlaneBehind", Severity::Warning));
+    assert_eq!(
+        (finding.reason.as_str(), finding.severity),
+        ("ControlPlaneBehind", Severity::Warning)
+    );
     assert!(finding.cause.contains("10 s behind") && finding.cause.contains("70"), "{finding:?}");
 }
 
@@ -29,7 +32,7 @@ fn dead_machine_has_one_cause() {
     let mut cluster = Cluster::new();
     cluster.halt(2);
     let early = cluster.only_cause();
-    assert_eq!((&*early.reason, early.severity), ("ReplicaDown", Severity::Error));
+    assert_eq!((early.reason.as_str(), early.severity), ("ReplicaDown", Severity::Error));
     assert!(early.hold_seconds > 50, "the node is not marked yet");
     assert_eq!(cluster.unchecked(), [Check::DISK, Check::VOLUMES]);
 
@@ -69,7 +72,7 @@ fn replica_that_takes_no_writes_is_named_and_does_not_count_as_up() {
     cluster.facts.replicas[1].lag = None;
     assert_eq!(cluster.report().checks[0].summary, "2 of 3 up, none may fail");
     let finding = cluster.only_cause();
-    assert_eq!(&*finding.reason, "ReplicaLagging");
+    assert_eq!(finding.reason.as_str(), "ReplicaLagging");
     assert!(finding.cause.contains("cp2 answers, but takes no writes"), "{finding:?}");
 }
 
@@ -84,7 +87,7 @@ fn store_and_events_near_their_quotas_are_one_finding() {
         let mut cluster = Cluster::new();
         let quotas = StoreUsage { quota_bytes: 100, events_quota_bytes: 100, ..Default::default() };
         cluster.facts.store = Some(StoreUsage { size_bytes, events_size_bytes, ..quotas });
-        assert_eq!(cluster.causes().first().map(|it| (&*it.reason, it.severity)), expected);
+        assert_eq!(cluster.causes().first().map(|it| (it.reason.as_str(), it.severity)), expected);
     }
 }
 

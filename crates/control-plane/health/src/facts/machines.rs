@@ -8,14 +8,13 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::version::runs_stock_kubelet;
 use kontiki_base::resources::NODES;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::node::NODE_NOT_READY;
+use kontiki_findings::{Check, Finding, NOT_CHECKED, ObjectRef, Report};
 use kontiki_state::{Object, Snapshot};
 
 use super::{Facts, NodeStorage, Replica};
 use crate::Input;
 
-/// The reason of the finding about a node that is not ready.
-const NODE_NOT_READY: &str = "NodeNotReady";
 /// The hold of what is neither urgent nor expected to last, such as a step of a procedure.
 pub(crate) const LONG_HOLD: Duration = Duration::from_secs(3600);
 /// The hold of advice, for which somebody who sets up a cluster needs no message.
@@ -80,7 +79,7 @@ impl<'a> Machines<'a> {
     /// `report` has the findings about nodes.
     pub(crate) fn new(input: &Input<'a>, report: &Report) -> Self {
         let nodes = input.snapshot.list(NODES, None, None);
-        let not_ready = report.findings.iter().filter(|it| it.reason == NODE_NOT_READY);
+        let not_ready = report.findings.iter().filter(|it| it.reason.is(NODE_NOT_READY));
         let not_ready = not_ready.filter(|it| it.check == Check::NODES);
         Self {
             facts: input.facts,
@@ -148,9 +147,8 @@ pub(crate) fn not_checked(
 ) -> Finding {
     let text = format!("The {subject} of {} cannot be checked while it is down.", machine.name);
     let remedy = format!("See the finding about {cause}.");
-    let finding =
-        Finding::new(check.clone(), machine, Severity::Warning, "NotChecked", text, remedy);
-    Finding { caused_by: Some(cause), ..finding.with_hold(LONG_HOLD) }
+    let finding = Finding::new(NOT_CHECKED, machine, text, remedy).with_check(check.clone());
+    Finding { caused_by: Some(cause), ..finding }
 }
 
 /// One entry of `Coverage::unchecked` for any number of machines, each with its reason.

@@ -119,7 +119,14 @@ impl Cluster {
         let mut report = Report::default();
         for (name, reason) in &self.node_reasons {
             let node = ObjectRef::node(name);
-            let finding = Finding::new(Check::NODES, node, Severity::Error, reason, "", "");
+            let finding = kontiki_findings::testing::finding(
+                Check::NODES,
+                node,
+                Severity::Error,
+                reason,
+                "",
+                "",
+            );
             report.findings.push(finding);
         }
         let input = Input { snapshot: &self.store.snapshot(), facts: &self.facts, now_ms: NOW_MS };
@@ -137,7 +144,7 @@ impl Cluster {
     }
 
     pub(crate) fn reasons(&self) -> Vec<String> {
-        self.causes().into_iter().map(|it| it.reason).collect()
+        self.causes().into_iter().map(|it| it.reason.to_string()).collect()
     }
 
     #[track_caller]

@@ -51,12 +51,12 @@ fn each_fault_is_shown_at_once_and_sent_after_its_hold() {
     for (make, reason, severity, hold_s) in cases {
         let early = only([make(hold_s - 1)]);
         let late = only([make(hold_s)]);
-        assert_eq!((&*early.reason, early.severity), (reason, severity));
+        assert_eq!((early.reason.as_str(), early.severity), (reason, severity));
         assert!(!is_sent(&early, 9000) && is_sent(&late, 0), "{early:?}\n{late:?}");
     }
     let healthy = report([node("a", "True", 0), node("b", "True", 0)]);
     assert_eq!((healthy.findings.len(), &*healthy.checks[0].summary), (0, "2 ready"));
-    assert_eq!(only([]).reason, "NoNodes");
+    assert_eq!(only([]).reason.as_str(), "NoNodes");
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn cordoned_node_that_dies_with_its_pods_is_sent_as_any_other() {
 #[test]
 fn worst_cause_gives_the_reason_and_the_text_names_the_others() {
     let finding = only([cordoned(ready_with("DiskPressure", 0), 0)]);
-    assert_eq!(finding.reason, "DiskPressure");
+    assert_eq!(finding.reason.as_str(), "DiskPressure");
     assert!(finding.cause.contains("is cordoned"), "{}", finding.cause);
     // The other conditions of a node that is not ready may be out of date.
     let finding = only([with_condition(node("a", "Unknown", 0), "DiskPressure", "True", "", 0)]);
@@ -109,7 +109,7 @@ fn broken_paths_are_one_message_whichever_nodes_report_them() {
         let sent = Vec::from_iter(findings.iter().filter(|it| is_sent(it, 0)));
         assert_eq!((findings.len(), sent.len()), (names.len() + 1, 1));
         assert_eq!(
-            (&sent[0].object, &*sent[0].reason),
+            (&sent[0].object, sent[0].reason.as_str()),
             (&ObjectRef::cluster(), "PodNetworkBroken")
         );
         assert!(sent[0].cause.contains("cannot reach the pods of x"), "{}", sent[0].cause);

@@ -13,7 +13,7 @@ use kontiki_base::resources::{
     ResourceId, SERVICES, STATEFUL_SETS,
 };
 use kontiki_findings::service::{self, EXITED_REMEDY, NO_SELECTOR_REMEDY, TARGET_PORT_REMEDY};
-use kontiki_findings::{Check, ObjectRef, Remedy, Report, Severity};
+use kontiki_findings::{Check, ObjectRef, Remedy, Report, Severity, reasons};
 use kontiki_queries::select;
 use kontiki_routes::{Backend, Port};
 use kontiki_state::{Key, Object, Snapshot};
@@ -22,12 +22,34 @@ use serde::Deserialize;
 use super::faults::{Fault, reference};
 use crate::workloads::owner_of;
 
-const NO_ENDPOINTS: &str = "NoEndpoints";
+reasons! {
+    list: REASONS;
+
+    NO_ENDPOINTS {
+        name: "NoEndpoints",
+        checks: [ROUTES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "guides/explain#follow-a-request",
+        meaning: "A backend or a LoadBalancer Service has no ready endpoints. If its workload has \
+                  a finding, this is part of that message. Pods that are only starting, or that \
+                  `compose stop` has stopped, are not reported.",
+    }
+
+    /// The hold is long, because people often restart a workload by scaling it down and up again.
+    SCALED_TO_ZERO {
+        name: "ScaledToZero",
+        checks: [ROUTES],
+        severity: Warning,
+        hold: Duration::from_mins(15),
+        page: "operate/notifications#silence-a-finding",
+        meaning: "The workload behind a backend or a LoadBalancer Service has no replicas.",
+    }
+}
+
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The number of a Service's pods that are searched for a cause.
 const MAX_EXAMINED_PODS: usize = 16;
-/// Scaling a workload down and up again is a common way to restart it.
-const SCALED_TO_ZERO_HOLD: Duration = Duration::from_secs(15 * 60);
 const WORKLOADS: [(&ResourceId, &str); 5] = [
     (DEPLOYMENTS, "Deployment"),
     (STATEFUL_SETS, "StatefulSet"),
@@ -182,8 +204,7 @@ fn scaled_to_zero(service: &str, workload: &ObjectRef) -> Fault {
     let text = format!("If that is intended, silence this finding. Otherwise run `{command}`.");
     Fault {
         remedy: Remedy { text, command: Some(command) },
-        hold: Some(SCALED_TO_ZERO_HOLD),
-        ..Fault::new("ScaledToZero", cause, "").warning()
+        ..Fault::new(SCALED_TO_ZERO, cause, "")
     }
 }
 

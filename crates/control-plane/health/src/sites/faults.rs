@@ -3,9 +3,8 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::time::Duration;
 
-use kontiki_findings::{Check, Finding, ObjectRef, Remedy, Severity};
+use kontiki_findings::{Finding, ObjectRef, Reason, Remedy, Severity};
 use kontiki_routes::{Host, certificate};
 use kontiki_state::{Object, Revision};
 
@@ -16,31 +15,32 @@ const MAX_NAMED: usize = 3;
 #[derive(Clone)]
 pub(super) struct Fault {
     pub severity: Severity,
-    pub reason: &'static str,
+    pub reason: &'static Reason,
     pub cause: String,
     pub remedy: Remedy,
-    /// `None` for the default.
-    pub hold: Option<Duration>,
     pub caused_by: Option<ObjectRef>,
     /// Identifies what is broken, if other objects can depend on it too.
     pub shared: Option<String>,
 }
 
 impl Fault {
-    pub fn new(reason: &'static str, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn new(
+        reason: &'static Reason,
+        cause: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
         Self {
-            severity: Severity::Error,
+            severity: reason.severity,
             reason,
             cause: cause.into(),
             remedy: Remedy { text: remedy.into(), command: None },
-            hold: None,
             caused_by: None,
             shared: None,
         }
     }
 
-    pub fn warning(self) -> Self {
-        Self { severity: Severity::Warning, ..self }
+    pub fn into_error(self) -> Self {
+        Self { severity: Severity::Error, ..self }
     }
 
     pub fn shared(self, key: impl Into<String>) -> Self {
@@ -53,8 +53,8 @@ pub(super) fn reference(object: &Object, kind: &str) -> ObjectRef {
 }
 
 /// The findings of one check.
+#[derive(Default)]
 pub(super) struct Findings {
-    check: Check,
     entries: Vec<Entry>,
 }
 
@@ -67,10 +67,6 @@ struct Entry {
 }
 
 impl Findings {
-    pub fn new(check: Check) -> Self {
-        Self { check, entries: Vec::new() }
-    }
-
     /// Adds a finding for an object's gravest fault. Of equal ones, that is the first.
     pub fn add<'a>(
         &mut self,
@@ -97,13 +93,10 @@ impl Findings {
         let hosts = hosts.unwrap_or_default();
         let causes = causes.join(". Also: ");
         let cause = format!("{kind} {namespace}/{name}{hosts}: {causes}.");
-        let check = self.check.clone();
-        let subject = reference(object, kind);
-        let mut finding = Finding::new(check, subject, first.severity, first.reason, cause, "");
-        (finding.remedy, finding.caused_by) = (first.remedy, first.caused_by);
-        if let Some(hold) = first.hold {
-            finding = finding.with_hold(hold);
-        }
+        let mut finding = Finding::new(first.reason, reference(object, kind), cause, "");
+        finding.severity = first.severity;
+        finding.remedy = first.remedy;
+        finding.caused_by = first.caused_by;
         let rank = (kind == "Service", object.created);
         self.entries.push(Entry { finding, shared: first.shared, rank });
     }

@@ -2,11 +2,12 @@
 //! and will last, whoever has written it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Event;
 use kontiki_base::json;
 use kontiki_base::resources::{EVENTS, SECRETS};
-use kontiki_findings::{Check, Report};
+use kontiki_findings::{Check, Report, reasons};
 use kontiki_queries::certificates;
 use kontiki_routes::Host;
 use kontiki_routes::certificate::{self, TlsCertificate, Validity};
@@ -19,7 +20,68 @@ use super::objects::Sites;
 use crate::Input;
 use crate::facts::machines::counted;
 
-const NOT_ISSUED: &str = "CertificateNotIssued";
+reasons! {
+    list: REASONS;
+
+    pub(super) CERTIFICATE_EXPIRED {
+        name: "CertificateExpired",
+        checks: [HTTPS],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "reference/https#expiring-certificates",
+        meaning: "The certificate of an Ingress or a Gateway, or a node's default certificate, has \
+                  expired.",
+    }
+
+    pub(super) CERTIFICATE_EXPIRING {
+        name: "CertificateExpiring",
+        checks: [HTTPS],
+        severity: Warning,
+        severity_note: "error in the last quarter of the time in which it is reported",
+        hold: Duration::from_mins(1),
+        page: "reference/https#expiring-certificates",
+        meaning: "A certificate is in the last eighth of its life, but at most in its last 21 \
+                  days.",
+    }
+
+    CERTIFICATE_NOT_ISSUED {
+        name: "CertificateNotIssued",
+        checks: [HTTPS],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "reference/https#hosts-that-fail-validation",
+        meaning: "Kontiki has not obtained a certificate, or has left out one of its hosts. The \
+                  finding quotes the issuer's last error.",
+    }
+
+    CERTIFICATE_MISSING {
+        name: "CertificateMissing",
+        checks: [HTTPS],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "guides/https",
+        meaning: "A TLS Secret does not exist, and Kontiki will not create it.",
+    }
+
+    CERTIFICATE_MISMATCH {
+        name: "CertificateMismatch",
+        checks: [HTTPS],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "guides/https#with-your-own-certificate",
+        meaning: "A certificate does not cover one of its hosts.",
+    }
+
+    pub(super) CERTIFICATE_INVALID {
+        name: "CertificateInvalid",
+        checks: [HTTPS],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "guides/https#with-your-own-certificate",
+        meaning: "A TLS Secret cannot be parsed, or its certificate is not valid yet.",
+    }
+}
+
 /// The number of an object's events that are searched for the issuer's last error.
 const MAX_SEARCHED_EVENTS: usize = 256;
 const ISSUER_REMEDY: &str = "Check that each host resolves to this cluster and that port 80 is \
@@ -37,7 +99,7 @@ struct Use<'a> {
 pub(super) fn check(input: &Input<'_>, sites: &Sites, report: &mut Report) {
     let snapshot = input.snapshot;
     let has_issuer = certificates::has_issuer(snapshot);
-    let mut findings = Findings::new(Check::HTTPS);
+    let mut findings = Findings::default();
     let mut secrets = BTreeSet::new();
     let mut add = |owner: &Object, kind: &str, uses: Vec<Use<'_>>| {
         let mut faults = Vec::new();
@@ -128,11 +190,11 @@ impl Use<'_> {
         let Some(secret) = certificates::served_secret(input.snapshot, namespace, name) else {
             let cause = format!("the TLS Secret {name} does not exist");
             return Some(if self.is_requested {
-                Fault::new(NOT_ISSUED, cause, ISSUER_REMEDY)
+                Fault::new(CERTIFICATE_NOT_ISSUED, cause, ISSUER_REMEDY)
             } else {
                 let remedy = "Create it with `kubectl create secret tls`, or let Kontiki obtain \
                               it; see docs/guides/https.md.";
-                Fault::new("CertificateMissing", cause, remedy)
+                Fault::new(CERTIFICATE_MISSING, cause, remedy)
             });
         };
         let is_issued = self.is_requested && secret.header.label(ISSUED_LABEL) == Some("true");
@@ -140,9 +202,9 @@ impl Use<'_> {
         let parsed = certificates::parse(&secret);
         let unusable = certificate::problem(name, &parsed, self.hosts).map(|problem| {
             let reason = match &*parsed {
-                Err(_) => "CertificateInvalid",
-                Ok(_) if is_issued => NOT_ISSUED,
-                Ok(_) => "CertificateMismatch",
+                Err(_) => CERTIFICATE_INVALID,
+                Ok(_) if is_issued => CERTIFICATE_NOT_ISSUED,
+                Ok(_) => CERTIFICATE_MISMATCH,
             };
             Fault::new(reason, problem.message, remedy())
         });
@@ -154,10 +216,10 @@ impl Use<'_> {
         };
         let dated = |reason| Fault::new(reason, problem.message, remedy());
         Some(match certificate.validity(input.now_ms) {
-            Validity::Expired => dated("CertificateExpired"),
-            Validity::NotYetValid => dated("CertificateInvalid"),
-            _ if is_urgent(certificate, input.now_ms) => dated("CertificateExpiring"),
-            _ => unusable.unwrap_or_else(|| dated("CertificateExpiring").warning()),
+            Validity::Expired => dated(CERTIFICATE_EXPIRED),
+            Validity::NotYetValid => dated(CERTIFICATE_INVALID),
+            _ if is_urgent(certificate, input.now_ms) => dated(CERTIFICATE_EXPIRING).into_error(),
+            _ => unusable.unwrap_or_else(|| dated(CERTIFICATE_EXPIRING)),
         })
     }
 

@@ -3,16 +3,32 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use kontiki_apimachinery::accessors::{is_node_ready, name_of, node_condition};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::resources::NODES;
 use kontiki_findings::node::DEFAULT_CERTIFICATE_CONDITION;
-use kontiki_findings::{Check, Finding, ObjectRef, Severity};
+use kontiki_findings::{Finding, ObjectRef, ReasonName, Severity, reasons};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 
+use super::https::{CERTIFICATE_EXPIRED, CERTIFICATE_EXPIRING, CERTIFICATE_INVALID};
 use crate::Input;
+
+reasons! {
+    list: REASONS;
+
+    PROXY_NOT_SERVING {
+        name: "ProxyNotServing",
+        checks: [ROUTES],
+        severity: Warning,
+        severity_note: "error if no node serves",
+        hold: Duration::from_mins(1),
+        page: "guides/ingress#if-requests-fail",
+        meaning: "A node's proxy does not run, or its port 80 or 443 is taken.",
+    }
+}
 
 /// Call this only if the cluster has something to serve.
 pub(super) fn findings(input: &Input<'_>) -> Vec<Finding> {
@@ -57,20 +73,20 @@ fn not_serving(node: &Node, is_served: bool) -> Option<Finding> {
     let name = name_of(node);
     let why = condition.message.or_empty();
     let cause = format!("Node {name} does not serve Ingresses and Gateways: {why}.");
-    let severity = if is_served { Severity::Warning } else { Severity::Error };
-    let object = ObjectRef::node(name);
-    Some(Finding::new(Check::ROUTES, object, severity, "ProxyNotServing", cause, remedy))
+    let finding = Finding::new(PROXY_NOT_SERVING, ObjectRef::node(name), cause, remedy);
+    Some(if is_served { finding } else { finding.with_severity(Severity::Error) })
 }
 
 fn bad_certificate(node: &Node) -> Option<Finding> {
     let condition =
         node_condition(node, DEFAULT_CERTIFICATE_CONDITION).filter(|it| !is_true(it))?;
     let name = name_of(node);
-    let reason = condition.reason.or_empty();
-    let severity =
-        if reason == "CertificateExpiring" { Severity::Warning } else { Severity::Error };
+    // The agent chooses the reason, and a newer agent may report a reason that is unknown here.
+    let reason = ReasonName::received(condition.reason.or_empty());
+    let declared = [CERTIFICATE_EXPIRING, CERTIFICATE_EXPIRED].into_iter().find(|it| reason.is(it));
+    let declared = declared.unwrap_or(CERTIFICATE_INVALID);
     let cause = format!("On node {name}, {}.", condition.message.or_empty());
     let remedy = "Replace the files that the agent's keys ingress-default-cert-file and \
                   ingress-default-key-file name, or check whatever renews them.";
-    Some(Finding::new(Check::HTTPS, ObjectRef::node(name), severity, reason, cause, remedy))
+    Some(Finding { reason, ..Finding::new(declared, ObjectRef::node(name), cause, remedy) })
 }

@@ -1,9 +1,10 @@
 //! The check `routes`: whether Ingresses, Gateways, routes and load balancers lead to ready pods.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
 
 use kontiki_base::resources::SERVICES;
-use kontiki_findings::{Check, ObjectRef, Report};
+use kontiki_findings::{Check, ObjectRef, Report, reasons};
 use kontiki_queries::{
     HostIndex, SnapshotResolver, is_load_balancer, parent_object_key, reserved_hosts,
 };
@@ -15,8 +16,39 @@ use super::endpoints::Endpoints;
 use super::faults::{Fault, Findings};
 use super::objects::{IngressView, RouteView, Sites};
 
-const NOT_ACCEPTED: &str = "RouteNotAccepted";
-const BACKEND_MISSING: &str = "BackendMissing";
+reasons! {
+    list: REASONS;
+
+    BACKEND_MISSING {
+        name: "BackendMissing",
+        checks: [ROUTES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "guides/explain#follow-a-request",
+        meaning: "An Ingress or a route names a Service or a port that does not exist, or that it \
+                  may not use.",
+    }
+
+    ROUTE_NOT_ACCEPTED {
+        name: "RouteNotAccepted",
+        checks: [ROUTES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "reference/ingress#warnings-and-events",
+        meaning: "An Ingress, a Gateway, a listener or a route is not served. Its class or Gateway \
+                  is missing or refuses it, its host is reserved, or it is closed or too large.",
+    }
+
+    HOST_CONFLICT {
+        name: "HostConflict",
+        checks: [ROUTES],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "operate/team-namespace#reserve-its-hosts",
+        meaning: "Several namespaces use a host that is not reserved.",
+    }
+}
+
 const BACKEND_REMEDY: &str = "Create the Service, or correct the name and the port of the backend.";
 
 struct Checker<'a> {
@@ -36,7 +68,7 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
         contested: contested_hosts(snapshot, sites),
         host_index: HostIndex::default(),
     };
-    let mut findings = Findings::new(Check::ROUTES);
+    let mut findings = Findings::default();
     let mut n_checked = sites.ingresses.len();
     for (object, parent) in sites.parents(snapshot) {
         let hosts = BTreeSet::from_iter(parent.listeners.iter().map(ListenerState::host));
@@ -108,7 +140,7 @@ impl Checker<'_> {
             if self.snapshot.get(&parent_object_key(parent)).is_none() {
                 let cause = format!("{} {} does not exist", parent.kind.name(), parent.name);
                 let remedy = "Compare the route's `parentRefs` with `kubectl get gateways -A`.";
-                faults.push(Fault::new(NOT_ACCEPTED, &cause, remedy).shared(cause));
+                faults.push(Fault::new(ROUTE_NOT_ACCEPTED, &cause, remedy).shared(cause));
             }
         }
         let own = Vec::from_iter(view.status.parents.iter().filter(|it| it.is_own()));
@@ -122,7 +154,7 @@ impl Checker<'_> {
                 let parent = status.parent_ref.key(&object.key.namespace);
                 let caused_by = parent.as_ref().map(parent_reference);
                 let caused_by = caused_by.filter(|it| failing_parents.contains(it));
-                faults.push(Fault { caused_by, ..Fault::new(NOT_ACCEPTED, cause, remedy) });
+                faults.push(Fault { caused_by, ..Fault::new(ROUTE_NOT_ACCEPTED, cause, remedy) });
             }
         }
         if own.iter().all(|it| it.rejection().is_some()) {
@@ -164,7 +196,7 @@ impl Checker<'_> {
         let cause = conflicts.into_iter().next()?.problem.message;
         let remedy = "Remove the host from one of the objects, or list the namespaces that may \
                       share it in the setting reserved-hosts.";
-        Some(Fault::new("HostConflict", cause, remedy).warning().shared(format!("host {host}")))
+        Some(Fault::new(HOST_CONFLICT, cause, remedy).shared(format!("host {host}")))
     }
 }
 
@@ -183,7 +215,7 @@ fn of_parent(object: &Object, parent: &Parent) -> Vec<Fault> {
         faults.extend(listener.unresolved_refs.as_ref().map(|unresolved| {
             let cause = format!("listener {}: {}", listener.spec.name, unresolved.message);
             let remedy = "Correct the reference, or allow it with a ReferenceGrant.";
-            Fault::new(NOT_ACCEPTED, cause, remedy)
+            Fault::new(ROUTE_NOT_ACCEPTED, cause, remedy)
         }));
     }
     faults
@@ -198,7 +230,7 @@ fn refusal(object: &Object, problem: Problem) -> Option<Fault> {
         let namespace = &key.namespace;
         let name = &key.name;
         let remedy = format!("Correct it with `kubectl edit -n {namespace} {resource}/{name}`.");
-        Fault::new(NOT_ACCEPTED, problem.message, remedy)
+        Fault::new(ROUTE_NOT_ACCEPTED, problem.message, remedy)
     })
 }
 

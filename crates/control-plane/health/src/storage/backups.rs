@@ -5,11 +5,62 @@ use std::time::Duration;
 
 use kontiki_apimachinery::time::human_since;
 use kontiki_client::settings::ReplicaState;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Reason, Report, reasons};
 
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, LONG_HOLD, Machines};
 use crate::facts::{BackupFailure, Backups, ClaimBackups, Facts, Replica, VolumeBackups};
+
+reasons! {
+    list: REASONS;
+
+    BACKUP_FAILED {
+        name: "BackupFailed",
+        checks: [BACKUPS],
+        severity: Error,
+        hold: Duration::ZERO,
+        page: "operate/backups#schedule-backups",
+        meaning: "A snapshot has failed, or the destination has failed for a volume.",
+    }
+
+    BACKUP_OVERDUE {
+        name: "BackupOverdue",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: OVERDUE_HOLD,
+        page: "operate/backups#schedule-backups",
+        meaning: "No snapshot has been completed for two intervals.",
+    }
+
+    BACKUPS_PAUSED {
+        name: "BackupsPaused",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        hold_note: "1 h after a restore",
+        page: "operate/restore#after-the-restore",
+        meaning: "`backup.to` is set but not in effect.",
+    }
+
+    NO_BACKUPS {
+        name: "NoBackups",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        hold_note: "15 min if the cluster had backups before",
+        page: "operate/backups#schedule-backups",
+        meaning: "A cluster of servers has no scheduled backups.",
+    }
+
+    BACKUP_NOT_ENCRYPTED {
+        name: "BackupNotEncrypted",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        page: "operate/backups#create-a-key",
+        meaning: "The last snapshot is not encrypted.",
+    }
+}
 
 pub(crate) const BACKUP_TO: &str = "backup.to";
 const OVERDUE_INTERVALS: u64 = 2;
@@ -41,11 +92,12 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
                     OVERDUE_HOLD,
                 )
             }
-            None => ("The cluster has no scheduled backups.".to_owned(), ADVICE_HOLD),
+            None => ("The cluster has no scheduled backups.".to_owned(), NO_BACKUPS.hold),
         };
         let remedy = "Set backup.to with `kontiki config set` (docs/operate/backups.md).";
-        let finding = finding(Severity::Warning, "NoBackups", &cause, remedy);
-        return report.findings.push(finding.with_hold(hold));
+        let finding = finding(NO_BACKUPS, &cause, remedy);
+        report.findings.push(finding.with_hold(hold));
+        return;
     }
     let overdue = || {
         let overdue_ms = backups.interval_s.saturating_mul(OVERDUE_INTERVALS * 1000);
@@ -54,27 +106,26 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
             Some(last) => format!("The cluster has taken no backup for {}.", age(last.unix_ms)),
             None => "No backup has been completed yet.".to_owned(),
         };
-        let finding = finding(Severity::Warning, "BackupOverdue", &cause, CHECK_SETTINGS);
+        let finding = finding(BACKUP_OVERDUE, &cause, CHECK_SETTINGS);
         // Only a replica that is down may have a `[backup]` table.
         let down = facts.replicas.iter().find(|it| it.answer.is_err());
         let down =
             down.filter(|_| !facts.replicas.iter().any(|it| takes_backups(it) == Some(true)));
         let caused_by = down.map(|replica| machines.cause_of(replica));
-        Some(Finding { caused_by, ..finding.with_hold(OVERDUE_HOLD) })
+        Some(Finding { caused_by, ..finding })
     };
     report.findings.extend(failed(backups, age).or_else(|| paused(backups)).or_else(overdue));
     // It has its own object, so that it does not hide the end of a failure.
     if backups.last.as_ref().is_some_and(|last| !last.is_encrypted) {
         let cause = "The last backup is not encrypted, and contains the cluster's private keys and all Secrets.";
         let remedy = "Set backup.recipients (docs/operate/backups.md).";
-        let finding = finding(Severity::Warning, "BackupNotEncrypted", cause, remedy);
         let object = ObjectRef::new("", "Setting", "", "backup.recipients");
-        report.findings.push(Finding { object, ..finding.with_hold(ADVICE_HOLD) });
+        report.findings.push(Finding::new(BACKUP_NOT_ENCRYPTED, object, cause, remedy));
     }
 }
 
-fn finding(severity: Severity, reason: &str, cause: &str, remedy: &str) -> Finding {
-    Finding::new(Check::BACKUPS, ObjectRef::cluster(), severity, reason, cause, remedy)
+fn finding(reason: &Reason, cause: &str, remedy: &str) -> Finding {
+    Finding::new(reason, ObjectRef::cluster(), cause, remedy)
 }
 
 /// `None` if the replica has not reported its settings.
@@ -116,12 +167,12 @@ fn failed(backups: &Backups, age: impl Fn(u64) -> String) -> Option<Finding> {
         }
         _ => return None,
     };
-    Some(finding(Severity::Error, "BackupFailed", &cause, CHECK_SETTINGS).with_hold(Duration::ZERO))
+    Some(finding(BACKUP_FAILED, &cause, CHECK_SETTINGS))
 }
 
 fn paused(backups: &Backups) -> Option<Finding> {
     let cause = format!("The setting {BACKUP_TO} is not in effect: {}.", backups.problem.as_ref()?);
-    let paused = |remedy: &str| finding(Severity::Warning, "BackupsPaused", &cause, remedy);
+    let paused = |remedy: &str| finding(BACKUPS_PAUSED, &cause, remedy);
     let Some(command) = &backups.resume_command else {
         return Some(paused("Correct it, and check with `kontiki config list`."));
     };

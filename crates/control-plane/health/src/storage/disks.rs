@@ -1,15 +1,34 @@
 //! The check of the disks of replicas and nodes. Each machine has at most one finding.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kontiki_apimachinery::time::human_since;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::node::DISK_PRESSURE;
+use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_io::output::size;
 use kontiki_volume_copies::inventory::DiskSpace;
 
 use super::quote;
 use crate::facts::machines::{Machines, Storage, counted, not_checked, summarize_unchecked};
 use crate::facts::{Facts, Growth};
+
+reasons! {
+    list: REASONS;
+
+    DISK_FILLING {
+        name: "DiskFilling",
+        checks: [DISK],
+        severity: Warning,
+        severity_note: "error below 256 MiB on a replica, or below a node's eviction threshold",
+        hold: Duration::from_mins(1),
+        page: "operate/out-of-space#a-disk-fills-up",
+        meaning: "A replica has less than 2 GiB free, or a node is within a quarter of its \
+                  eviction threshold, or within 256 MiB of it. Or the disk will reach the level of \
+                  an error soon: within an hour at the steady rate of the last 5 minutes, or \
+                  within a day at the steady rate of the last 150 minutes.",
+    }
+}
 
 /// A replica that has stopped accepting writes for lack of space does so again above this.
 const REPLICA_ERROR_BYTES: u64 = 256 << 20;
@@ -70,7 +89,7 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     }
     // The condition lasts five minutes longer than its cause. So does this finding, which explains
     // it.
-    let is_pressure = |it: &&mut Finding| it.check == Check::NODES && it.reason == "DiskPressure";
+    let is_pressure = |it: &&mut Finding| it.check == Check::NODES && it.reason.is(DISK_PRESSURE);
     for pressure in report.findings.iter_mut().filter(is_pressure) {
         let node = &pressure.object;
         let cause = format!("The node {} has reported DiskPressure.", node.name);
@@ -89,7 +108,7 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     }
     for (machine, (severity, cause)) in shortages {
         let remedy = remedy(&machine, machines);
-        let finding = Finding::new(Check::DISK, machine, severity, "DiskFilling", cause, remedy);
+        let finding = Finding::new(DISK_FILLING, machine, cause, remedy).with_severity(severity);
         report.findings.push(finding);
     }
 }

@@ -4,14 +4,54 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_cluster_images::ClusterImage;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, reasons};
 
 use super::backups::is_off;
 use crate::facts::machines::{Machines, counted};
 use crate::facts::{Facts, UnavailableImage};
 
-/// Longer than a reboot of the only holder.
-const LOST_HOLD: Duration = Duration::from_secs(300);
+reasons! {
+    list: REASONS;
+
+    /// The hold covers a reboot of the only node that has the image.
+    IMAGE_LOST {
+        name: "ImageLost",
+        checks: [IMAGES],
+        severity: Error,
+        hold: Duration::from_mins(5),
+        page: "reference/images#the-clusters-images",
+        meaning: "A workload or one of its revisions names an image that is neither on a node that \
+                  is up nor in the backups.",
+    }
+
+    IMAGE_NOT_RESTORED {
+        name: "ImageNotRestored",
+        checks: [IMAGES],
+        severity: Warning,
+        hold: TRANSFER_HOLD,
+        page: "reference/backups#backups-of-images",
+        meaning: "A workload or one of its revisions names an image that is only in the backups.",
+    }
+
+    IMAGE_ON_ONE_MACHINE {
+        name: "ImageOnOneMachine",
+        checks: [IMAGES],
+        severity: Warning,
+        hold: TRANSFER_HOLD,
+        page: "reference/images#the-clusters-images",
+        meaning: "An image has no second copy, although another machine could run it.",
+    }
+
+    IMAGE_BACKUP_FAILED {
+        name: "ImageBackupFailed",
+        checks: [IMAGES],
+        severity: Error,
+        hold: Duration::from_mins(5),
+        page: "reference/backups#backups-of-images",
+        meaning: "The backup of an image fails, while snapshots succeed.",
+    }
+}
+
 /// Longer than it takes to copy, restore or back up large images.
 const TRANSFER_HOLD: Duration = Duration::from_secs(1800);
 
@@ -42,10 +82,12 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
         let subject = subject(image, images.backup_failures.len());
         let cause = format!("The backup of {subject} failed: {error}");
         let remedy = "Correct the cause. The cluster tries again every minute.";
-        let object = ObjectRef::cluster();
-        let reason = "ImageBackupFailed";
-        let finding = Finding::new(Check::IMAGES, object, Severity::Error, reason, cause, remedy);
-        report.findings.push(finding.with_hold(LOST_HOLD));
+        report.findings.push(Finding::new(
+            IMAGE_BACKUP_FAILED,
+            ObjectRef::cluster(),
+            cause,
+            remedy,
+        ));
     }
 }
 
@@ -83,14 +125,12 @@ fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'
                      read. The leader's log says why it fails."
                 .to_owned(),
         };
-        Finding::new(Check::IMAGES, object, Severity::Warning, "ImageNotRestored", cause, remedy)
-            .with_hold(TRANSFER_HOLD)
+        Finding::new(IMAGE_NOT_RESTORED, object, cause, remedy)
     } else {
         let cause = format!("Neither the backups nor a node that is up has {subject}.");
         let remedy = "Bring back a node that has it, or upload it again with `kontiki compose up \
                       --build`. If only an old revision names it, delete that.";
-        Finding::new(Check::IMAGES, object, Severity::Error, "ImageLost", cause, remedy)
-            .with_hold(LOST_HOLD)
+        Finding::new(IMAGE_LOST, object, cause, remedy)
     };
     let is_explained = group.iter().all(|it| !it.holders.is_empty());
     let down = holders.iter().find(|node| is_explained && machines.is_down(node));
@@ -102,8 +142,7 @@ fn single_copy(group: &[&ClusterImage]) -> Finding {
     let remedy = "Make sure that a node of another machine is ready and has free disk space. The \
                   leader's log says why a copy fails.";
     let object = namespace_of(group[0]);
-    Finding::new(Check::IMAGES, object, Severity::Warning, "ImageOnOneMachine", cause, remedy)
-        .with_hold(TRANSFER_HOLD)
+    Finding::new(IMAGE_ON_ONE_MACHINE, object, cause, remedy)
 }
 
 #[cfg(test)]

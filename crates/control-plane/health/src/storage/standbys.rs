@@ -5,13 +5,56 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kontiki_apimachinery::time::human_since;
 use kontiki_base::resources::PERSISTENT_VOLUME_CLAIMS;
-use kontiki_findings::{Check, Finding, ObjectRef, Severity};
+use kontiki_findings::{Finding, ObjectRef, reasons};
 use kontiki_volume_copies::inventory::{Directory, LocalVolume};
 use kontiki_volume_copies::standby::{Policy, Switch, SwitchCause};
 
 use super::{claim_ref, quote};
 use crate::Input;
 use crate::facts::machines::{Machines, Storage};
+
+reasons! {
+    list: REASONS;
+
+    STANDBY_BEHIND {
+        name: "StandbyBehind",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: HOLD,
+        page: "reference/standby-volumes#the-standby",
+        meaning: "A standby copy is older than its claim allows, or is missing in a cluster of \
+                  several nodes.",
+    }
+
+    STANDBY_PROMOTED {
+        name: "StandbyPromoted",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: Duration::ZERO,
+        page: "reference/standby-volumes#automatic-promotion",
+        meaning: "A standby was promoted automatically in the last ten minutes, and the promotion \
+                  has lost writes.",
+    }
+
+    PROMOTION_UNAVAILABLE {
+        name: "PromotionUnavailable",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: HOLD,
+        page: "reference/standby-volumes#automatic-promotion",
+        meaning: "A claim asks for automatic promotion, but the promotion would not happen.",
+    }
+
+    STANDBY_MISCONFIGURED {
+        name: "StandbyMisconfigured",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "reference/standby-volumes#claims",
+        meaning: "The annotations of a claim for its standby are invalid, or its volume is a plain \
+                  directory.",
+    }
+}
 
 /// A reboot of the standby's machine, its replacement or a first copy should give no message.
 const HOLD: Duration = Duration::from_secs(600);
@@ -28,21 +71,13 @@ pub(super) fn check(
     let claim = volume.claim.as_deref().filter(|_| volume.is_bound)?;
     let object = claim_ref(claim);
     let stored = input.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &object.namespace, &object.name)?;
-    let warning = |reason, cause: String, remedy: &str| {
-        Finding::new(
-            Check::STANDBYS,
-            object.clone(),
-            Severity::Warning,
-            reason,
-            cause,
-            remedy.to_owned(),
-        )
-    };
+    let warning =
+        |reason, cause: String, remedy: &str| Finding::new(reason, object.clone(), cause, remedy);
     let policy = match Policy::of(&*stored.typed::<PersistentVolumeClaim>().ok()?) {
         Ok(policy) => policy,
         Err(error) => {
             let cause = format!("The claim {claim} gets the default settings, because {error}.");
-            return Some(warning("StandbyMisconfigured", cause, "Correct the annotation."));
+            return Some(warning(STANDBY_MISCONFIGURED, cause, "Correct the annotation."));
         }
     };
     let Some(record) = &volume.record else {
@@ -52,7 +87,7 @@ pub(super) fn check(
         let remedy =
             format!("Run `kontiki volume convert {}`, which restarts its pods.", quote(claim));
         return (policy != Policy::default())
-            .then(|| warning("StandbyMisconfigured", cause, &remedy));
+            .then(|| warning(STANDBY_MISCONFIGURED, cause, &remedy));
     };
     let promotion = record.last_switch.as_ref().filter(|it| it.cause == SwitchCause::Failure);
     if let Some(Switch { from_node, .. }) =
@@ -62,7 +97,7 @@ pub(super) fn check(
             "The standby of {claim} has been promoted, because {from_node} was down. It lacks the last writes, which remain on {from_node}."
         );
         let remedy = "The claim's event StandbyPromoted says how many seconds are lost. `kontiki volume list` shows the old copy once its node is back.";
-        return Some(warning("StandbyPromoted", cause, remedy).with_hold(Duration::ZERO));
+        return Some(warning(STANDBY_PROMOTED, cause, remedy));
     }
     let storage = standby.map(|it| machines.storage(&it.node));
     let state = match (standby.and_then(|it| it.age_seconds), &storage) {
@@ -81,13 +116,10 @@ pub(super) fn check(
         let remedy = "A second node needs btrfs-progs, room for the whole volume, and a disk and a link that keep up with its writes (docs/reference/standby-volumes.md).";
         let down = standby.filter(|_| matches!(storage, Some(Storage::Down)));
         let caused_by = down.map(|it| ObjectRef::node(&it.node));
-        return Some(Finding {
-            caused_by,
-            ..warning("StandbyBehind", cause, remedy).with_hold(HOLD)
-        });
+        return Some(Finding { caused_by, ..warning(STANDBY_BEHIND, cause, remedy) });
     }
     let problem = record.promotion_problem.as_ref()?;
     let cause = format!("The standby of {claim} would not be promoted automatically: {problem}.");
     let remedy = "Until that is corrected, `kontiki retire` promotes it after a failure (docs/reference/standby-volumes.md).";
-    Some(warning("PromotionUnavailable", cause, remedy).with_hold(HOLD))
+    Some(warning(PROMOTION_UNAVAILABLE, cause, remedy))
 }

@@ -36,7 +36,7 @@ fn disk_of_a_replica_and_a_node_is_one_finding() {
     let mut cluster = Cluster::new();
     cluster.set_storage(1, 12 * GIB, json!([]));
     let warning = cluster.only_cause();
-    assert_eq!((&*warning.reason, warning.severity), ("DiskFilling", Severity::Warning));
+    assert_eq!((warning.reason.as_str(), warning.severity), ("DiskFilling", Severity::Warning));
     assert!(!warning.remedy.text.contains("docker"), "{warning:?}");
 
     cluster.replica(1).disk = Some((1 << 20, Growth::default()));
@@ -119,7 +119,7 @@ fn volume_and_backups_of_a_dead_node_are_its_effects() {
 
     cluster.set_node(1, "Unknown", "");
     assert_eq!(cluster.reasons(), ["NodeNotReady"]);
-    assert!(cluster.report().findings.iter().any(|it| it.reason == "VolumeUnavailable"));
+    assert!(cluster.report().findings.iter().any(|it| it.reason.as_str() == "VolumeUnavailable"));
 
     cluster.set_node(1, "True", "");
     assert!(cluster.only_cause().hold_seconds > 60, "the next attempt may succeed");
@@ -135,7 +135,7 @@ fn failed_hook_is_sent_at_once_although_snapshots_succeed() {
     let mut cluster = Cluster::new();
     cluster.facts.backups.volumes = VolumeBackups::On(vec![failing("shop/db", "the hook failed")]);
     let finding = cluster.only_cause();
-    assert_eq!((&*finding.reason, finding.hold_seconds), ("VolumeBackupFailed", 0));
+    assert_eq!((finding.reason.as_str(), finding.hold_seconds), ("VolumeBackupFailed", 0));
     assert_eq!(finding.id(), "volume-backup:persistentvolumeclaim/shop/db");
 }
 
@@ -145,7 +145,7 @@ fn broken_destination_is_one_finding_whichever_backup_meets_it() {
     let claims = ["a/db", "b/db"].map(|claim| failing(claim, "cannot write /backups/volumes/x"));
     cluster.facts.backups.volumes = VolumeBackups::On(claims.into());
     let first = cluster.only_cause();
-    assert_eq!((&*first.reason, first.hold_seconds), ("BackupFailed", 0));
+    assert_eq!((first.reason.as_str(), first.hold_seconds), ("BackupFailed", 0));
     cluster.facts.backups.failure = Some(BackupFailure::default());
     assert_eq!(cluster.only_cause().id(), first.id());
 }

@@ -3,13 +3,55 @@
 use std::time::Duration;
 
 use kontiki_apimachinery::time::human_since;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, reasons};
 
 use super::backups::{fails_at_destination, is_off};
 use super::{claim_ref, quote};
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, LONG_HOLD, Machines, counted};
 use crate::facts::{ClaimBackups, VolumeBackups};
+
+reasons! {
+    list: REASONS;
+
+    VOLUME_BACKUP_FAILED {
+        name: "VolumeBackupFailed",
+        checks: [VOLUME_BACKUPS],
+        severity: Error,
+        hold: Duration::ZERO,
+        hold_note: "150 s if the node was unreachable or being drained",
+        page: "operate/volume-backups#check-the-backups",
+        meaning: "The last backup of a claim has failed.",
+    }
+
+    VOLUME_BACKUP_DAMAGED {
+        name: "VolumeBackupDamaged",
+        checks: [VOLUME_BACKUPS],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/verify-backups#repair-a-damaged-backup",
+        meaning: "A backup of a claim cannot be restored completely.",
+    }
+
+    VOLUME_BACKUP_OVERDUE {
+        name: "VolumeBackupOverdue",
+        checks: [VOLUME_BACKUPS],
+        severity: Warning,
+        hold: NODE_FAILURE_HOLD,
+        hold_note: "1 h while a backup runs",
+        page: "operate/volume-backups#check-the-backups",
+        meaning: "A claim has had no backup for two intervals and 10 minutes.",
+    }
+
+    NO_VOLUME_BACKUPS {
+        name: "NoVolumeBackups",
+        checks: [VOLUME_BACKUPS],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        page: "operate/volume-backups",
+        meaning: "A cluster of servers has local volumes, and `backup.volumes` is off.",
+    }
+}
 
 /// A backup that has lost its node waits this long for the node to be marked, or for the next
 /// attempt after the agent's restart.
@@ -50,15 +92,14 @@ fn unprotected(claims: &[String]) -> Finding {
     );
     let remedy = "Set backup.volumes with `kontiki config set` (docs/operate/volume-backups.md).";
     let object = ObjectRef::new("", "Setting", "", "backup.volumes");
-    Finding::new(Check::VOLUME_BACKUPS, object, Severity::Warning, "NoVolumeBackups", cause, remedy)
-        .with_hold(ADVICE_HOLD)
+    Finding::new(NO_VOLUME_BACKUPS, object, cause, remedy)
 }
 
 fn check_claim(backups: &ClaimBackups) -> Option<Finding> {
     let claim = &backups.claim;
     let claim_arg = quote(&backups.claim);
-    let finding = |severity, reason, cause: String, remedy: String| {
-        Finding::new(Check::VOLUME_BACKUPS, claim_ref(claim), severity, reason, cause, remedy)
+    let finding = |reason, cause: String, remedy: String| {
+        Finding::new(reason, claim_ref(claim), cause, remedy)
     };
     let ago = |age_s: u64| format!("{} ago", human_since(0, age_s.saturating_mul(1000)));
     let last = || backups.age_seconds.map_or_else(|| "none".to_owned(), ago);
@@ -66,18 +107,15 @@ fn check_claim(backups: &ClaimBackups) -> Option<Finding> {
         || format!("Correct the cause. `kontiki volume backup {claim_arg}` tries again now.");
     if let Some(error) = &backups.error {
         let cause = format!("The backup of {claim} failed (last: {}): {error}", last());
-        Some(
-            finding(Severity::Error, "VolumeBackupFailed", cause, retry())
-                .with_hold(Duration::ZERO),
-        )
+        Some(finding(VOLUME_BACKUP_FAILED, cause, retry()))
     } else if backups.n_damaged > 0 {
         let damaged = counted(backups.n_damaged, "backup");
         let cause = format!("{damaged} of {claim} cannot be restored completely.");
         let remedy = format!("`kontiki backup verify {claim_arg}` shows which, and what to do.");
-        Some(finding(Severity::Error, "VolumeBackupDamaged", cause, remedy))
+        Some(finding(VOLUME_BACKUP_DAMAGED, cause, remedy))
     } else if backups.is_overdue {
         let cause = format!("The backup of {claim} is overdue (last: {}).", last());
-        Some(finding(Severity::Warning, "VolumeBackupOverdue", cause, retry()))
+        Some(finding(VOLUME_BACKUP_OVERDUE, cause, retry()))
     } else {
         None
     }

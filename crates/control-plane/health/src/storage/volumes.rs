@@ -10,7 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::DIRECTORY_STATE;
 use kontiki_base::resources::PERSISTENT_VOLUMES;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Reason, Report, reasons};
 use kontiki_io::output::size;
 use kontiki_state::Object;
 use kontiki_volume_copies::Location;
@@ -19,6 +19,58 @@ use kontiki_volume_copies::inventory::{Directory, LocalVolume, Status, compare};
 use super::{claim_ref, quote, standbys};
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, Machines, Storage, counted, summarize_unchecked};
+
+reasons! {
+    list: REASONS;
+
+    VOLUME_FILLING {
+        name: "VolumeFilling",
+        checks: [VOLUMES],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "guides/volumes#when-a-claim-exceeds-its-size",
+        meaning: "A local volume holds 90% of its claim's size, or more.",
+    }
+
+    VOLUME_MISSING {
+        name: "VolumeMissing",
+        checks: [VOLUMES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/recover-volumes#a-missing-directory",
+        meaning: "The directory of a volume is gone.",
+    }
+
+    VOLUME_OUTDATED {
+        name: "VolumeOutdated",
+        checks: [VOLUMES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/recover-volumes#an-outdated-copy",
+        meaning: "A volume refers to a copy that has been superseded.",
+    }
+
+    /// The checks of pods use the same name for another problem: a mount that fails.
+    VOLUME_UNAVAILABLE {
+        name: "VolumeUnavailable",
+        checks: [VOLUMES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        hold_note: "with its cause if the node is down; 5 min if the Node is deleted",
+        page: "operate/retire#claims",
+        meaning: "The node of a claim is down or deleted.",
+    }
+
+    /// The hold is long, because a move or a restore leaves the old copy for the user to delete.
+    ORPHANED_DIRECTORY {
+        name: "OrphanedDirectory",
+        checks: [VOLUMES],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        page: "operate/recover-volumes#an-orphaned-directory",
+        meaning: "No volume refers to a directory.",
+    }
+}
 
 const NEARLY_FULL_PERCENT: u64 = 90;
 /// A node that is deleted may register again.
@@ -90,18 +142,12 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
     }
 }
 
-fn about(
-    volume: &LocalVolume,
-    severity: Severity,
-    reason: &str,
-    cause: String,
-    remedy: String,
-) -> Finding {
+fn about(volume: &LocalVolume, reason: &Reason, cause: String, remedy: String) -> Finding {
     let object = match volume.claim.as_deref().filter(|_| volume.is_bound) {
         Some(claim) => claim_ref(claim),
         None => ObjectRef::new("persistentvolumes", "PersistentVolume", "", &volume.name),
     };
-    Finding::new(Check::VOLUMES, object, severity, reason, cause, remedy)
+    Finding::new(reason, object, cause, remedy)
 }
 
 /// `revision` is that of the volume's last change.
@@ -115,14 +161,14 @@ fn check_volume(
     let location = &volume.location;
     let node = directory.node.as_str();
     let claim = directory.claim.as_deref().unwrap_or("unknown");
-    let error = |reason, cause, remedy| about(volume, Severity::Error, reason, cause, remedy);
+    let error = |reason, cause, remedy| about(volume, reason, cause, remedy);
     let unavailable = |state: &str| {
         let cause = format!("The volume of {claim} is on the node {node}, which {state}.");
         let remedy = format!(
             "Bring the node back. If it is lost for good, `kontiki retire {}` restores its claims from their standby copies or backups.",
             quote(node)
         );
-        error("VolumeUnavailable", cause, remedy)
+        error(VOLUME_UNAVAILABLE, cause, remedy)
     };
     match (directory.status, &directory.superseded_by, machines.storage(node)) {
         (Status::Superseded, Some(current), _) => {
@@ -135,7 +181,7 @@ fn check_volume(
             let remedy = format!(
                 "`{command}` gives the claim its current copy. If that is lost, `kontiki volume restore {claim_arg} --replace` uses the last backup."
             );
-            Some(error("VolumeOutdated", cause, remedy).with_command(command))
+            Some(error(VOLUME_OUTDATED, cause, remedy).with_command(command))
         }
         // The directory of a volume that has changed may be newer than the listing.
         (Status::Missing, _, Storage::Listed(storage)) if revision <= storage.revision => {
@@ -154,7 +200,7 @@ fn check_volume(
                 }
                 None => remedy,
             };
-            Some(error("VolumeMissing", cause, remedy))
+            Some(error(VOLUME_MISSING, cause, remedy))
         }
         (Status::Unknown, _, Storage::Down) if volume.is_bound => {
             Some(Finding { caused_by: Some(ObjectRef::node(node)), ..unavailable("is down") })
@@ -195,7 +241,7 @@ fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
         quote(&namespace)
     );
     let remedy = format!("Delete files, or raise its storage request: `{command}`.");
-    Some(about(volume, Severity::Warning, "VolumeFilling", cause, remedy).with_command(command))
+    Some(about(volume, VOLUME_FILLING, cause, remedy).with_command(command))
 }
 
 /// `all` is sorted by node and name.
@@ -226,9 +272,7 @@ fn orphan(orphan: &Directory, all: &[Directory]) -> Finding {
     let claim = orphan.claim.as_deref().unwrap_or("unknown");
     let cause = format!("No volume refers to the directory {location} (last claim: {claim}).");
     let object = ObjectRef::new("", "Directory", "", &format!("{}/{}", orphan.node, orphan.name));
-    // A move or a restore leaves the old copy for its user to delete.
-    Finding::new(Check::VOLUMES, object, Severity::Warning, "OrphanedDirectory", cause, remedy)
-        .with_hold(ADVICE_HOLD)
+    Finding::new(ORPHANED_DIRECTORY, object, cause, remedy)
 }
 
 #[cfg(test)]

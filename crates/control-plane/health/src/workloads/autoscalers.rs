@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::PodSpec;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::json;
 use kontiki_base::resources::{API_SERVICES, HORIZONTAL_POD_AUTOSCALERS};
-use kontiki_findings::autoscaler::{self, Related};
-use kontiki_findings::{Check, Finding, Lookup, Reason, Severity};
+use kontiki_findings::autoscaler::{self, AUTOSCALER_FAILING, Related};
+use kontiki_findings::{Check, Finding, Lookup};
 use kontiki_state::Object;
 
 use super::Result;
@@ -59,14 +59,14 @@ pub(super) fn examine(
     let related =
         Related { target: template.as_ref(), autoscalers: &autoscalers, is_served: &is_served };
     let mut causes = autoscaler::causes(&autoscaler, &related).into_iter();
-    let Some(cause) = causes.find(|it| it.reason == Reason::AutoscalerFailing) else {
+    let cause = causes.find(|it| it.is(AUTOSCALER_FAILING));
+    let since = failure(&summary).and_then(|it| it.last_transition_time.as_ref());
+    let Some(mut trouble) = cause.and_then(|it| Trouble::new(it.since(since))) else {
         return Ok(None);
     };
-    let since = failure(&summary).and_then(|it| it.last_transition_time.as_ref());
-    let mut trouble = Trouble::new(cause.since(since));
     // Pods that do not run have no metrics.
     let target = target.as_deref().map(reference);
     trouble.caused_by = target.filter(|target| earlier.iter().any(|it| it.object == *target));
     let lead = format!("HorizontalPodAutoscaler {namespace}/{} cannot work.", object.key.name);
-    Ok(Some(trouble.into_finding(Check::WORKLOADS, object, Severity::Warning, &lead, round)))
+    Ok(Some(trouble.into_finding(Check::WORKLOADS, object, &lead, round)))
 }

@@ -1,9 +1,12 @@
 //! Examines a Deployment, a StatefulSet, a DaemonSet, a ReplicaSet or a ReplicationController.
 
+use std::time::Duration;
+
 use kontiki_apimachinery::accessors::{last_seen_ms, unix_ms};
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_findings::pod::STARTING;
 use kontiki_findings::workload::{creation_failure_event, pods_not_created};
-use kontiki_findings::{Cause, Check, Finding, Reason, Severity};
+use kontiki_findings::{Cause, Check, Finding, Severity, reasons};
 use kontiki_state::Object;
 
 use super::Result;
@@ -12,6 +15,20 @@ use super::pods::Pods;
 use super::round::Round;
 use super::summary::{PodSummary, Summary};
 use super::trouble::Trouble;
+
+reasons! {
+    list: REASONS;
+
+    pub(super) ROLLOUT_STUCK {
+        name: "RolloutStuck",
+        checks: [WORKLOADS],
+        severity: Warning,
+        severity_note: "error if no pod of a workload serves",
+        hold: Duration::from_mins(1),
+        page: "guides/undo#roll-back-a-failed-release",
+        meaning: "A Deployment has exceeded `progressDeadlineSeconds`, and no pod shows a failure.",
+    }
+}
 
 pub(super) fn examine(round: &Round<'_>, workload: &Object) -> Result<Option<Finding>> {
     let summary = Summary::of(workload)?;
@@ -29,10 +46,7 @@ pub(super) fn examine(round: &Round<'_>, workload: &Object) -> Result<Option<Fin
     if troubles.is_empty() && lacks_pods && !pods.is_changing && !pods.has_suspects() {
         troubles.extend(match pods.failed.last() {
             Some(failed) => pods.trouble(round, failed)?,
-            None => Some(Trouble::new(Cause::of(
-                Reason::Starting,
-                "Its pods have not been created yet.",
-            ))),
+            None => Trouble::new(Cause::of(STARTING, "Its pods have not been created yet.")),
         });
     }
     let Some(trouble) = Trouble::worst(troubles) else {
@@ -43,9 +57,10 @@ pub(super) fn examine(round: &Round<'_>, workload: &Object) -> Result<Option<Fin
     let n_serving = pods.n_serving;
     let lead =
         format!("{kind} {}/{} has {n_serving} of {n_desired} pods ready.", key.namespace, key.name);
+    let mut finding = trouble.into_finding(Check::WORKLOADS, workload, &lead, round);
     let is_down = n_serving == 0 && n_desired > 0;
-    let severity = if is_down { Severity::Error } else { Severity::Warning };
-    Ok(Some(trouble.into_finding(Check::WORKLOADS, workload, severity, &lead, round)))
+    finding.severity = if is_down { Severity::Error } else { Severity::Warning };
+    Ok(Some(finding))
 }
 
 fn stuck_rollout(workload: &Object, summary: &Summary) -> Option<Trouble> {
@@ -53,7 +68,7 @@ fn stuck_rollout(workload: &Object, summary: &Summary) -> Option<Trouble> {
     let namespace = &workload.key.namespace;
     let name = &workload.key.name;
     let cause = Cause::of(
-        Reason::RolloutStuck,
+        ROLLOUT_STUCK,
         "Its rollout has exceeded `progressDeadlineSeconds`.",
     )
     .detail(condition.message.or_empty())
@@ -61,7 +76,7 @@ fn stuck_rollout(workload: &Object, summary: &Summary) -> Option<Trouble> {
     .remedy(format!(
         "Fix its new pods, or go back with `kubectl rollout undo -n {namespace} deployment/{name}`."
     ));
-    Some(Trouble::new(cause))
+    Trouble::new(cause)
 }
 
 /// The refusal of a pod, for the kinds that have a condition for it.
@@ -72,7 +87,7 @@ fn replica_failure(workload: &Object, summary: &Summary) -> Option<Trouble> {
     // A quota may refuse the surplus pods of a rollout that progresses all the same.
     let progress = summary.condition("Progressing", "True");
     let progressed = progress.and_then(|it| it.last_update_time.as_ref());
-    Some(Trouble::new(cause.since(condition.last_transition_time.as_ref().max(progressed))))
+    Trouble::new(cause.since(condition.last_transition_time.as_ref().max(progressed)))
 }
 
 /// The refusal of a pod, for the kinds that only record an event. The event counts until another
@@ -87,7 +102,7 @@ pub(super) fn creation_failure(
     let newest = pods.newest.as_ref().map(|it| PodSummary::of(it)).transpose()?;
     let created_ms = newest.map_or(0, |it| it.created_ms);
     let event = creation_failure_event(&events).filter(|it| last_seen_ms(it) >= Some(created_ms));
-    Ok(event.map(|event| {
+    Ok(event.and_then(|event| {
         let message = event.message.or_empty();
         let mut cause = pods_not_created(&owner.key.namespace, summary.service_account(), message);
         cause.since_ms = unix_ms(event.first_timestamp.as_ref()).unwrap_or(0).max(created_ms);

@@ -6,8 +6,10 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kontiki_apimachinery::accessors::{name_of, unix_ms};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::resources::JOBS;
-use kontiki_findings::cron_job::{self, Due, is_finished};
-use kontiki_findings::{Cause, Check, Finding, Reason, Severity};
+use kontiki_findings::container::{CONTAINER_FAILED, CRASH_LOOP, NOT_READY, OUT_OF_MEMORY};
+use kontiki_findings::cron_job::{self, Due, JOB_FAILED, is_finished};
+use kontiki_findings::pod::{STARTING, UNSCHEDULABLE};
+use kontiki_findings::{Cause, Check, Finding, Severity};
 use kontiki_state::Object;
 
 use super::Result;
@@ -34,7 +36,7 @@ pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<F
                 &delete,
                 " once you have fixed the cause, and create the Job again.",
             );
-            Some(with_failed_pod(round, object, cause)?)
+            with_failed_pod(round, object, cause)?
         }
         None => Trouble::worst(pod_troubles(round, object, &job)?),
     };
@@ -69,7 +71,7 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
             let cause = cause.remedy(format!(
                 "Fix the cause. Then wait for the next run, or start one with `kubectl create job -n {namespace} --from cronjob/{name} NAME`."
             ));
-            Some(with_failed_pod(round, job, cause)?)
+            with_failed_pod(round, job, cause)?
         }
         _ => {
             // A Job whose pod cannot start explains the runs that it blocks.
@@ -86,14 +88,14 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
 }
 
 fn finding(round: &Round<'_>, object: &Object, kind: &str, trouble: Trouble) -> Finding {
-    let has_failed = trouble.cause.reason == Reason::JobFailed;
+    let has_failed = trouble.reason == JOB_FAILED;
     let severity = if has_failed { Severity::Error } else { Severity::Warning };
     let lead = format!("{kind} {}/{}:", object.key.namespace, object.key.name);
-    trouble.into_finding(Check::JOBS, object, severity, &lead, round)
+    trouble.into_finding(Check::JOBS, object, &lead, round).with_severity(severity)
 }
 
 /// Adds to the failure of a Job what its last failed pod shows, if that still exists.
-fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<Trouble> {
+fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<Option<Trouble>> {
     let pods = Pods::new(round, pods_of(round.snapshot, job));
     let found = pods.failed.last().map(|pod| pods.trouble(round, pod)).transpose()?.flatten();
     let Some(Trouble { cause: of_pod, pod: Some(pod), .. }) = found else {
@@ -101,7 +103,7 @@ fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<
     };
     cause = cause.detail(format!("Pod {pod}: {}", of_pod.text()));
     cause.log_source = of_pod.log_source;
-    Ok(Trouble { pod: Some(pod), ..Trouble::new(cause) })
+    Ok(Trouble::new(cause).map(|trouble| Trouble { pod: Some(pod), ..trouble }))
 }
 
 /// What keeps the pods of a Job from running, or from going away.
@@ -110,22 +112,19 @@ fn pod_troubles(round: &Round<'_>, object: &Object, job: &Job) -> Result<Vec<Tro
     let pods = Pods::new(round, pods_of(round.snapshot, object));
     let mut troubles = pods.troubles(round)?;
     for trouble in &mut troubles {
-        let is_expected = match trouble.cause.reason {
+        let is_expected = if trouble.reason == STARTING {
+            pods.has_running_suspects()
+        } else if trouble.reason == UNSCHEDULABLE {
+            // Pods wait for their turn in a cluster that is too small to run them all at once.
+            trouble.hold_ms = SLOW_HOLD_MS;
+            !pods.healthy.is_empty()
+        } else {
             // The Job's own limits decide when retries and slow runs have become a failure.
-            Reason::CrashLoop
-            | Reason::OutOfMemory
-            | Reason::ContainerFailed
-            | Reason::NotReady => true,
-            Reason::Starting => pods.has_running_suspects(),
-            // Pods wait for their turn in a cluster that is too small to run all at once.
-            Reason::Unschedulable => {
-                trouble.hold_ms = SLOW_HOLD_MS;
-                !pods.healthy.is_empty()
-            }
-            _ => false,
+            [CRASH_LOOP, OUT_OF_MEMORY, CONTAINER_FAILED, NOT_READY].contains(&trouble.reason)
         };
         if is_expected {
-            (trouble.hold_ms, trouble.not_before_ms) = (SLOW_HOLD_MS, u64::MAX);
+            trouble.hold_ms = SLOW_HOLD_MS;
+            trouble.not_before_ms = u64::MAX;
         }
     }
     let is_idle = summary.status.active.unwrap_or(0) == 0 && summary.spec.suspend != Some(true);
@@ -142,13 +141,13 @@ fn schedule_trouble(
     jobs: &[&Job],
 ) -> Result<Option<Trouble>> {
     Ok(match &*NextRun::of(object)? {
-        NextRun::Never(cause) => Some(Trouble::new(cause.clone())),
+        NextRun::Never(cause) => Trouble::new(cause.clone()),
         NextRun::At { due, period_ms } if due.at_ms < round.now_ms => {
             let events = round.events(object);
             let cause = cron_job::missed_run(cron_job, due, Some(jobs), &events, round.now_ms);
-            cause.map(|cause| Trouble {
+            cause.and_then(Trouble::new).map(|trouble| Trouble {
                 not_before_ms: blocked_until_ms(cron_job, jobs, due, *period_ms),
-                ..Trouble::new(cause)
+                ..trouble
             })
         }
         NextRun::At { .. } | NextRun::Suspended => None,

@@ -11,15 +11,23 @@ use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::messages::CORDONED;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::resources::{NODES, PERSISTENT_VOLUME_CLAIMS, STORAGE_CLASSES};
-use kontiki_findings::pod::{self, Related};
-use kontiki_findings::{Cause, Check, Finding, Lookup, ObjectRef, Reason, Severity, claim};
+use kontiki_findings::claim::{self, CLAIM_PENDING};
+use kontiki_findings::container::{
+    CANNOT_START, CONTAINER_FAILED, CRASH_LOOP, NOT_READY, OUT_OF_MEMORY,
+};
+use kontiki_findings::node::NODE_NOT_READY;
+use kontiki_findings::pod::{
+    self, AMBIGUOUS_HOLD, NODE_MISSING, POD_FAILED, Related, STARTING, STUCK_TERMINATING,
+    UNSCHEDULABLE,
+};
+use kontiki_findings::{Cause, Check, Finding, Lookup, ObjectRef, Severity};
 use kontiki_state::Object;
 
 use super::Result;
 use super::round::Round;
 use super::scan::{PodState, phase, pod_state};
 use super::summary::{PodSummary, decode};
-use super::trouble::{AMBIGUOUS_HOLD_MS, SLOW_HOLD_MS, Trouble};
+use super::trouble::{SLOW_HOLD_MS, Trouble};
 
 /// Of an owner's suspect pods, this many of the oldest and of the newest are examined. The oldest
 /// have failed for longest, and the newest have the current template.
@@ -47,8 +55,9 @@ pub(super) struct Pods {
 pub(super) fn examine_bare(round: &Round<'_>, pod: &Arc<Object>) -> Result<Option<Finding>> {
     let trouble = Trouble::worst(Pods::new(round, vec![Arc::clone(pod)]).troubles(round)?);
     let lead = format!("Pod {}/{}:", pod.key.namespace, pod.key.name);
-    // Nothing says that such a pod is meant to serve, so it only causes a warning.
-    Ok(trouble.map(|it| it.into_finding(Check::PODS, pod, Severity::Warning, &lead, round)))
+    let finding = trouble.map(|it| it.into_finding(Check::PODS, pod, &lead, round));
+    // A pod without an owner may not be meant to serve anything, so it only causes a warning.
+    Ok(finding.map(|it| it.with_severity(Severity::Warning)))
 }
 
 impl Pods {
@@ -113,57 +122,48 @@ impl Pods {
         let causes = pod::causes(&pod, Related { node: lookup, events: &events, claims }, now_ms);
         let scheduled_ms = unix_ms(pod::scheduling_time(&pod)).unwrap_or(0);
         let is_new = now_ms < scheduled_ms + START_MS;
-        let causes = causes.into_iter().filter(|it| match it.reason {
-            Reason::Other => false,
-            Reason::Starting | Reason::NotReady => !is_new,
-            _ => true,
-        });
-        let Some(mut trouble) = Trouble::worst(causes.map(Trouble::new)) else {
+        let is_usual_start = |it: &Trouble| is_new && [STARTING, NOT_READY].contains(&it.reason);
+        let troubles = causes.into_iter().filter_map(Trouble::new);
+        let Some(mut trouble) = Trouble::worst(troubles.filter(|it| !is_usual_start(it))) else {
             return Ok(None);
         };
         trouble.pod = Some(object.key.name.to_string());
         let ready = node.as_deref().and_then(|it| node_condition(it, "Ready"));
         let returned_ms = unix_ms(ready.and_then(|it| it.last_transition_time.as_ref()));
-        match trouble.cause.reason {
-            // The status only dates the last exit. The finding has existed since the first one.
-            Reason::CrashLoop | Reason::OutOfMemory => trouble.cause.since_ms = 0,
-            // Runs may be too long for a crash loop, and each exit would begin a new hold.
-            Reason::ContainerFailed if has_restarted_twice(&pod) => {
-                let unready = pod_condition(&pod, "Ready").filter(|it| it.status == "False");
-                let unready_ms = unix_ms(unready.and_then(|it| it.last_transition_time.as_ref()));
-                // An outage of the node is not the container's fault.
-                let own_ms = unready_ms.map(|it| it.max(returned_ms.unwrap_or(0)));
-                let overdue_ms = own_ms.filter(|it| it + SLOW_HOLD_MS <= now_ms);
-                trouble.cause.since_ms = overdue_ms.unwrap_or(trouble.cause.since_ms);
-            }
+        let reason = trouble.reason;
+        if [CRASH_LOOP, OUT_OF_MEMORY].contains(&reason) {
+            // The status only has the time of the last exit, but the loop began with the first.
+            trouble.cause.since_ms = 0;
+        } else if reason == CONTAINER_FAILED && has_restarted_twice(&pod) {
+            // The runs may be too long to count as a crash loop. Each exit would then restart the
+            // hold time, so count from the time when the pod stopped being ready.
+            let unready = pod_condition(&pod, "Ready").filter(|it| it.status == "False");
+            let unready_ms = unix_ms(unready.and_then(|it| it.last_transition_time.as_ref()));
+            // An outage of the node is not the container's fault.
+            let own_ms = unready_ms.map(|it| it.max(returned_ms.unwrap_or(0)));
+            let overdue_ms = own_ms.filter(|it| it + SLOW_HOLD_MS <= now_ms);
+            trouble.cause.since_ms = overdue_ms.unwrap_or(trouble.cause.since_ms);
+        } else if reason == NODE_MISSING {
             // The pods of a Node that was deleted are removed within a minute.
-            Reason::NodeMissing => {
-                let deletion_ms = unix_ms(pod.metadata.deletion_timestamp.as_ref());
-                trouble.cause.since_ms = deletion_ms.unwrap_or(now_ms);
-            }
-            Reason::NotReady if self.is_slow_start(object, &pod, &trouble.cause) => {
-                trouble.hold_ms = trouble.hold_ms.max(SLOW_HOLD_MS);
-            }
-            _ => {}
+            let deletion_ms = unix_ms(pod.metadata.deletion_timestamp.as_ref());
+            trouble.cause.since_ms = deletion_ms.unwrap_or(now_ms);
+        } else if reason == NOT_READY && self.is_slow_start(object, &pod, &trouble.cause) {
+            trouble.hold_ms = trouble.hold_ms.max(SLOW_HOLD_MS);
         }
-        trouble.caused_by = match trouble.cause.reason {
-            Reason::Unschedulable | Reason::ClaimPending => {
-                self.scheduling_obstacle(round, &pod, &claim_nodes, &trouble.cause)
-            }
-            Reason::NodeNotReady
-            | Reason::Starting
-            | Reason::CannotStart
-            | Reason::PodFailed
-            | Reason::StuckTerminating => round.failing_node(node_of(object)),
-            _ => None,
-        };
+        let effects_of_nodes =
+            [NODE_NOT_READY, STARTING, CANNOT_START, POD_FAILED, STUCK_TERMINATING];
+        if [UNSCHEDULABLE, CLAIM_PENDING].contains(&reason) {
+            trouble.caused_by = self.scheduling_obstacle(round, &pod, &claim_nodes, &trouble.cause);
+        } else if effects_of_nodes.contains(&reason) {
+            trouble.caused_by = round.failing_node(node_of(object));
+        }
         // A pod that stays in the way of its replacement is an outage.
-        if trouble.cause.reason == Reason::StuckTerminating && self.is_only_replica(object) {
-            trouble.hold_ms = AMBIGUOUS_HOLD_MS;
+        if reason == STUCK_TERMINATING && self.is_only_replica(object) {
+            trouble.hold_ms = AMBIGUOUS_HOLD.as_secs() * 1000;
         }
         if let Some(returned_ms) = returned_ms.filter(|it| *it > scheduled_ms) {
             trouble.not_before_ms = returned_ms + RECOVERY_MS;
-            if trouble.cause.reason == Reason::Starting {
+            if reason == STARTING {
                 trouble.cause.since_ms = trouble.cause.since_ms.max(returned_ms);
             }
         }
@@ -201,7 +201,7 @@ impl Pods {
         if let Some(node) = required.find_map(|name| round.failing_node(name)) {
             return Some(node);
         }
-        if cause.reason != Reason::Unschedulable {
+        if !cause.is(UNSCHEDULABLE) {
             return None;
         }
         // The pod replaces one that a failing node has lost or evicted.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Event, Node};
 use kontiki_base::json;
 use kontiki_base::resources::{EVENTS, NODES};
-use kontiki_findings::{ObjectRef, Reason, node};
+use kontiki_findings::node::{self, CORDONED, NODE_NOT_READY, POD_NETWORK_BROKEN};
+use kontiki_findings::{Cause, ObjectRef};
 use kontiki_state::{Object, Snapshot};
 
 /// The most events that are read for one object.
@@ -16,7 +17,7 @@ pub(super) struct Round<'a> {
     pub snapshot: &'a Snapshot,
     pub now_ms: u64,
     /// The nodes that cannot start pods because of a fault, each with its worst one.
-    failing_nodes: BTreeMap<Arc<str>, Reason>,
+    failing_nodes: BTreeMap<Arc<str>, Cause>,
     /// When the latest cordon began, and the name of its node.
     pub cordon: Option<(u64, Arc<str>)>,
 }
@@ -32,10 +33,10 @@ impl<'a> Round<'a> {
             };
             let name = || Arc::clone(&object.key.name);
             for cause in node::causes(&node, now_ms) {
-                match cause.reason {
-                    Reason::PodNetworkBroken => {}
-                    Reason::Cordoned => cordon = cordon.max(Some((cause.since_ms, name()))),
-                    reason => _ = failing_nodes.entry(name()).or_insert(reason),
+                if cause.is(CORDONED) {
+                    cordon = cordon.max(Some((cause.since_ms, name())));
+                } else if !cause.is(POD_NETWORK_BROKEN) {
+                    failing_nodes.entry(name()).or_insert(cause);
                 }
             }
         }
@@ -43,7 +44,7 @@ impl<'a> Round<'a> {
     }
 
     pub fn is_down(&self, node: &str) -> bool {
-        self.failing_nodes.get(node) == Some(&Reason::NodeNotReady)
+        self.failing_nodes.get(node).is_some_and(|it| it.is(NODE_NOT_READY))
     }
 
     /// The node, if it cannot start pods because of a fault. It then has a finding.

@@ -1,5 +1,8 @@
 //! Tests of the tracker, with a round of checks every ten seconds.
 
+use kontiki_findings::Check;
+use kontiki_findings::container::CRASH_LOOP;
+
 use super::*;
 use crate::message::Status;
 use crate::outbox::MAX_MISSED;
@@ -114,7 +117,7 @@ fn flapping_finding_must_stay_away_for_longer() {
     assert_eq!(leader.run(240, &[]), NOTHING);
     assert_eq!(leader.run(10, &[]), [WEB_OVER]);
     // Another fault of the same object is no flap.
-    let other = Finding { reason: "NotReady".into(), ..workload("shop", "web", 0) };
+    let other = Finding { reason: ReasonName::received("NotReady"), ..workload("shop", "web", 0) };
     assert_eq!(leader.run(10, &[other]), [WEB]);
     assert_eq!(leader.run(40, &[]), [WEB_OVER]);
 }
@@ -123,7 +126,7 @@ fn flapping_finding_must_stay_away_for_longer() {
 fn only_a_rise_in_severity_gives_another_message() {
     let mut leader = Leader::new();
     let with = |severity, reason: &str| {
-        [Finding { severity, reason: reason.into(), ..workload("shop", "web", 0) }]
+        [Finding { severity, reason: ReasonName::received(reason), ..workload("shop", "web", 0) }]
     };
     assert_eq!(leader.run(60, &with(Severity::Warning, "A")), [WEB]);
     assert_eq!(leader.run(60, &with(Severity::Warning, "B")), NOTHING);
@@ -186,6 +189,26 @@ fn new_leader_repeats_nothing_and_loses_nothing() {
     leader.hand_over("c");
     assert_eq!(leader.run(40, &[]), [WEB_OVER]);
     assert_eq!(leader.deliver("b"), [WEB, WEB_OVER]);
+}
+
+#[test]
+fn leader_of_a_release_with_other_texts_neither_repeats_nor_ends_a_finding() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.run(60, &web()), [WEB]);
+    leader.hand_over("c");
+    let [old] = web();
+    let reworded = Finding::new(CRASH_LOOP, old.object, "Another cause.", "Another remedy.");
+    assert_eq!(leader.run(3600, &[reworded]), NOTHING);
+    assert_eq!(leader.run(40, &[]), [WEB_OVER]);
+}
+
+#[test]
+fn record_has_no_pages() {
+    let mut leader = Leader::new();
+    let [old] = web();
+    assert_eq!(leader.run(60, &[Finding::new(CRASH_LOOP, old.object, "", "")]), [WEB]);
+    let stored = serde_json::to_string(&leader.tracker.record()).unwrap();
+    assert!(stored.contains("CrashLoop") && !stored.contains(CRASH_LOOP.page), "{stored}");
 }
 
 #[test]
@@ -314,7 +337,11 @@ fn finding_that_a_full_list_may_have_left_out_is_not_over() {
 fn message_does_not_list_the_checks_that_its_cause_prevents() {
     let mut leader = Leader::new();
     let down = node("a", 0);
-    let unchecked = Finding { check: Check::DISK, reason: "NotChecked".into(), ..down.clone() };
+    let unchecked = Finding {
+        check: Check::DISK,
+        reason: kontiki_findings::NOT_CHECKED.into(),
+        ..down.clone()
+    };
     let effects = [unchecked, workload("shop", "web", 0)].map(|it| effect_of(&down, it));
     leader.observe(70, &report(&[&[down], &effects[..]].concat()));
     let affected = leader.messages("a").remove(0).affected;

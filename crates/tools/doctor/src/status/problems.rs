@@ -54,7 +54,14 @@ mod tests {
     #[test]
     fn effects_are_counted_and_incomplete_checks_are_named() {
         let node = ObjectRef::node("a");
-        let cause = Finding::new(Check::NODES, node.clone(), Severity::Error, "", "a is down.", "");
+        let cause = kontiki_findings::testing::finding(
+            Check::NODES,
+            node.clone(),
+            Severity::Error,
+            "",
+            "a is down.",
+            "",
+        );
         let effect = Finding { caused_by: Some(node), ..cause.clone() };
         let mut report = Report { findings: vec![cause, effect], ..Report::default() };
         report.add_check(Check::DISK, "").push("a does not answer".into());

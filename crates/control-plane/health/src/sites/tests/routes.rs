@@ -98,7 +98,14 @@ fn failing_workload_or_node_explains_missing_endpoints() {
         (pod(), Check::PODS, ObjectRef::new("pods", "Pod", "shop", "web-1")),
         (pod(), Check::NODES, ObjectRef::node("a")),
     ] {
-        let earlier = Finding::new(check, cause.clone(), Severity::Error, "Any", "", "");
+        let earlier = kontiki_findings::testing::finding(
+            check,
+            cause.clone(),
+            Severity::Error,
+            "Any",
+            "",
+            "",
+        );
         let balancer = service("shop", "LoadBalancer", 80, json!(8080));
         let found = run(Check::ROUTES, vec![balancer, backing, site()], vec![earlier]);
         let expected = ["ingress/shop/site", "service/shop/web"];

@@ -37,14 +37,14 @@ fn each_outage_is_one_finding_that_is_sent_within_two_minutes() {
         let pod = objects.pop().unwrap();
         let finding = only([objects.clone(), deployment(1, [pod.clone()])].concat());
         assert_eq!(
-            (finding.id().as_str(), &*finding.reason),
+            (finding.id().as_str(), finding.reason.as_str()),
             ("workloads:deployment/shop/web", reason)
         );
         assert!(finding.severity == Severity::Error && is_sent(&finding, 90), "{finding:?}");
         assert!(finding.cause.contains(text), "{finding:?}");
 
         let bare = only([objects, vec![pod]].concat());
-        assert_eq!((bare.id().as_str(), &*bare.reason), ("pods:pod/shop/p", reason));
+        assert_eq!((bare.id().as_str(), bare.reason.as_str()), ("pods:pod/shop/p", reason));
         assert_eq!(bare.severity, Severity::Warning);
     }
 }
@@ -53,14 +53,17 @@ fn each_outage_is_one_finding_that_is_sent_within_two_minutes() {
 fn stuck_rollout_whose_old_pods_serve_is_a_warning() {
     let new = pod("new", 70, waiting("ErrImagePull", ""));
     let finding = only(deployment(1, [healthy("old"), new]));
-    assert_eq!((&*finding.reason, finding.severity), ("ImageUnavailable", Severity::Warning));
+    assert_eq!(
+        (finding.reason.as_str(), finding.severity),
+        ("ImageUnavailable", Severity::Warning)
+    );
     assert!(is_sent(&finding, 60));
 
     let mut objects =
         deployment(1, [healthy("old"), pod("new", 700, waiting("ContainerCreating", ""))]);
     objects[0] = with_condition(objects[0].take(), "Progressing", "False", "timed out", 100);
     let finding = only(objects);
-    assert!(finding.reason == "RolloutStuck" && is_sent(&finding, 0), "{finding:?}");
+    assert!(finding.reason.as_str() == "RolloutStuck" && is_sent(&finding, 0), "{finding:?}");
 }
 
 #[test]
@@ -70,7 +73,10 @@ fn crash_loop_is_steady_from_the_first_failure_until_soon_after_the_fix() {
     let check = |status| findings(deployment(1, [pod("p", 1000, status)])).pop();
     for first in [json!({"state": last(0)}), restarted(running(1, true), 1, last(1))] {
         let finding = check(first).unwrap();
-        assert!(finding.reason == "ContainerFailed" && !is_sent(&finding, OLD_S), "{finding:?}");
+        assert!(
+            finding.reason.as_str() == "ContainerFailed" && !is_sent(&finding, OLD_S),
+            "{finding:?}"
+        );
     }
     for status in [
         restarted(json!({"state": last(0)}), 1, last(3)),
@@ -84,7 +90,7 @@ fn crash_loop_is_steady_from_the_first_failure_until_soon_after_the_fix() {
     ] {
         let finding = check(status.clone()).unwrap();
         assert_eq!(
-            (&*finding.reason, finding.severity),
+            (finding.reason.as_str(), finding.severity),
             ("CrashLoop", Severity::Error),
             "{status}"
         );
@@ -193,7 +199,7 @@ fn refused_pods_are_found_by_condition_or_event() {
         objects
     };
     let finding = only(refused("error looking up service account shop/robot", vec![]));
-    assert_eq!((&*finding.reason, finding.severity), ("PodsNotCreated", Severity::Error));
+    assert_eq!((finding.reason.as_str(), finding.severity), ("PodsNotCreated", Severity::Error));
     assert_eq!(
         finding.remedy.command.as_deref(),
         Some("kubectl create serviceaccount -n shop robot")
@@ -209,7 +215,7 @@ fn refused_pods_are_found_by_condition_or_event() {
     let set = object("apps/v1", "StatefulSet", "shop/db", json!({"spec": {"replicas": 2}}));
     let failure = event(&set, "FailedCreate", "exceeded quota", 60);
     let finding = only([set.clone(), failure.clone()]);
-    assert!(finding.reason == "PodsNotCreated" && is_sent(&finding, 0), "{finding:?}");
+    assert!(finding.reason.as_str() == "PodsNotCreated" && is_sent(&finding, 0), "{finding:?}");
     let since_created = owned_by(&set, pod("db-0", 30, running(30, false)));
     assert_eq!(findings([set, failure, since_created]), []);
 }
@@ -224,7 +230,10 @@ fn pod_that_outlasts_its_grace_period_is_found() {
     assert_eq!(findings(stuck(30)), []);
     assert_silent(stuck(200));
     let finding = only(stuck(300));
-    assert_eq!((&*finding.reason, finding.severity), ("StuckTerminating", Severity::Warning));
+    assert_eq!(
+        (finding.reason.as_str(), finding.severity),
+        ("StuckTerminating", Severity::Warning)
+    );
     assert!(is_sent(&finding, 0) && finding.cause.contains("example.com/wait"), "{finding:?}");
 }
 
@@ -256,7 +265,7 @@ fn autoscaler_that_cannot_work_is_found_unless_its_target_explains_it() {
         vec![object("autoscaling/v2", "HorizontalPodAutoscaler", "shop/h", fields)]
     };
     let finding = only(autoscaler("FailedGetResourceMetric"));
-    assert!(finding.reason == "AutoscalerFailing" && is_sent(&finding, 0), "{finding:?}");
+    assert!(finding.reason.as_str() == "AutoscalerFailing" && is_sent(&finding, 0), "{finding:?}");
     assert!(finding.cause.contains("Deployment web, does not exist"), "{finding:?}");
     assert_eq!(findings([autoscaler("ScalingDisabled"), deployment(0, [])].concat()), []);
 

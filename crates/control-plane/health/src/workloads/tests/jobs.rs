@@ -35,7 +35,10 @@ fn failed_pod(job: &Value) -> Value {
 fn failed_job_is_sent_at_once_with_the_exit_of_its_pod() {
     let job = job("migrate", 10, "Failed");
     let finding = only([failed_pod(&job), job]);
-    assert_eq!((finding.id().as_str(), &*finding.reason), ("jobs:job/shop/migrate", "JobFailed"));
+    assert_eq!(
+        (finding.id().as_str(), finding.reason.as_str()),
+        ("jobs:job/shop/migrate", "JobFailed")
+    );
     assert!(finding.severity == Severity::Error && is_sent(&finding, 0));
     assert!(finding.cause.contains("Pod p: Container app exited with code 1."), "{finding:?}");
     assert_eq!(finding.log_source, Some(("p".into(), "app".into())));
@@ -68,7 +71,7 @@ fn job_that_cannot_start_is_found_although_it_never_fails() {
     let exclusive = json!({"schedule": "@every 30s", "concurrencyPolicy": "Forbid"});
     let finding = only([cron_job(exclusive, 100, [active.clone()]), vec![stuck]].concat());
     assert_eq!(
-        (finding.id().as_str(), &*finding.reason),
+        (finding.id().as_str(), finding.reason.as_str()),
         ("jobs:cronjob/shop/dump", "ImageUnavailable")
     );
     assert!(is_sent(&finding, 60));
@@ -76,7 +79,7 @@ fn job_that_cannot_start_is_found_although_it_never_fails() {
     let mut idle = active;
     idle["status"] = json!({});
     let finding = only([event(&idle, "FailedCreate", "exceeded quota", 100), idle]);
-    assert!(finding.reason == "PodsNotCreated" && is_sent(&finding, 0), "{finding:?}");
+    assert!(finding.reason.as_str() == "PodsNotCreated" && is_sent(&finding, 0), "{finding:?}");
 }
 
 #[test]
@@ -90,7 +93,7 @@ fn failure_of_a_cron_job_lasts_until_a_later_run_succeeds() {
     ] {
         let finding = only(daily(jobs));
         assert_eq!(
-            (finding.id().as_str(), &*finding.reason),
+            (finding.id().as_str(), finding.reason.as_str()),
             ("jobs:cronjob/shop/dump", "JobFailed")
         );
         assert!(finding.cause.contains("by-hand") && is_sent(&finding, 0), "{finding:?}");
@@ -112,7 +115,7 @@ fn missed_run_is_sent_unless_it_is_only_late() {
         (cron_job(json!({"schedule": "0 0 30 2 *"}), 120, []), "ScheduleInvalid"),
     ] {
         let finding = only(objects);
-        assert!(finding.reason == reason && is_sent(&finding, 60), "{finding:?}");
+        assert!(finding.reason.as_str() == reason && is_sent(&finding, 60), "{finding:?}");
     }
 
     let mut slow = job("0", 500, "Complete");
