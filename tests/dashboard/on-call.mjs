@@ -32,6 +32,8 @@ export async function cronJobIsRunAndItsDeletedPodLeavesItsLog({ open }) {
 
   await confirm(page, 'Run now');
   await see(region(page, 'Findings'), 'JobFailed');
+  const manual = link(region(page, 'Findings'), 'Read the manual');
+  assert.equal(await manual.getAttribute('href'), 'manual/guides/explain#pods-that-are-gone');
   await see(region(page, 'Diagnosis'), 'exited with code 3', `${MARKUP} 42`);
   await page.reload();
   await rows(region(page, 'Logs of ended pods')).filter({ hasText: 'Exit code 3' }).getByRole('link').click();
@@ -107,4 +109,32 @@ export async function overviewShowsCausesEffectsAndGaps({ open }) {
   await see(card, 'not everything was checked', 'disk: node a is silent');
   json = { ...json, checks };
   await eventually(async () => (await card.innerText()).includes('Nothing needs attention'));
+}
+
+export async function findingLinksToItsPageOfTheManual({ open }) {
+  const finding = {
+    check: 'nodes',
+    object: { resource: '', kind: 'Cluster', namespace: '', name: '' },
+    reason: 'FromANewerRelease',
+    severity: 'error',
+    sinceUnixMs: Date.now(),
+    cause: 'It is broken.',
+    remedy: { text: 'Mend it.' },
+    page: 'reference/findings#the-api',
+  };
+  const json = { checkedUnixMs: Date.now(), checks: [{ check: 'nodes' }], findings: [finding] };
+  const page = await open();
+  await page.route('**/findings', (route) => route.fulfill({ json }));
+  await page.reload();
+  const card = region(page, 'Needs attention');
+  await see(card.getByRole('article'), 'FromANewerRelease');
+  const [tab] = await Promise.all([page.context().waitForEvent('page'), link(card, 'Read the manual').click()]);
+  await see(tab.locator('h2:target'), 'The API');
+
+  // A page from `open` also records violations of the content security policy, and requests to other hosts.
+  const manual = await open(tab.url());
+  await link(manual, 'operate/overload').click();
+  await manual.waitForURL('**/dashboard/manual/operate/overload');
+  await link(manual, 'All pages of the manual').click();
+  await link(manual, 'Findings').waitFor();
 }

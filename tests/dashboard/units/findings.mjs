@@ -3,7 +3,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { gapsOf, groupByCause } from '../../../crates/tools/dashboard/assets/model/findings.js';
+import { h } from '../../../crates/tools/dashboard/assets/lib/dom.js';
+import { gapsOf, groupByCause, manualHref } from '../../../crates/tools/dashboard/assets/model/findings.js';
 
 const object = (name) => ({ kind: 'Widget', namespace: '', name });
 
@@ -35,4 +36,10 @@ test('all is well only if every check has run in full', () => {
   assert.deepEqual(gapsOf({ report: partial }, ['nodes']), []);
   for (const found of [{}, { report: { checks: [] } }, { report: { ...report, omitted: [{ count: 2 }] } }])
     assert.equal(gapsOf(found).length, 1);
+});
+
+test('a finding links to its page, or to the list of reasons if it names none', () => {
+  const href = (found) => h('a', { href: manualHref(found) }).props.href;
+  assert.equal(href({ page: 'operate/nodes#drain-a-node' }), 'manual/operate/nodes#drain-a-node');
+  assert.equal(href({}), 'manual/reference/findings#reasons');
 });

@@ -1,10 +1,10 @@
-//! Serves the embedded files of the page. They hold nothing about the cluster, so they need no
-//! login.
+//! Serves the embedded files of the dashboard, and the pages of the manual. They contain nothing
+//! about the cluster, so they need no login.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderValue, IF_NONE_MATCH};
@@ -13,7 +13,7 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_rest::pages;
 use sha2::{Digest as _, Sha256};
 
-use crate::{ROOT, respond};
+use crate::{ROOT, manual, respond};
 
 /// The path, content type and content of each file.
 const FILES: &[(&str, &str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
@@ -26,17 +26,41 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 struct Asset {
     content_type: &'static str,
-    content: &'static [u8],
+    content: Bytes,
     etag: String,
+}
+
+impl Asset {
+    fn new(content_type: &'static str, content: Bytes) -> Self {
+        let etag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..16]));
+        Self { content_type, content, etag }
+    }
 }
 
 static ASSETS: LazyLock<HashMap<&str, Asset>> = LazyLock::new(|| {
     let assets = FILES.iter().map(|&(path, content_type, content)| {
-        let etag = format!("\"{}\"", hex::encode(&Sha256::digest(content)[..16]));
-        (path, Asset { content_type, content, etag })
+        (path, Asset::new(content_type, Bytes::from_static(content)))
     });
     assets.collect()
 });
+
+/// The pages of the manual by topic, each rendered when it is first requested. The empty topic is
+/// the table of contents.
+static MANUAL: LazyLock<HashMap<&str, OnceLock<Asset>>> = LazyLock::new(|| {
+    let topics = kontiki_manual::pages().iter().map(|page| page.topic).chain([""]);
+    topics.map(|topic| (topic, OnceLock::new())).collect()
+});
+
+/// `path` is relative to [`ROOT`].
+fn find(path: &str) -> Option<&'static Asset> {
+    let Some(topic) = path.strip_prefix(manual::PREFIX) else {
+        return ASSETS.get(path);
+    };
+    Some(MANUAL.get(topic)?.get_or_init(|| {
+        let html = kontiki_manual::page(topic).map_or_else(manual::render_contents, manual::render);
+        Asset::new("text/html; charset=utf-8", html.into())
+    }))
+}
 
 pub fn serve(request: &Request) -> Response {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -48,7 +72,7 @@ pub fn serve(request: &Request) -> Response {
         Some("") => "index.html",
         Some(path) => path,
     };
-    let Some(asset) = ASSETS.get(path) else {
+    let Some(asset) = find(path) else {
         return respond::error(&Status::new(Reason::NotFound, "the dashboard has no such file"));
     };
     // The header is a list, and a proxy that compresses may have marked the tag as weak.
@@ -56,7 +80,7 @@ pub fn serve(request: &Request) -> Response {
     let (code, body) = if cached.is_some_and(|tags| tags.contains(&asset.etag)) {
         (StatusCode::NOT_MODIFIED, Body::empty())
     } else {
-        (StatusCode::OK, Body::from(asset.content))
+        (StatusCode::OK, Body::from(asset.content.clone()))
     };
     let mut response = respond::harden(pages::with_body(code, asset.content_type, body));
     let headers = response.headers_mut();

@@ -13,6 +13,7 @@ mod assets;
 mod endpoints;
 mod health;
 pub mod local;
+mod manual;
 pub mod replica;
 mod respond;
 mod session;

@@ -113,6 +113,28 @@ async fn assets_have_a_strict_policy_and_an_etag() {
 }
 
 #[tokio::test]
+async fn manual_is_served_without_a_login_and_with_the_policy_of_the_assets() {
+    for page in [Page::new(true).await, Page(mount_on_gateway(Router::new(), true))] {
+        let get = |path| page.send(Request::get(path), String::new());
+        let (_, asset_headers, _) = get("/dashboard/").await;
+        for (path, expected) in [
+            ("/dashboard/manual/", r#"href="/dashboard/manual/reference/findings""#),
+            ("/dashboard/manual/reference/findings", r#"<h2 id="reasons">"#),
+        ] {
+            let (code, headers, body) = get(path).await;
+            assert_eq!(code, 200, "{path}");
+            assert!(body.as_str().unwrap().contains(expected), "{path}");
+            for name in ["content-type", "content-security-policy"] {
+                assert_eq!(headers[name], asset_headers[name], "{path}");
+            }
+        }
+        for path in ["/dashboard/manual/design/health", "/dashboard/manual/../index.html"] {
+            assert_eq!(get(path).await.0, 404, "{path}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn dashboard_can_be_turned_off() {
     let relay = Router::new().fallback_service(Page::new(true).await.0);
     let gateway = Page(mount_on_gateway(relay, false));

@@ -13,7 +13,7 @@ const SVG = 'http://www.w3.org/2000/svg';
 const SVG_TAGS = new Set(['svg', 'path']);
 const NOT_ATTRIBUTES = new Set(['key', 'vars', 'after', 'value']);
 /** Links with any other scheme, such as `javascript:`, lose their target. */
-const SAFE_HREF = /^(#|https?:\/\/|blob:)/;
+const SAFE_HREF = /^(#|manual\/|https?:\/\/|blob:)/;
 
 export class VNode {
   /**

@@ -19,6 +19,7 @@ import { queryString } from '../lib/router.js';
  * @property {number} sinceUnixMs
  * @property {string} cause
  * @property {{text: string, command?: string}} remedy
+ * @property {string} [page] A page of the manual, such as `operate/nodes#drain-a-node`.
  * @property {ObjectRef} [causedBy]
  * @property {[string, string]} [logSource] A pod and its container.
  * @property {number} [silencedUntilUnixMs]
@@ -141,4 +142,13 @@ export function gapsOf({ report, error }, names) {
     ...report.checks.filter(matters).flatMap(({ check, unchecked = [] }) => unchecked.map((it) => `${check}: ${it}`)),
     ...(report.omitted ?? []).filter(matters).map((it) => `${it.check}: the list has no room for ${it.count} more`),
   ];
+}
+
+/**
+ * The address of a finding's page in the manual. An older replica names no page, so the link then leads to the list of
+ * all reasons.
+ * @param {Pick<Finding, 'page'>} finding
+ */
+export function manualHref({ page }) {
+  return `manual/${page ?? 'reference/findings#reasons'}`;
 }

@@ -2,7 +2,7 @@
 
 import { h } from '../lib/dom.js';
 import { count, dateTime } from '../lib/format.js';
-import { findings, findingsOf, gapsOf, groupByCause, stateOf } from '../model/findings.js';
+import { findings, findingsOf, gapsOf, groupByCause, manualHref, stateOf } from '../model/findings.js';
 import { copyButton } from './controls.js';
 import { logsHref, mayReadLogs, objectHref } from './links.js';
 import { age, badge, card, note } from './parts.js';
@@ -39,12 +39,12 @@ export function findingEntry({ finding, effects }) {
     h('p', cause),
     causedBy && h('p', 'Caused by ', objectName(causedBy)),
     h('p.muted', remedy.text),
-    (remedy.command || logs) &&
-      h(
-        'div.row',
-        remedy.command && copyButton(`the command for ${key}`, remedy.command),
-        logs && h('a.button', { href: logs }, 'Open the log'),
-      ),
+    h(
+      'div.row',
+      remedy.command && copyButton(`the command for ${key}`, remedy.command),
+      logs && h('a.button', { href: logs }, 'Open the log'),
+      h('a.button', { href: manualHref(finding), target: '_blank' }, 'Read the manual'),
+    ),
     silencedUntilUnixMs !== undefined && h('p.muted', `Notifications are silenced ${until(silencedUntilUnixMs)}.`),
     effects.length > 0 &&
       h(
