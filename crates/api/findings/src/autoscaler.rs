@@ -47,7 +47,7 @@ pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Ve
             let kind = &spec.scale_target_ref.kind;
             let name = &spec.scale_target_ref.name;
             causes.push(
-                failure(format!("Its target, {kind} {name}, does not exist.")).remedy(
+                failure(format!("The autoscaler's target, {kind} {name}, does not exist.")).remedy(
                     "Correct `scaleTargetRef`, or create the target in the same namespace.",
                 ),
             );
@@ -104,7 +104,8 @@ fn missing_request(metric: &MetricSpec, spec: &PodSpec) -> Option<Cause> {
         lacking.name
     );
     Some(failure(summary).remedy(format!(
-        "Set `resources.requests.{resource}` in each container, or use a target of type AverageValue."
+        "Set `resources.requests.{resource}` in each container, or use a target of type \
+         AverageValue."
     )))
 }
 
@@ -115,8 +116,10 @@ fn missing_api(metric: &MetricSpec, is_served: &dyn Fn(&str) -> bool) -> Option<
         "External" => ("external.metrics.k8s.io", adapter),
         _ => ("metrics.k8s.io", "See `kubectl get apiservices`."),
     };
-    let summary =
-        format!("Its {} metric needs the API {group}, which serves nothing.", metric.type_);
+    let summary = format!(
+        "The autoscaler's {} metric needs the API {group}, which serves nothing.",
+        metric.type_
+    );
     (!is_served(group)).then(|| failure(summary).remedy(remedy))
 }
 
@@ -130,8 +133,8 @@ fn rivals(autoscaler: &HorizontalPodAutoscaler, all: &[&HorizontalPodAutoscaler]
     });
     let rivals = Vec::from_iter(rivals.map(name_of)).join(", ");
     let summary = format!("{} {} has further autoscalers: {rivals}.", target.kind, target.name);
-    let cause = failure(summary).detail("None of them scales it.");
-    (!rivals.is_empty()).then(|| cause.remedy("Keep one, and give it all the metrics."))
+    let cause = failure(summary).detail("None of these autoscalers scales the target.");
+    (!rivals.is_empty()).then(|| cause.remedy("Keep one autoscaler, and give it all the metrics."))
 }
 
 fn condition_cause(
@@ -140,22 +143,33 @@ fn condition_cause(
 ) -> Option<Cause> {
     let max = autoscaler.spec.max_replicas;
     let cause = match (condition.type_.as_str(), condition.reason.or_empty()) {
-        (_, "TooManyReplicas") => Cause::new(format!("It is at its `maxReplicas` of {max}."))
-            .remedy("Raise `maxReplicas`, or the pods' requests."),
-        (_, "ScaleDownStabilized") => Cause::new("It waits before it scales down.")
-            .remedy("To scale sooner, lower `behavior.scaleDown.stabilizationWindowSeconds`; the default is 300."),
-        (_, "ScaleUpStabilized") => Cause::new("It waits before it scales up.")
+        (_, "TooManyReplicas") => {
+            Cause::new(format!("The autoscaler is at its `maxReplicas` of {max}."))
+                .remedy("Raise `maxReplicas`, or the pods' requests.")
+        }
+        (_, "ScaleDownStabilized") => Cause::new("The autoscaler waits before it scales down.")
+            .remedy(
+                "To scale sooner, lower `behavior.scaleDown.stabilizationWindowSeconds`. The \
+                 default is 300.",
+            ),
+        (_, "ScaleUpStabilized") => Cause::new("The autoscaler waits before it scales up.")
             .remedy("To scale sooner, lower `behavior.scaleUp.stabilizationWindowSeconds`."),
-        (_, "ScaleUpLimit" | "ScaleDownLimit") => Cause::new("It scales in steps of limited size.")
-            .remedy("To scale faster, change the policies in `behavior`."),
-        (_, "ScalingDisabled") => Cause::new("It is inactive, because its target is scaled to zero.")
-            .remedy("Run `kubectl scale` with at least one replica."),
+        (_, "ScaleUpLimit" | "ScaleDownLimit") => {
+            Cause::new("The autoscaler scales in steps of limited size.")
+                .remedy("To scale faster, change the policies in `behavior`.")
+        }
+        (_, "ScalingDisabled") => {
+            Cause::new("The autoscaler is inactive, because its target is scaled to zero.")
+                .remedy("Run `kubectl scale` with at least one replica.")
+        }
         (_, "AmbiguousSelector") => failure("Another autoscaler's target selects the same pods.")
             .remedy("Give the workloads selectors that do not overlap."),
         _ if condition.status != "False" => return None,
-        ("AbleToScale", _) => failure("It cannot scale its target."),
-        ("ScalingActive", _) => failure("It cannot get its metrics.")
-            .remedy("Check that the pods are ready, and that the metric exists; `kubectl top pods` shows CPU and memory."),
+        ("AbleToScale", _) => failure("The autoscaler cannot scale its target."),
+        ("ScalingActive", _) => failure("The autoscaler cannot get its metrics.").remedy(
+            "Check that the pods are ready, and that the metric exists. `kubectl top pods` shows \
+             CPU and memory.",
+        ),
         _ => return None,
     };
     Some(cause.detail(condition.message.or_empty()))

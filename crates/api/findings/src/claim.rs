@@ -41,7 +41,8 @@ pub fn cause(
         let finalizers = claim.metadata.finalizers.or_empty().join(", ");
         let summary = format!("Claim {name} is being deleted, and waits for: {finalizers}");
         return Some(Cause::of(CLAIM_PENDING, summary).remedy(format!(
-            "Delete the pods that use it; `kubectl describe pvc -n {namespace} {name}` lists them."
+            "Delete the pods that use the claim. `kubectl describe pvc -n {namespace} {name}` \
+             lists them."
         )));
     }
     match phase_of(claim) {
@@ -73,14 +74,14 @@ pub fn cause(
     let summary = format!("Claim {name} waits for a volume from the provisioner {provisioner}.");
     Some(
         Cause::of(CLAIM_PENDING, summary)
-            .remedy("If that lasts, check that the provisioner is running."),
+            .remedy("If the claim keeps waiting, check that the provisioner is running."),
     )
 }
 
 /// The cause for a pod that names a claim which does not exist.
 pub fn missing(name: &str) -> Cause {
     Cause::of(CLAIM_PENDING, format!("The PersistentVolumeClaim {name} does not exist."))
-        .remedy("Create it in the pod's namespace, or correct `claimName`.")
+        .remedy("Create the claim in the pod's namespace, or correct `claimName`.")
 }
 
 /// Whether the claim still waits for a volume.

@@ -254,8 +254,8 @@ impl Container<'_> {
         if let Some(run) = running(self.status) {
             // A container in a crash loop runs for a moment each time, and fails its readiness
             // probe on the way.
-            if let Some(exit) =
-                last_exit.filter(|_| has_just_restarted(self.pod, self.status, self.now_ms))
+            if let Some(exit) = last_exit
+                && has_just_restarted(self.pod, self.status, self.now_ms)
             {
                 return Some(self.exit(exit, true));
             }
@@ -281,8 +281,8 @@ impl Container<'_> {
                 let summary = format!("{title} cannot be configured: {message}");
                 Some(match missing_configuration(message) {
                     Some(reason) => Cause::of(reason, summary).remedy(
-                        "Create it in the pod's namespace, or correct the reference to it. The \
-                         container then starts by itself.",
+                        "Create the ConfigMap, Secret or key in the pod's namespace, or correct \
+                         the reference to it. The container then starts by itself.",
                     ),
                     None => {
                         Cause::of(CANNOT_START, summary).remedy("Correct the container's spec.")
@@ -323,7 +323,10 @@ impl Container<'_> {
         let image = self.spec.image.or_empty();
         Cause::of(IMAGE_UNAVAILABLE, format!("{title} cannot get its image {image}."))
             .detail(failure.map_or(waiting_message, |it| it.message.or_empty()))
-            .remedy("Check the image's name and tag. A private registry needs `imagePullSecrets`, and an image of your own needs `kontiki image load`.")
+            .remedy(
+                "Check the image's name and tag. A private registry needs `imagePullSecrets`, and \
+                 an image of your own needs `kontiki image load`.",
+            )
     }
 
     fn slow_pull(&self) -> Option<Cause> {
@@ -360,8 +363,9 @@ impl Container<'_> {
             let summary = format!("{title} {outcome} because its {kind} probe fails.");
             self.probe_failure(kind, probe, summary)
         } else if exit.exit_code == 0 {
-            Cause::new(format!("{title} ends without an error, and is restarted."))
-                .remedy("Keep its program in the foreground, or use a Job for work that ends.")
+            Cause::new(format!("{title} ends without an error, and is restarted.")).remedy(
+                "Keep the container's program in the foreground, or use a Job for work that ends.",
+            )
         } else {
             let code = exit.exit_code;
             let meaning = exit_code_meaning(code);
@@ -375,8 +379,8 @@ impl Container<'_> {
         };
         match self.status.restart_count {
             ..=0 => {}
-            1 => cause = cause.detail("It has been restarted once."),
-            n => cause = cause.detail(format!("It has been restarted {n} times.")),
+            1 => cause = cause.detail("The container has been restarted once."),
+            n => cause = cause.detail(format!("The container has been restarted {n} times.")),
         }
         cause.reason = Some(match (is_loop(self.status, exit), is_out_of_memory) {
             (false, _) => CONTAINER_FAILED,
@@ -397,7 +401,9 @@ impl Container<'_> {
             (None, Some(limit)) => format!("{title} exceeded the pod's memory limit of {limit}"),
             (None, None) => {
                 return Cause::new(format!("{title} was killed: its node ran out of memory."))
-                    .remedy("Set `resources.requests.memory` to what it needs.");
+                    .remedy(
+                        "Set `resources.requests.memory` to the amount that the container needs.",
+                    );
             }
         };
         Cause::new(format!("{summary}, and was killed (OOMKilled)."))
@@ -482,7 +488,8 @@ impl Container<'_> {
         let message = self.probe_event(kind).map_or("", |it| it.message.or_empty());
         let remedy = match probe.and_then(probed_port) {
             Some(port) if message.contains(CONNECTION_REFUSED) => format!(
-                "Nothing listens on port {port} of the pod's address. Correct the port in `{kind}Probe`, or make the program listen on 0.0.0.0."
+                "Nothing listens on port {port} of the pod's address. Correct the port in \
+                 `{kind}Probe`, or make the program listen on 0.0.0.0."
             ),
             _ => format!("Fix what the probe checks, or correct `{kind}Probe`."),
         };

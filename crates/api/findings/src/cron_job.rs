@@ -55,12 +55,12 @@ pub struct Due {
 }
 
 pub fn invalid_schedule(error: &str) -> Cause {
-    Cause::of(SCHEDULE_INVALID, format!("Its schedule cannot be used: {error}"))
+    Cause::of(SCHEDULE_INVALID, format!("The CronJob's schedule cannot be used: {error}"))
         .remedy("Correct `schedule`, or set `timeZone` to a name such as Europe/Berlin.")
 }
 
 pub fn never_due(cron_job: &CronJob) -> Cause {
-    let summary = format!("Its schedule {:?} is never due.", cron_job.spec.schedule);
+    let summary = format!("The CronJob's schedule {:?} is never due.", cron_job.spec.schedule);
     Cause::of(SCHEDULE_INVALID, summary)
         .remedy("Correct the day of the month, which is the third field, or the month.")
 }
@@ -89,7 +89,7 @@ pub fn failed_job(job: &Job, subject: &str) -> Option<Cause> {
 pub fn failed_run<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Option<(&'a Job, Cause)> {
     // A Job that has only just started would hide the failure of the one before it.
     let job = *jobs.iter().rfind(|job| is_finished(job))?;
-    let cause = failed_job(job, &format!("Its last finished Job, {},", name_of(job)))?;
+    let cause = failed_job(job, &format!("The last finished Job, {},", name_of(job)))?;
     // The history limit may have removed a later Job that has succeeded.
     let succeeded = cron_job.status.as_ref().and_then(|it| it.last_successful_time.as_ref());
     let is_superseded = cause.since_ms > 0 && unix_ms(succeeded) > Some(cause.since_ms);
@@ -118,9 +118,12 @@ pub fn missed_run(
         let age = age(job.metadata.creation_timestamp.as_ref(), now_ms);
         let summary =
             format!("The run of {} is blocked by Job {name}, which is {age} old.", due.text);
-        return Some(missed(summary).detail("Its `concurrencyPolicy` is Forbid.").remedy(format!(
-            "Wait, or run `kubectl delete job -n {namespace} {name}`; `activeDeadlineSeconds` limits a Job's time."
-        )));
+        return Some(
+            missed(summary).detail("The CronJob's `concurrencyPolicy` is Forbid.").remedy(format!(
+                "Wait for that Job, or run `kubectl delete job -n {namespace} {name}`. To limit \
+                 how long a Job may run, set `activeDeadlineSeconds`."
+            )),
+        );
     }
     if now_ms.saturating_sub(due.at_ms) < TOLERANCE_MS {
         return None;
@@ -129,7 +132,8 @@ pub fn missed_run(
     let cause = missed(format!("The run of {} was not started.", due.text))
         .detail(warning.map_or("", |it| it.message.or_empty()));
     if is_exclusive && jobs.is_none() {
-        let detail = "Its `concurrencyPolicy` is Forbid, so a running Job may block it, but its Jobs cannot be listed.";
+        let detail = "The CronJob's `concurrencyPolicy` is Forbid, so a running Job may block the \
+                      run. Its Jobs cannot be listed to find out.";
         let remedy = format!(
             "Ask for the right to list Jobs in namespace {namespace}, or see `status.active`."
         );

@@ -104,7 +104,7 @@ const BAD_CONDITIONS: [(&str, &Reason, &str); 5] = [
     (
         "kontiki.io/AssignmentsStalled",
         ASSIGNMENTS_STALLED,
-        "is not told about its pods, and starts no new ones",
+        "is not told which pods to run, and starts no new ones",
     ),
     ("DiskPressure", DISK_PRESSURE, "is short of disk space, and evicts pods"),
     ("MemoryPressure", MEMORY_PRESSURE, "is short of memory, and evicts pods"),
@@ -159,7 +159,8 @@ pub fn not_ready(node: &Node, now_ms: u64) -> Option<Cause> {
         ("agent", "`journalctl -u kontiki@agent`, or `kontiki logs` for a local cluster")
     };
     let if_silent = format!(
-        "Check that its machine is up, and see the log of its {program} there ({log}). If the machine is gone for good, run `kontiki retire {name}`."
+        "Check that the node's machine is up, and see the log of the {program} there ({log}). If \
+         the machine is gone for good, run `kontiki retire {name}`."
     );
     let Some(ready) = ready else {
         let summary = format!("The {program} of node {name} has never reported.");
@@ -175,7 +176,7 @@ pub fn not_ready(node: &Node, now_ms: u64) -> Option<Cause> {
             (false, false) => "containerd (`kontiki doctor`)",
         };
         let remedy =
-            format!("On its machine, check {runtime} and the log of the {program} ({log}).");
+            format!("On the node's machine, check {runtime} and the log of the {program} ({log}).");
         (format!("Node {name} has not been ready for {age}."), remedy)
     } else {
         (format!("The {program} of node {name} has not reported for {age}."), if_silent)
@@ -204,9 +205,11 @@ fn remedy(node: &Node, reason: &Reason) -> String {
     } else if reason == PID_PRESSURE {
         "On the node's machine, find the pod or program that starts so many processes."
     } else if reason == POD_NETWORK_BROKEN {
-        "Follow the advice in the node's message. Most often, a firewall has to allow 8472/udp between the nodes, or 8473/udp with WireGuard. See `kontiki help operate/firewalls`."
+        "Follow the advice in the node's message. Most often, a firewall has to allow 8472/udp \
+         between the nodes, or 8473/udp with WireGuard. See `kontiki help operate/firewalls`."
     } else if reason == ASSIGNMENTS_STALLED {
-        "Read the logs of the node's agent and of the replicas, to find out why the agent's sessions end."
+        "Read the logs of the node's agent and of the replicas, to find out why the agent's \
+         sessions end."
     } else if runs_stock_kubelet(node) {
         "See the log of the node's CNI plugin."
     } else {

@@ -139,8 +139,10 @@ pub fn is_healthy(pod: &Pod, now_ms: u64) -> bool {
 
 /// The names of the claims that may keep a pod from being scheduled.
 pub fn awaited_claims(pod: &Pod) -> Vec<&str> {
-    let spec = pod.spec.as_ref().filter(|_| node_name(pod).is_none());
-    let volumes = spec.into_iter().flat_map(|it| it.volumes.or_empty());
+    if node_name(pod).is_some() {
+        return Vec::new();
+    }
+    let volumes = pod.spec.iter().flat_map(|it| it.volumes.or_empty());
     volumes
         .filter_map(|it| Some(it.persistent_volume_claim.as_ref()?.claim_name.as_str()))
         .collect()
@@ -157,7 +159,7 @@ fn node_failure(name: &str, node: &Lookup<&Node>, now_ms: u64) -> Option<Cause> 
     match node {
         Lookup::Found(node) => node::not_ready(node, now_ms),
         Lookup::Missing => {
-            Some(Cause::of(NODE_MISSING, format!("Its node {name} does not exist.")))
+            Some(Cause::of(NODE_MISSING, format!("The pod's node {name} does not exist.")))
         }
         Lookup::Unknown => None,
     }

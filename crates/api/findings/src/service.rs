@@ -12,7 +12,8 @@ use kontiki_pod_options::EXITED;
 pub const EXITED_REMEDY: &str =
     "Run `kontiki compose start`. With `restart: unless-stopped`, a service restarts by itself.";
 pub const TARGET_PORT_REMEDY: &str = "Set `targetPort` to the port on which the program listens.";
-pub const NO_SELECTOR_REMEDY: &str = "Add `spec.selector`, or create an EndpointSlice for it.";
+pub const NO_SELECTOR_REMEDY: &str =
+    "Add `spec.selector`, or create an EndpointSlice for the Service.";
 
 pub fn protocol_of(port: &ServicePort) -> &str {
     port.protocol.as_deref().unwrap_or("TCP")
@@ -72,7 +73,8 @@ pub fn no_selector(service: &str) -> String {
 /// The cause and the remedy for a Service that selects no pod.
 pub fn no_pods(namespace: &str, service: &str, selector: &LabelSelector) -> (String, String) {
     let cause = format!(
-        "The selector of Service {service}, {selector}, matches no running pod in namespace {namespace}."
+        "The selector of Service {service}, {selector}, matches no running pod in namespace \
+         {namespace}."
     );
-    (cause, format!("Compare it with `kubectl get pods -n {namespace} --show-labels`."))
+    (cause, format!("Compare the selector with `kubectl get pods -n {namespace} --show-labels`."))
 }

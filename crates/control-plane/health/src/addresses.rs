@@ -60,8 +60,8 @@ reasons! {
 const STARTUP_MS: u64 = 30_000;
 /// The most nodes that a sentence names.
 const MAX_NAMES: usize = 3;
-const POOL_GUIDE: &str = "docs/operate/address-pool.md";
-const PROVIDER_GUIDE: &str = "docs/operate/rented-machines.md";
+const POOL_GUIDE: &str = "`kontiki help operate/address-pool`";
+const PROVIDER_GUIDE: &str = "`kontiki help operate/rented-machines`";
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     let pool = Pool::read(input.snapshot);
@@ -99,7 +99,9 @@ impl Found {
         if self.by_object.contains_key(&finding.object) {
             return;
         }
-        if let Some(cause) = shared_cause.filter(|_| finding.caused_by.is_none()) {
+        if let Some(cause) = shared_cause
+            && finding.caused_by.is_none()
+        {
             let first = self.first_by_cause.entry(cause.to_owned());
             let first = first.or_insert_with(|| finding.object.clone());
             finding.caused_by = (*first != finding.object).then(|| first.clone());
@@ -117,7 +119,7 @@ fn no_address(Refusal { object, cause, is_served }: &Refusal) -> Finding {
     let cause = format!("{} {effect}: {cause}.", subject(object));
     let remedy = format!(
         "Add addresses to the setting address-pool, or change the address or port that the object \
-         asks for; see {POOL_GUIDE}."
+         asks for. See {POOL_GUIDE}."
     );
     Finding::new(NO_ADDRESS, object.clone(), cause, remedy).with_severity(severity)
 }
@@ -151,8 +153,12 @@ fn check_holders(
         } else if holders.is_empty() && user.needs_holder(input.snapshot) {
             has_doubts = !silent.is_empty();
             if !has_doubts {
-                let suspects = lost.into_iter().chain(nodes.iter().take_while(|_| !has_live_node));
-                let mut suspects = suspects.map(|it| ObjectRef::node(it.name()));
+                // The last holder explains the fault. If all nodes are down, any node does.
+                let mut suspects = lost;
+                if !has_live_node {
+                    suspects.extend(nodes);
+                }
+                let mut suspects = suspects.into_iter().map(|it| ObjectRef::node(it.name()));
                 let caused_by =
                     suspects.find(|node| earlier.findings.iter().any(|it| it.object == *node));
                 let finding = Finding { caused_by, ..not_held(*address, &user.object) };
@@ -162,7 +168,8 @@ fn check_holders(
     }
     has_doubts.then(|| {
         format!(
-            "whether each address has a holder: no report yet from {} (just started, or older agents)",
+            "it is unknown whether each address has a holder, because there is no report yet from \
+             {} (just started, or older agents)",
             names(&silent)
         )
     })
@@ -175,14 +182,14 @@ fn unreachable(address: IpAddr, user: &ObjectRef, why: &str, remedy: String) -> 
 
 fn held_by_several(address: IpAddr, user: &ObjectRef, holders: &[&NodeRecord]) -> Finding {
     let why = format!(
-        "{} each hold the address and none hears another, so the network probably does not let \
+        "{} each hold the address, and do not hear each other. The network probably does not let \
          addresses move between machines",
         names(holders)
     );
     let remedy = format!(
         "In a provider's network, remove the setting address-pool and use the provider's load \
-         balancer or floating IP; see {PROVIDER_GUIDE}. In your own, let the nodes' link carry ARP \
-         and broadcasts of the EtherType 0x88b5."
+         balancer or floating IP. See {PROVIDER_GUIDE}. In your own network, let the link between \
+         the nodes carry ARP and broadcasts of the EtherType 0x88b5."
     );
     unreachable(address, user, &why, remedy)
 }
@@ -190,26 +197,29 @@ fn held_by_several(address: IpAddr, user: &ObjectRef, holders: &[&NodeRecord]) -
 fn not_held(address: IpAddr, user: &ObjectRef) -> Finding {
     let remedy = format!(
         "Check that the address is unused and in the subnet of a node that may hold it. `kubectl \
-         get events -A --field-selector reason=AddressNotHeld` shows what the nodes have found; \
-         see {POOL_GUIDE}, or {PROVIDER_GUIDE} in a provider's network."
+         get events -A --field-selector reason=AddressNotHeld` shows what the nodes have found. \
+         See {POOL_GUIDE}, or {PROVIDER_GUIDE} in a provider's network."
     );
     unreachable(address, user, "no node holds the address", remedy)
 }
 
 fn lost_route(node: &NodeRecord) -> Option<Finding> {
+    if !node.is_live() {
+        return None;
+    }
     let name = node.name();
-    let addresses = node.addresses().filter(|_| node.is_live())?;
+    let addresses = node.addresses()?;
     let cause = match addresses.route_lost.intersection(&addresses.held).next() {
         Some(address) => format!(
-            "Node {name} has lost its default route, and no better node can take {address}, so \
-             clients behind a router get no answers there."
+            "Node {name} has lost its default route, and no better node can take {address}. \
+             Clients behind a router get no answers from that address."
         ),
         None => format!(
             "Node {name} has lost its default route, and has left {} to another node.",
             addresses.route_lost.first()?
         ),
     };
-    let remedy = format!("Restore the default route of {name}'s machine.");
+    let remedy = format!("Restore the default route on the machine of node {name}.");
     Some(Finding::new(NO_DEFAULT_ROUTE, ObjectRef::node(name), cause, remedy))
 }
 

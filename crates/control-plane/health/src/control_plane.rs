@@ -142,23 +142,29 @@ fn check_replicas(replicas: &[Replica], machines: &Machines<'_>, report: &mut Re
             report.findings.push(finding.with_command(command));
         } else if lag.is_none() {
             let cause = format!("The replica {name} answers, but takes no writes ({quorum}).");
-            let remedy = "It may be receiving a snapshot. If this lasts, look for errors in its log and the leader's, and for a slow disk or network.".to_owned();
+            let remedy = "The replica may be receiving a snapshot. If this lasts, look for errors \
+                          in the logs of this replica and of the leader, and check for a slow disk \
+                          or network."
+                .to_owned();
             report.findings.push(warning(REPLICA_LAGGING, cause, remedy));
         } else if let Some(lag) = lag.filter(|lag| *lag > MAX_LAG_ENTRIES) {
             let cause = format!("The replica {name} is {lag} log entries behind the leader.");
-            let remedy = "Look for a slow disk or network on its machine.".to_owned();
+            let remedy = "Look for a slow disk or network on the replica's machine.".to_owned();
             report.findings.push(warning(REPLICA_LAGGING, cause, remedy));
         }
     }
 }
 
 fn behind(Backlog { delay_s, n_rollouts }: Backlog) -> Option<Finding> {
-    const REMEDY: &str = "Start fewer rollouts and Jobs at a time, or give the replicas faster processors or machines of their own (docs/operate/overload.md).";
+    const REMEDY: &str = "Start fewer rollouts and Jobs at a time, or give the replicas faster \
+                          processors or machines of their own. See \
+                          `kontiki help operate/overload`.";
     if delay_s < MAX_DELAY_S {
         return None;
     }
     let cause = format!(
-        "The control plane is {delay_s} s behind with its work, and drops most Normal Events. Rollouts that wait to begin: {n_rollouts}."
+        "The control plane is {delay_s} s behind with its work, and drops most Normal Events. \
+         Rollouts that wait to begin: {n_rollouts}."
     );
     Some(Finding::new(CONTROL_PLANE_BEHIND, ObjectRef::cluster(), cause, REMEDY))
 }
@@ -173,17 +179,26 @@ fn replica_down(
     let cause = format!("The replica {name} does not answer at {peer_endpoint} ({quorum}).");
     let dead_node = machines.dead_node_of(replica);
     let remedy = match (quorum.n_may_fail(), dead_node) {
-        (None, _) => "Start the replicas that are down. If they are lost for good, see `kontiki member recover --help`.".to_owned(),
-        (_, Some(node)) => format!("Start its machine. If that is lost for good, run `kontiki retire {node}` and add a new one."),
-        (_, None) => format!("Start it with `systemctl start kontiki@server` on its machine, or with `kontiki start` in a local cluster. If it is lost for good, run `kontiki member remove {id}` and add a new one."),
+        (None, _) => "Start the replicas that are down. If they are lost for good, see `kontiki \
+                      member recover --help`."
+            .to_owned(),
+        (_, Some(node)) => format!(
+            "Start the replica's machine. If the machine is lost for good, run `kontiki retire \
+             {node}` and add a new machine."
+        ),
+        (_, None) => format!(
+            "Start the replica with `systemctl start kontiki@server` on its machine, or with \
+             `kontiki start` in a local cluster. If the replica is lost for good, run `kontiki \
+             member remove {id}` and add a new replica."
+        ),
     };
     let finding = Finding::new(REPLICA_DOWN, ObjectRef::replica(name), cause, remedy);
     Finding { caused_by: dead_node.map(ObjectRef::node), ..finding.with_since(silence.since_ms) }
 }
 
 fn check_store(usage: &StoreUsage, report: &mut Report) {
-    const MORE_ROOM: &str =
-        "or give the replicas more memory or a larger store-quota (docs/operate/out-of-space.md).";
+    const MORE_ROOM: &str = "or give the replicas more memory or a larger store-quota. See \
+                             `kontiki help operate/out-of-space`.";
     let percent = |size: u64, quota: u64| size.saturating_mul(100) / quota.max(1);
     let objects = percent(usage.size_bytes, usage.quota_bytes);
     let events = percent(usage.events_size_bytes, usage.events_quota_bytes);
@@ -193,20 +208,20 @@ fn check_store(usage: &StoreUsage, report: &mut Report) {
     if objects >= STORE_WARNING_PERCENT {
         let replica = &usage.limited_by;
         causes.push(format!(
-            "The store has {used}; {replica} sets the quota, and new objects are refused at 100%."
+            "The store has {used}. New objects are refused at 100%. The replica {replica} sets \
+             the quota, because its limit is the smallest."
         ));
     }
     if events >= STORE_WARNING_PERCENT {
         let room = size(usage.events_quota_bytes);
-        causes.push(format!(
-            "Events use {events}% of their {room}, and new ones are dropped at 100%."
-        ));
+        causes
+            .push(format!("Events use {events}% of their {room}. New Events are dropped at 100%."));
     }
     report.add_check(Check::STORE, used);
     let (reason, remedy) = match objects {
         STORE_WARNING_PERCENT.. => (STORE_FILLING, "Delete objects"),
         _ if causes.is_empty() => return,
-        _ => (EVENTS_FILLING, "Shorten event-ttl"),
+        _ => (EVENTS_FILLING, "Shorten the setting event-ttl"),
     };
     let remedy = format!("{remedy}, {MORE_ROOM}");
     let mut finding = Finding::new(reason, ObjectRef::cluster(), causes.join(" "), remedy);
@@ -241,7 +256,8 @@ fn check_certificates(input: &Input<'_>, machines: &Machines<'_>, report: &mut R
         let mut cause =
             format!("The certificate {name} of replica {replica} expires at {}.", date(expiry_s));
         cause.extend(rotation.map(|_| format!(" {UNFINISHED}")));
-        let remedy = "Check that replica's clock and log. An authority is replaced with `kontiki certificates rotate`.";
+        let remedy = "Check the clock and the log of that replica. If the certificate belongs to \
+                      a CA, replace the CA with `kontiki certificates rotate`.";
         let mut finding =
             Finding::new(CLUSTER_CERTIFICATE_EXPIRING, ObjectRef::cluster(), cause, remedy);
         if left_s(expiry_s) < EXPIRY_ERROR_S {
@@ -250,7 +266,7 @@ fn check_certificates(input: &Input<'_>, machines: &Machines<'_>, report: &mut R
         report.findings.push(finding);
     } else if let Some(step) = rotation {
         let remedy = match step {
-            RotationStep::Trust => "Continue it with `kontiki certificates rotate`.",
+            RotationStep::Trust => "Continue the rotation with `kontiki certificates rotate`.",
             RotationStep::Sign => {
                 "Renew all kubeconfigs, then run `kontiki certificates rotate --retire`."
             }

@@ -46,7 +46,7 @@ reasons! {
 
 /// The most nodes that a finding names.
 const MAX_NAMED_NODES: usize = 5;
-const DOCS: &str = "docs/operate/rented-machines.md#move-a-floating-ip";
+const DOCS: &str = "`kontiki help operate/rented-machines#move-a-floating-ip`";
 
 /// The part of the allocator's record that names the holder of each floating IP in use.
 #[derive(Default, Deserialize)]
@@ -122,7 +122,7 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
     if let Some((address, last)) = holders().find(|(_, name)| !is_ready(*name)) {
         let cause = format!("No ready node with a hook can hold the floating IP {address}.");
         let remedy = "Set floating-ip-hook in the agent's config on at least two nodes that are \
-                      not excluded from load balancing, and restart these agents.";
+                      not excluded from load balancing. Then restart these agents.";
         let has_finding = |node: &ObjectRef| earlier.iter().any(|it| it.object == *node);
         let caused_by = last.map(ObjectRef::node).filter(has_finding);
         let found = finding(NO_FLOATING_IP_HOLDER, cause, remedy);
@@ -144,8 +144,8 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
             "Not every node can take over a floating IP.".to_owned(),
         ),
     };
-    let remedy = "Read the hook's output in the agent's log on each of these nodes, repair the \
-                  hook or its credentials, and restart the agent.";
+    let remedy = "On each of these nodes, read the hook's output in the agent's log. Repair the \
+                  hook or its credentials, and then restart the agent.";
     let cause = format!("{effect} {}", failures.join(" "));
     Some(finding(FLOATING_IP_HOOK_FAILING, cause, remedy).with_severity(severity))
 }

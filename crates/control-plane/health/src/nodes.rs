@@ -103,6 +103,7 @@ fn pod_network(causes: &[Cause]) -> Option<Finding> {
 
 fn no_nodes() -> Finding {
     let cause = "The cluster has no nodes, so no pod can run.";
-    let remedy = "Add one with `kontiki start --nodes 1`, or with the command that `kontiki token create --role node` prints.";
+    let remedy = "Add a node with `kontiki start --nodes 1`, or with the command that `kontiki \
+                  token create --role node` prints.";
     Finding::new(NO_NODES, ObjectRef::cluster(), cause, remedy)
 }

@@ -12,6 +12,7 @@ pub(crate) mod volumes;
 use std::borrow::Cow;
 
 use kontiki_findings::{ObjectRef, Report};
+use kontiki_volume_copies::inventory::LocalVolume;
 
 pub(crate) use self::backups::BACKUP_TO;
 use crate::Input;
@@ -24,6 +25,11 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     backups::check(input, &machines, report);
     volume_backups::check(input, &machines, report);
     images::check(input.facts, &machines, report);
+}
+
+/// Returns the claim that a volume is bound to, as `namespace/name`.
+fn bound_claim(volume: &LocalVolume) -> Option<&str> {
+    if volume.is_bound { volume.claim.as_deref() } else { None }
 }
 
 /// `claim` is `namespace/name`.

@@ -33,7 +33,9 @@ pub(crate) fn roots(findings: &[Finding]) -> Vec<usize> {
     let parents: Vec<Option<usize>> = findings.iter().map(parent).collect();
     let root = |mut idx: usize| {
         let mut path = Vec::new();
-        while let Some(parent) = parents[idx].filter(|_| path.len() < MAX_DEPTH) {
+        while let Some(parent) = parents[idx]
+            && path.len() < MAX_DEPTH
+        {
             path.push(idx);
             if let Some(start) = path.iter().position(|it| *it == parent) {
                 // Findings that blame each other must still give one message.

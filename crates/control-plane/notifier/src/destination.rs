@@ -17,12 +17,12 @@ const ALERTS_PATH: &str = "/api/v2/alerts";
 pub enum InvalidUrl {
     #[error(
         "expected a URL that begins with https://, slack+https://, ntfy+https://, \
-         alertmanager+https://, the same with http, or with smtp:// or smtps://"
+         alertmanager+https://, smtp:// or smtps://. In place of https, you can also write http."
     )]
     Scheme,
     #[error("expected one URL that begins with https:// or http://")]
     NotHttp,
-    #[error("invalid URL: {0}; special characters in a password must be percent-encoded")]
+    #[error("invalid URL: {0}. Special characters in a password must be percent-encoded.")]
     Syntax(#[from] url::ParseError),
     #[error("the URL {0}")]
     Part(&'static str),
@@ -170,7 +170,7 @@ fn parse_url(text: &str) -> Result<Url, InvalidUrl> {
     }
     let url = Url::parse(text)?;
     if url.fragment().is_some() {
-        return Err(InvalidUrl::Part("has a fragment, which is never sent; write # as %23"));
+        return Err(InvalidUrl::Part("has a fragment, which is never sent. Write # as %23."));
     }
     if url.host_str().is_none_or(str::is_empty) {
         return Err(InvalidUrl::Part("has no host"));
@@ -210,7 +210,7 @@ fn mail_server(url: &Url) -> Result<MailServer, InvalidUrl> {
         text.parse::<Address>().map_err(|_| InvalidUrl::Part("has an invalid e-mail address"))
     };
     if !matches!(url.path(), "" | "/") {
-        return Err(InvalidUrl::Part("has a path; write a / in a password as %2F"));
+        return Err(InvalidUrl::Part("has a path. If the password contains a /, write it as %2F."));
     }
     let mut from = None;
     let mut to = Vec::new();
@@ -226,13 +226,14 @@ fn mail_server(url: &Url) -> Result<MailServer, InvalidUrl> {
             }
             _ => {
                 return Err(InvalidUrl::Part(
-                    "has an invalid parameter; expected to=, from= or, with smtp://, \
-                     starttls=true or starttls=false",
+                    "has an invalid parameter. The parameters are to= and from=, and for smtp:// \
+                     also starttls=true or starttls=false.",
                 ));
             }
         }
     }
-    let first = to.first().ok_or(InvalidUrl::Part("names no recipient; add ?to=ADDRESS"))?;
+    let first =
+        to.first().ok_or(InvalidUrl::Part("names no recipient. Add ?to=ADDRESS to the URL."))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_ascii_lowercase();
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let (encryption, default_port) = match (url.scheme(), starttls.unwrap_or(!is_loopback)) {

@@ -129,7 +129,9 @@ impl Message {
         let id = single_line(&self.finding.id());
         let mut footer = format!("Since {}.", time(*since_unix_ms));
         // The summary of a storm is in no report, so no silence applies to it.
-        if let Some(id) = shlex::try_quote(&id).ok().filter(|_| id != storm_id()) {
+        if id != storm_id()
+            && let Ok(id) = shlex::try_quote(&id)
+        {
             footer += &format!(" To silence it: kontiki notify silence {id} --for 2h");
         }
         paragraphs.push(footer);

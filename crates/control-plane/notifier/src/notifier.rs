@@ -109,15 +109,14 @@ impl Notifier {
     /// Adds the check of the notifications themselves to a report.
     pub fn check(&self, config: &Config, report: &mut Report) {
         let names: Vec<&str> = config.destinations.iter().map(|it| it.name.as_str()).collect();
-        let mut summary = match names[..] {
-            [] => {
-                "nobody is told of findings; set notify.to (docs/operate/notifications.md)".into()
-            }
-            _ => format!("sent to {}", names.join(", ")),
+        let heartbeat = if config.heartbeat.is_some() { " (the heartbeat is on)" } else { "" };
+        let summary = match names[..] {
+            [] => format!(
+                "nobody is told of findings, because notify.to is not set{heartbeat}. See \
+                 `kontiki help operate/notifications`."
+            ),
+            _ => format!("sent to {}{heartbeat}", names.join(", ")),
         };
-        if config.heartbeat.is_some() {
-            summary += "; with a heartbeat";
-        }
         report.add_check(Check::NOTIFICATIONS, summary);
         let failures = self.failures.lock();
         report.findings.extend(failures.iter().map(|(name, failure)| failure.finding(name)));

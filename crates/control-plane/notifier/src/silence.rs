@@ -50,7 +50,7 @@ pub struct Silences {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "there are too many silences: at most {MAX_IN_SCOPE} in a namespace, and {MAX_IN_NAMESPACES} \
-     in all; end some with `kontiki notify unsilence`"
+     in all namespaces together. End some silences with `kontiki notify unsilence`."
 )]
 pub struct TooManySilences;
 

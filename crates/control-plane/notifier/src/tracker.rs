@@ -152,8 +152,10 @@ impl Tracker {
         }
         destinations.difference(&keys).for_each(|removed| outbox.forget(removed));
         let added: BTreeSet<String> = keys.difference(destinations).cloned().collect();
-        for open in open.values().filter(|_| !added.is_empty()) {
-            outbox.push(open.message.clone(), Some(open.episode), &added);
+        if !added.is_empty() {
+            for open in open.values() {
+                outbox.push(open.message.clone(), Some(open.episode), &added);
+            }
         }
         *destinations = keys;
     }
@@ -310,8 +312,8 @@ impl Tracker {
             return;
         }
         let cause = format!(
-            "There are too many findings for a message each. {} more are due, and get no other \
-             message than this one.",
+            "There are too many findings to send a message for each. This is the only message for \
+             {} more findings.",
             excess.len()
         );
         let severity = last_severity.map_or(severity, |it| it.max(severity));

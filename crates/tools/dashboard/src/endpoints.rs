@@ -76,7 +76,7 @@ impl Endpoints {
         match work.await {
             Ok(Some(outcome)) => outcome.map_err(to_status),
             Ok(None) => {
-                let caveat = if is_write { "; some changes may have been made" } else { "" };
+                let caveat = if is_write { ". Some changes may have been made." } else { "" };
                 let message = format!("the request took longer than {TIMEOUT:?}{caveat}");
                 Err(Status::new(Reason::Timeout, message))
             }

@@ -48,7 +48,8 @@ pub fn mount_on_gateway(relay: Router, is_enabled: bool) -> Router {
 /// turned off.
 fn mount(api: Router, handler: Option<MethodRouter>) -> Router {
     let turned_off = || async {
-        let message = "the dashboard is turned off on this server; run `kontiki dashboard` instead";
+        let message = "the dashboard is turned off on this server. Run `kontiki dashboard` \
+                       instead.";
         respond::error(&Status::new(Reason::NotFound, message))
     };
     let handler = handler.unwrap_or_else(|| any(turned_off));

@@ -99,9 +99,9 @@ impl LocalDashboard {
         let upstream = Upstream::new(config)?;
         let viewer =
             Viewer::identify(&upstream).await.map_err(|status| anyhow::anyhow!(status.message))?;
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-            .await
-            .with_context(|| format!("cannot listen on port {port}; choose another with --port"))?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.with_context(|| {
+            format!("cannot listen on port {port} (choose another port with --port)")
+        })?;
         let state = Arc::new(State {
             address: listener.local_addr()?,
             context,
@@ -192,7 +192,7 @@ impl State {
             }
             _ if !is_logged_in => {
                 let message =
-                    "not logged in; open the newest link that `kontiki dashboard` printed";
+                    "not logged in. Open the newest link that `kontiki dashboard` printed.";
                 return Err(Status::new(Reason::Unauthorized, message));
             }
             None => return self.upstream.forward(request).await,
@@ -222,7 +222,8 @@ impl State {
         match Viewer::identify(&self.upstream).await {
             // Not reported as `Unauthorized`, because logging in with a new link would not help.
             Err(status) if status.reason == Reason::Unauthorized => {
-                let message = "the cluster no longer accepts the kubeconfig's credentials; renew them, and run `kontiki dashboard` again";
+                let message = "the cluster no longer accepts the kubeconfig's credentials. Renew \
+                               them, and run `kontiki dashboard` again.";
                 Err(Status::new(Reason::ServiceUnavailable, message))
             }
             viewer => {

@@ -153,8 +153,8 @@ impl Transport for InProcess {
             let limit = MAX_READ_BYTES.saturating_sub(self.n_bytes_read.load(Ordering::Relaxed));
             let body = to_bytes(response.into_body(), limit).await.map_err(|error| {
                 let message = format!(
-                    "failed to read from the API: {error}; a replica reads at most {} MiB for the dashboard, so for a larger \
-                     cluster use `kontiki dashboard`",
+                    "failed to read from the API: {error}. A replica reads at most {} MiB for the \
+                     dashboard. For a larger cluster, use `kontiki dashboard`.",
                     MAX_READ_BYTES >> 20
                 );
                 with_reason(Reason::ServiceUnavailable, message)

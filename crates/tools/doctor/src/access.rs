@@ -21,8 +21,9 @@ use crate::status::virtual_ip;
 const RENEWAL_DUE_S: i64 = 21 * 24 * 60 * 60;
 /// Short, because the user has already waited for the connection that failed.
 const TLS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-const NEW_KUBECONFIG: &str = "get a new kubeconfig: `kontiki start` rewrites that of a local cluster, and each replica has one in \
-                              its data directory";
+const NEW_KUBECONFIG: &str = "get a new kubeconfig. For a local cluster, `kontiki start` rewrites \
+                              it. On servers, each replica has a kubeconfig in its data \
+                              directory.";
 
 /// Returns the settings for a replica that answers.
 pub async fn check(
@@ -33,7 +34,8 @@ pub async fn check(
     match args.selection() {
         Ok(selection) => check_selection(report, selection),
         Err(error) if error.is::<NoCluster>() => {
-            let remedy = "`kontiki start` starts one here; for another one, copy its kubeconfig to ~/.kube/config";
+            let remedy = "`kontiki start` starts a cluster on this machine. To use another \
+                          cluster, copy its kubeconfig to ~/.kube/config.";
             report.warn("kubeconfig", "there is no Kontiki cluster yet", remedy);
             return None;
         }
@@ -69,8 +71,9 @@ pub async fn check(
             let remedy = if has_certificate_error(config).await {
                 NEW_KUBECONFIG
             } else {
-                "start the cluster (`kontiki start`, or `sudo systemctl start kontiki@server` on its machines), and check the \
-                 network and firewalls on the way"
+                "start the cluster (`kontiki start`, or `sudo systemctl start kontiki@server` on \
+                 its machines). If it already runs, check the network and the firewalls on the way \
+                 to it."
             };
             report.error("api", format!("{error:#}"), remedy);
             None
@@ -82,7 +85,7 @@ fn check_selection(report: &mut Report, selection: &Selection) {
     if let Some(other) = &selection.passed_over {
         report.warn(
             "kubeconfig",
-            format!("kubectl uses the context {other:?}, and kontiki the local cluster"),
+            format!("kubectl uses the context {other:?}, but kontiki uses the local cluster"),
             "to use the local cluster with both: kubectl config use-context kontiki",
         );
     }
@@ -109,7 +112,8 @@ fn check_credentials(report: &mut Report, args: &KubeconfigArgs, config: &Client
     let expiry = pair.and_then(|it| kontiki_pki::expires_unix_s(&it.cert_pem).ok());
     let now_s = (SystemClock::shared().unix_ms() / 1000).cast_signed();
     if let Some(expiry) = expiry.filter(|it| it - now_s < RENEWAL_DUE_S) {
-        let message = format!("its certificate expires at {}", kontiki_pki::date(expiry));
+        let message =
+            format!("the kubeconfig's certificate expires at {}", kontiki_pki::date(expiry));
         let remedy = if pair.is_some_and(|it| is_admin(&it.cert_pem)) {
             "kontiki certificates renew"
         } else {
@@ -177,7 +181,7 @@ fn check_version(report: &mut Report, endpoint: &str, response: &Response) -> bo
             "install the cluster's version here, or upgrade the cluster with `kontiki upgrade`",
         ),
         None => {
-            let message = format!("{endpoint} is not a Kontiki cluster, but {version}");
+            let message = format!("{endpoint} is not a Kontiki cluster: it runs {version}");
             report.error("api", message, "choose another context with --context");
             return false;
         }

@@ -43,10 +43,12 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
     let quorum = Quorum::of(members).to_string();
     let quorum = quorum.trim_start_matches("replicas ");
     if quorum_style(members) == Style::Bad {
-        let remedy = "start the replicas that are down; if they are lost for good, see `kontiki member recover --help`";
+        let remedy = "start the replicas that are down. If they are lost for good, see `kontiki \
+                      member recover --help`.";
         report.error(CHECK, quorum, remedy);
     } else if status.leader_id == 0 {
-        let remedy = "if this lasts, check that the replicas reach each other's peer ports (`kontiki member list`)";
+        let remedy = "if this lasts, check that the replicas reach each other's peer ports \
+                      (`kontiki member list`)";
         report.error(CHECK, format!("{quorum}, but there is no leader"), remedy);
     } else if members.iter().all(|it| !it.away) {
         report.ok(CHECK, quorum);
@@ -56,7 +58,8 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
         let name = &member.name;
         let peer = &member.peer_endpoint;
         let remedy = format!(
-            "start it; if it is lost for good, run `kontiki member remove {id}` and add a new one"
+            "start the replica. If it is lost for good, run `kontiki member remove {id}` and add \
+             a new replica."
         );
         report.error(CHECK, format!("{name} does not answer at {peer}"), remedy);
     }

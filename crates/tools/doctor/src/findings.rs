@@ -27,8 +27,10 @@ pub async fn get_cached(config: &ClientConfig) -> Result<kontiki_findings::Repor
 }
 
 fn sorted(report: Option<kontiki_findings::Report>) -> Result<kontiki_findings::Report> {
-    let mut report =
-        report.context("the replica's release keeps no findings; upgrade the cluster")?;
+    let mut report = report.context(
+        "the replica runs a release that keeps no findings. Upgrade the cluster with `kontiki \
+         upgrade`.",
+    )?;
     report.findings.sort_by_key(|it| (it.caused_by.is_some(), Reverse(it.severity)));
     Ok(report)
 }
@@ -49,7 +51,7 @@ pub fn add_to(report: &mut Report, of_leader: &kontiki_findings::Report) {
             report.add_from_leader(status_of(finding), describe(finding), finding);
         }
         for omission in of_leader.omitted.iter().filter(|it| it.check == *check) {
-            report.warn(name, describe_omission(omission), "resolve the others first");
+            report.warn(name, describe_omission(omission), "resolve the listed findings first");
         }
         let coverages = of_leader.checks.iter().filter(|it| it.check == *check);
         for gap in coverages.clone().flat_map(|it| &it.unchecked) {
@@ -78,8 +80,10 @@ pub fn describe(finding: &Finding) -> String {
 fn describe_omission(Omission { namespace, count, .. }: &Omission) -> String {
     let findings = counted(*count, "more finding");
     match namespace.as_str() {
-        "" => format!("the list is too long for {findings}"),
-        _ => format!("the list is too long for {findings} in the namespace {namespace}"),
+        "" => format!("the list of findings is full, and omits {findings}"),
+        _ => format!(
+            "the list of findings is full, and omits {findings} in the namespace {namespace}"
+        ),
     }
 }
 

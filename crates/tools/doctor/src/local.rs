@@ -19,7 +19,7 @@ pub fn cluster_in_dir(dir: &Path) -> Result<Layout> {
     let dir = dir.display();
     ensure!(
         layout.has_cluster()?,
-        "there is no cluster in {dir}; `kontiki list` shows the local clusters"
+        "there is no cluster in {dir}. `kontiki list` shows the local clusters."
     );
     Ok(layout)
 }
@@ -50,13 +50,17 @@ pub fn check(report: &mut Report, layout: &Layout) -> bool {
     }
     let failures: Vec<_> = processes.iter().filter_map(|it| it.check_running().err()).collect();
     for failure in &failures {
-        report.error(CHECK, format!("{failure:#}"), format!("`{start}` starts it again"));
+        report.error(CHECK, format!("{failure:#}"), format!("`{start}` starts the process again"));
     }
     let remedy = format!("run `kontiki stop{flag}`, which keeps the data, and `{start}`");
     if processes.iter().any(Process::runs_other_binary) {
-        report.warn(CHECK, "some run another build of Kontiki", remedy);
+        report.warn(CHECK, "some processes run another build of Kontiki", remedy);
     } else if processes.iter().any(Process::has_outdated_config) {
-        report.warn(CHECK, "some run with a config that has changed since", remedy);
+        report.warn(
+            CHECK,
+            "some processes run with a config that has changed since they started",
+            remedy,
+        );
     } else if failures.is_empty() {
         report.ok(CHECK, format!("{} running, in {dir}", processes.len()));
     }

@@ -35,7 +35,8 @@ pub async fn kubectl(report: &mut Report) {
         "install kubectl 1.{API_MINOR} as described at https://kubernetes.io/docs/tasks/tools/"
     );
     let Some(program) = find_program("kubectl", &[]) else {
-        return report.warn("kubectl", "kubectl is not on the PATH", install);
+        report.warn("kubectl", "kubectl is not on the PATH", install);
+        return;
     };
     let path = program.display();
     match with_timeout(kubectl_version(&program)).await {
@@ -93,7 +94,7 @@ pub async fn node_requirements(report: &mut Report, local: Option<&Layout>, conf
         Ok(RuntimeKind::Docker) => check_docker(report, &agent.docker_host, is_installed).await,
         Ok(RuntimeKind::Builtin) => check_builtin(report, &agent.data_dir).await,
         Ok(RuntimeKind::Socket(path)) => match containerd::check(path).await {
-            Ok(()) => report.ok("containerd", format!("it answers at {}", path.display())),
+            Ok(()) => report.ok("containerd", format!("containerd answers at {}", path.display())),
             Err(error) => {
                 report.error("containerd", format!("{error:#}"), "sudo systemctl start containerd");
             }
@@ -130,7 +131,8 @@ async fn check_docker(report: &mut Report, host: &str, is_installed: bool) {
         docker::connect(host, docker::cert_dir(host).as_deref()).await.map(drop)
     };
     if let Err(error) = checked {
-        return report.error("docker", format!("{error:#}"), docker_remedy(&error));
+        report.error("docker", format!("{error:#}"), docker_remedy(&error));
+        return;
     }
     report.ok("docker", format!("the engine answers at {host}"));
     if is_installed && docker::has_live_restore(host).await == Some(false) {
@@ -144,7 +146,8 @@ async fn check_builtin(report: &mut Report, data_dir: &Path) {
     let builtin = match Containerd::find(data_dir) {
         Ok(Some(builtin)) => builtin,
         Ok(None) => {
-            return report.error(CHECK, "it has never been started", "start the node's agent");
+            report.error(CHECK, "containerd has never been started", "start the node's agent");
+            return;
         }
         Err(error) => return report.skip(CHECK, &error.into()),
     };
@@ -157,7 +160,10 @@ async fn check_builtin(report: &mut Report, data_dir: &Path) {
         (Ok(()), Err(error)) => report.skip(CHECK, &error.into()),
         (Err(error), _) => {
             let log = builtin.log();
-            let remedy = format!("start the node's agent, which starts it; see {}", log.display());
+            let remedy = format!(
+                "start the node's agent, which starts containerd. See also the log {}.",
+                log.display()
+            );
             report.error(CHECK, format!("{error:#}"), remedy);
         }
     }
@@ -168,10 +174,11 @@ fn docker_remedy(error: &anyhow::Error) -> &'static str {
     match error.downcast_ref::<std::io::Error>().map(|it| it.kind()) {
         Some(PermissionDenied) => "sudo usermod -aG docker $USER, then log in again",
         Some(NotFound) if find_program("docker", &[]).is_none() => {
-            "install Docker Engine, for example with `sudo apt-get install docker.io`, or use `--runtime builtin`"
+            "install Docker Engine, for example with `sudo apt-get install docker.io`, or use \
+             `--runtime builtin`"
         }
         Some(NotFound | ConnectionRefused) => "sudo systemctl start docker, or correct DOCKER_HOST",
-        _ => "make `docker info` work with a local socket; check DOCKER_HOST",
+        _ => "check DOCKER_HOST, and make sure that `docker info` works with a local socket",
     }
 }
 
@@ -203,7 +210,7 @@ pub fn resources(report: &mut Report, local: Option<&Layout>, config_dir: &Path)
         Ok(bytes @ ..LOW_MEMORY_BYTES) => report.warn(
             "memory",
             format!("only {} available", size(bytes)),
-            "close other programs; nodes evict pods when memory runs out",
+            "close other programs. Nodes evict pods when memory runs out.",
         ),
         Ok(bytes) => report.ok("memory", format!("{} available", size(bytes))),
         Err(error) => report.skip("memory", &error),
@@ -213,7 +220,7 @@ pub fn resources(report: &mut Report, local: Option<&Layout>, config_dir: &Path)
 /// `place` is for example `on server-1`.
 pub fn disk_space(report: &mut Report, place: &str, free_bytes: u64) {
     let message = format!("{} free {place}", size(free_bytes));
-    let remedy = "free space there; on a full disk, replicas refuse writes and nodes evict pods";
+    let remedy = "free space there. On a full disk, replicas refuse writes and nodes evict pods.";
     match free_bytes {
         ..FULL_DISK_BYTES => report.error("disk", format!("only {message}"), remedy),
         FULL_DISK_BYTES..LOW_DISK_BYTES => report.warn("disk", format!("only {message}"), remedy),
@@ -254,7 +261,7 @@ pub fn configs(report: &mut Report, dir: &Path) -> bool {
             Ok(_) => has_agent |= role == "agent",
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => {
-                let advice = format!("cannot read {}; run this with sudo", dir.display());
+                let advice = format!("cannot read {} (run this with sudo)", dir.display());
                 report.skip("config", &anyhow::Error::new(error).context(advice));
                 break;
             }

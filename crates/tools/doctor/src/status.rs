@@ -90,7 +90,9 @@ async fn print_status(args: Args) -> Result<()> {
     match virtual_ip {
         Some((address, Some(holder))) => println!("virtual IP {address} is held by {holder}"),
         Some((address, None)) => {
-            let line = format!("virtual IP {address} is not held by any replica; check their logs");
+            let line = format!(
+                "virtual IP {address} is not held by any replica. Check the logs of the replicas."
+            );
             println_styled!(Style::Bad.of(line));
         }
         None => {}
@@ -128,7 +130,8 @@ fn warn_of_broken_config(cluster_id: &str) {
         clusters::all().iter().find_map(|it| configs::restore_error(it, lineage(cluster_id)));
     if let Some(error) = error {
         output::warn(&format!(
-            "after a restart of Docker, the nodes stay down until this is corrected: {error:#}"
+            "after a restart of Docker, the nodes stay down until this error is corrected: \
+             {error:#}"
         ));
     }
 }

@@ -79,14 +79,18 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
     let is_stored = |rows: &[Row<'_>]| rows.iter().any(|it| it.setting.source == Source::Store);
     let stored = keys.iter().filter(|(key, rows)| is_replica_key(key) && is_stored(rows));
     let stored = stored.map(|(key, _)| *key).collect::<Vec<_>>().join(", ");
-    for name in settings.names(ReplicaState::Outdated).into_iter().filter(|_| !stored.is_empty()) {
-        problems.push(Problem {
-            reason: REPLICA_OUTDATED,
-            cause: format!("The replica {name} runs an earlier release, which ignores {stored}."),
-            remedy: "Upgrade it (docs/operate/upgrade.md).",
-        });
+    if !stored.is_empty() {
+        for name in settings.names(ReplicaState::Outdated) {
+            problems.push(Problem {
+                reason: REPLICA_OUTDATED,
+                cause: format!(
+                    "The replica {name} runs an earlier release, which ignores {stored}."
+                ),
+                remedy: "Upgrade that replica. See `kontiki help operate/upgrade`.",
+            });
+        }
     }
-    // The check of backups reports these.
+    // If backups fail, the check of backups reports the problem with their destination.
     let backups_fail = facts.backups.problem.is_some() || facts.backups.failure.is_some();
     for (key, rows) in keys.iter().filter(|(key, _)| **key != BACKUP_TO || !backups_fail) {
         problems.extend(rows.iter().filter_map(|row| {
@@ -94,8 +98,8 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
             let replicas = row.replicas.join(", ");
             Some(Problem {
                 reason: SETTING_NOT_IN_EFFECT,
-                cause: format!("The setting {key} on {replicas}: {problem}."),
-                remedy: "Correct it, and check with `kontiki config list`.",
+                cause: format!("The setting {key} has a problem on {replicas}: {problem}."),
+                remedy: "Correct the setting, and check the result with `kontiki config list`.",
             })
         }));
     }
@@ -105,7 +109,8 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
             reason: SETTINGS_DIFFER,
             cause: format!("The replicas disagree on {key}: {values}."),
             remedy: if is_replica_key(key) {
-                "Set it for the whole cluster with `kontiki config set` (docs/operate/settings.md)."
+                "Set the key for the whole cluster with `kontiki config set`. See \
+                 `kontiki help operate/settings`."
             } else {
                 "Give all replicas the same release, and the same value in their config files."
             },

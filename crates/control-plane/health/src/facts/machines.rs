@@ -90,7 +90,8 @@ impl<'a> Machines<'a> {
 
     pub(crate) fn storage(&self, node: &str) -> Storage<'a> {
         let is_connected = self.nodes.get(node).is_some_and(|it| it.is_connected);
-        match self.facts.nodes.get(node).filter(|_| is_connected) {
+        let answer = if is_connected { self.facts.nodes.get(node) } else { None };
+        match answer {
             Some(Ok(storage)) => Storage::Listed(storage),
             _ if self.not_ready.contains(node) => Storage::Down,
             Some(Err(silence)) => Storage::Unchecked(&silence.error),
@@ -145,7 +146,8 @@ pub(crate) fn not_checked(
     subject: &str,
     cause: ObjectRef,
 ) -> Finding {
-    let text = format!("The {subject} of {} cannot be checked while it is down.", machine.name);
+    let text =
+        format!("The {subject} of {} cannot be checked while the machine is down.", machine.name);
     let remedy = format!("See the finding about {cause}.");
     let finding = Finding::new(NOT_CHECKED, machine, text, remedy).with_check(check.clone());
     Finding { caused_by: Some(cause), ..finding }

@@ -154,7 +154,8 @@ impl<'a> Endpoints<'a> {
         let name = &key.name;
         if let Some(failing) = suspects.find(|it| self.failing.contains(it)) {
             let cause = format!("Service {name} has no ready endpoints, because {failing} fails.");
-            let fault = Fault::new(NO_ENDPOINTS, cause, format!("See the finding of {failing}."));
+            let fault =
+                Fault::new(NO_ENDPOINTS, cause, format!("See the finding about {failing}."));
             return Some(Fault { caused_by: Some(failing), ..fault });
         }
         if pods.first().is_some_and(|pod| !pod.header.deleting) {
@@ -232,7 +233,10 @@ impl ReadyPorts {
     fn new(slice: &Object) -> serde_json::Result<Self> {
         let Slice { ports, endpoints } = json::from_slice(&slice.bytes())?;
         let is_ready = endpoints.iter().flatten().any(|it| it.conditions.ready != Some(false));
-        let ports = ports.into_iter().flatten().filter(|_| is_ready);
+        if !is_ready {
+            return Ok(Self(Vec::new()));
+        }
+        let ports = ports.into_iter().flatten();
         Ok(Self(ports.map(|port| port.name.unwrap_or_default()).collect()))
     }
 }

@@ -111,7 +111,9 @@ impl Findings {
         self.entries.sort_by_key(|it| (Reverse(it.finding.severity), it.rank));
         let mut reported = HashMap::<String, ObjectRef>::new();
         let attribute = |Entry { mut finding, shared, .. }| {
-            if let Some(key) = shared.filter(|_| finding.caused_by.is_none()) {
+            if let Some(key) = shared
+                && finding.caused_by.is_none()
+            {
                 let first = reported.entry(key).or_insert_with(|| finding.object.clone());
                 finding.caused_by = (*first != finding.object).then(|| first.clone());
             }

@@ -85,7 +85,8 @@ reasons! {
 /// The number of an object's events that are searched for the issuer's last error.
 const MAX_SEARCHED_EVENTS: usize = 256;
 const ISSUER_REMEDY: &str = "Check that each host resolves to this cluster and that port 80 is \
-    open, or remove the hosts that have moved away. Kontiki keeps trying; see docs/guides/https.md.";
+                             open, or remove the hosts that have moved away. Kontiki keeps trying. \
+                             See `kontiki help guides/https`.";
 
 /// One use of a TLS Secret.
 struct Use<'a> {
@@ -192,8 +193,8 @@ impl Use<'_> {
             return Some(if self.is_requested {
                 Fault::new(CERTIFICATE_NOT_ISSUED, cause, ISSUER_REMEDY)
             } else {
-                let remedy = "Create it with `kubectl create secret tls`, or let Kontiki obtain \
-                              it; see docs/guides/https.md.";
+                let remedy = "Create the Secret with `kubectl create secret tls`, or let Kontiki \
+                              obtain a certificate. See `kontiki help guides/https`.";
                 Fault::new(CERTIFICATE_MISSING, cause, remedy)
             });
         };
@@ -228,9 +229,9 @@ impl Use<'_> {
         let namespace = &self.secret.namespace;
         let name = &self.secret.name;
         format!(
-            "Put a new certificate into the Secret {namespace}/{name}, or check whatever renews it. \
-             To let Kontiki renew it, annotate it with {TAKE_OVER_ANNOTATION}=true; see \
-             docs/guides/https.md."
+            "Put a new certificate into the Secret {namespace}/{name}, or check whatever renews \
+             it. To let Kontiki renew the certificate, annotate the Secret with \
+             {TAKE_OVER_ANNOTATION}=true. See `kontiki help guides/https`."
         )
     }
 

@@ -64,10 +64,11 @@ fn not_serving(node: &Node, is_served: bool) -> Option<Finding> {
     let condition = node_condition(node, NODE_CONDITION).filter(|it| !is_true(it))?;
     let remedy = match condition.reason.or_empty() {
         "PortTaken" => {
-            "Stop the program that has the port, or set the agent's keys ingress-http-port and \
-             ingress-https-port. If it replaces the proxy, add ingress to the setting disable."
+            "Stop the program that uses the port, or set the agent's keys ingress-http-port and \
+             ingress-https-port. If that program replaces Kontiki's proxy, add `ingress` to the \
+             setting `disable`."
         }
-        "ProxyNotRunning" => "See the log of its agent.",
+        "ProxyNotRunning" => "See the log of the node's agent.",
         _ => return None,
     };
     let name = name_of(node);
@@ -86,7 +87,8 @@ fn bad_certificate(node: &Node) -> Option<Finding> {
     let declared = [CERTIFICATE_EXPIRING, CERTIFICATE_EXPIRED].into_iter().find(|it| reason.is(it));
     let declared = declared.unwrap_or(CERTIFICATE_INVALID);
     let cause = format!("On node {name}, {}.", condition.message.or_empty());
-    let remedy = "Replace the files that the agent's keys ingress-default-cert-file and \
-                  ingress-default-key-file name, or check whatever renews them.";
+    let remedy = "Replace the certificate and its key, or check whatever renews them. The agent's \
+                  config names these files in ingress-default-cert-file and \
+                  ingress-default-key-file.";
     Some(Finding { reason, ..Finding::new(declared, ObjectRef::node(name), cause, remedy) })
 }

@@ -148,7 +148,7 @@ impl Checker<'_> {
             if let Some(rejection) = status.rejection() {
                 let name = &status.parent_ref.name;
                 let message = &rejection.message;
-                let cause = format!("Gateway {name} does not accept it: {message}");
+                let cause = format!("Gateway {name} does not accept the route: {message}");
                 let remedy = "Correct the route's `parentRefs` and `hostnames`, or the listeners' \
                               `hostname` and `allowedRoutes`.";
                 let parent = status.parent_ref.key(&object.key.namespace);
@@ -229,7 +229,8 @@ fn refusal(object: &Object, problem: Problem) -> Option<Fault> {
         let resource = key.resource.as_str();
         let namespace = &key.namespace;
         let name = &key.name;
-        let remedy = format!("Correct it with `kubectl edit -n {namespace} {resource}/{name}`.");
+        let remedy =
+            format!("Correct the object with `kubectl edit -n {namespace} {resource}/{name}`.");
         Fault::new(ROUTE_NOT_ACCEPTED, problem.message, remedy)
     })
 }

@@ -68,7 +68,7 @@ const OVERDUE_INTERVALS: u64 = 2;
 /// a restart delays a backup with a short interval.
 const OVERDUE_HOLD: Duration = Duration::from_secs(900);
 const CHECK_SETTINGS: &str =
-    "Check the keys of backups in `kontiki config list`, and their destination.";
+    "Check the destination of the backups, and their settings in `kontiki config list`.";
 
 pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Report) {
     let facts = input.facts;
@@ -94,7 +94,7 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
             }
             None => ("The cluster has no scheduled backups.".to_owned(), NO_BACKUPS.hold),
         };
-        let remedy = "Set backup.to with `kontiki config set` (docs/operate/backups.md).";
+        let remedy = "Set backup.to with `kontiki config set`. See `kontiki help operate/backups`.";
         let finding = finding(NO_BACKUPS, &cause, remedy);
         report.findings.push(finding.with_hold(hold));
         return;
@@ -107,18 +107,21 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
             None => "No backup has been completed yet.".to_owned(),
         };
         let finding = finding(BACKUP_OVERDUE, &cause, CHECK_SETTINGS);
-        // Only a replica that is down may have a `[backup]` table.
+        if facts.replicas.iter().any(|it| takes_backups(it) == Some(true)) {
+            return Some(finding);
+        }
+        // No replica that answers takes backups, so the replica that does must be down.
         let down = facts.replicas.iter().find(|it| it.answer.is_err());
-        let down =
-            down.filter(|_| !facts.replicas.iter().any(|it| takes_backups(it) == Some(true)));
         let caused_by = down.map(|replica| machines.cause_of(replica));
         Some(Finding { caused_by, ..finding })
     };
     report.findings.extend(failed(backups, age).or_else(|| paused(backups)).or_else(overdue));
     // It has its own object, so that it does not hide the end of a failure.
     if backups.last.as_ref().is_some_and(|last| !last.is_encrypted) {
-        let cause = "The last backup is not encrypted, and contains the cluster's private keys and all Secrets.";
-        let remedy = "Set backup.recipients (docs/operate/backups.md).";
+        let cause = "The last backup is not encrypted, and contains the cluster's private keys \
+                     and all Secrets.";
+        let remedy = "Set backup.recipients with `kontiki config set`. See \
+                      `kontiki help operate/backups`.";
         let object = ObjectRef::new("", "Setting", "", "backup.recipients");
         report.findings.push(Finding::new(BACKUP_NOT_ENCRYPTED, object, cause, remedy));
     }
@@ -145,7 +148,10 @@ pub(super) fn is_off(facts: &Facts) -> bool {
 
 /// Whether the backup of a claim has failed because of the destination.
 pub(super) fn fails_at_destination(claim: &ClaimBackups, backups: &Backups) -> bool {
-    let Some(error) = claim.error.as_ref().filter(|_| !claim.is_interrupted) else {
+    if claim.is_interrupted {
+        return false;
+    }
+    let Some(error) = &claim.error else {
         return false;
     };
     let destination = backups.destination.as_deref().map(|it| it.trim_end_matches('/'));
@@ -174,7 +180,9 @@ fn paused(backups: &Backups) -> Option<Finding> {
     let cause = format!("The setting {BACKUP_TO} is not in effect: {}.", backups.problem.as_ref()?);
     let paused = |remedy: &str| finding(BACKUPS_PAUSED, &cause, remedy);
     let Some(command) = &backups.resume_command else {
-        return Some(paused("Correct it, and check with `kontiki config list`."));
+        return Some(paused(
+            "Correct the setting, and check the result with `kontiki config list`.",
+        ));
     };
     let remedy = format!("If the old cluster is gone for good, run `{command}`.");
     // Whoever has restored the cluster is still at work.

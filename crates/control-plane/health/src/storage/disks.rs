@@ -42,7 +42,7 @@ type Shortage = (Severity, String);
 
 pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report) {
     // All processes of a local cluster use the disk of its first replica.
-    let first = facts.replicas.first().filter(|_| facts.is_local);
+    let first = if facts.is_local { facts.replicas.first() } else { None };
     let shared = first.map(|it| ObjectRef::replica(&it.name));
     let mut shortages = BTreeMap::<ObjectRef, Shortage>::new();
     let mut add = |machine: ObjectRef, shortage: Shortage| {
@@ -73,7 +73,10 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     for name in agents.clone().map(|(name, _)| &**name) {
         match machines.storage(name) {
             Storage::Listed(it) if it.disks.is_empty() && it.listing.directories.is_some() => {
-                unchecked.push((name, "its agent is too old; upgrade it with `kontiki upgrade`"));
+                unchecked.push((
+                    name,
+                    "the node's agent is too old. Upgrade it with `kontiki upgrade`.",
+                ));
             }
             Storage::Listed(storage) => {
                 for (disk, growth) in &storage.disks {
@@ -143,9 +146,9 @@ fn node_shortage(name: &str, disk: &DiskSpace, growth: Growth) -> Option<Shortag
 /// The text continues a sentence about the disk.
 fn space_shortage(free_bytes: u64, [error, warning]: [u64; 2], growth: Growth) -> Option<Shortage> {
     let severity = if free_bytes < error { Severity::Error } else { Severity::Warning };
-    let forecast = growth.uses_up(free_bytes.saturating_sub(error));
+    let forecast = if free_bytes >= error { growth.uses_up(free_bytes - error) } else { None };
     let free = size(free_bytes);
-    let state = match forecast.filter(|_| free_bytes >= error) {
+    let state = match forecast {
         Some((rate, left)) => {
             let left = human_since(0, left.as_secs() * 1000);
             format!("has {free} free and loses {} an hour, so it runs out in {left}", size(rate))
@@ -157,17 +160,20 @@ fn space_shortage(free_bytes: u64, [error, warning]: [u64; 2], growth: Growth) -
 }
 
 fn remedy(machine: &ObjectRef, machines: &Machines<'_>) -> String {
-    let Some(node) = machines.nodes.get(machine.name.as_str()).filter(|_| machine.kind == "Node")
-    else {
-        return "Free space on the file system of the replica's data directory (docs/operate/out-of-space.md).".to_owned();
+    let node =
+        if machine.kind == "Node" { machines.nodes.get(machine.name.as_str()) } else { None };
+    let Some(node) = node else {
+        return "Free space on the file system of the replica's data directory. See \
+                `kontiki help operate/out-of-space`."
+            .to_owned();
     };
     if node.runs_kubelet {
         return "Free space on that machine.".to_owned();
     }
     let name = quote(&machine.name);
     let mut remedy = format!(
-        "Free space there. `kontiki volume list --node {name}` shows the sizes of its volumes, and \
-         `kontiki image prune --node {name}` removes unused images."
+        "Free space on that machine. `kontiki volume list --node {name}` shows the sizes of the \
+         node's volumes, and `kontiki image prune --node {name}` removes unused images."
     );
     if node.runs_docker {
         remedy.push_str(" On the machine, `docker system df` shows what else Docker keeps.");

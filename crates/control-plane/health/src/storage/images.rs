@@ -78,7 +78,9 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     // The check of backups reports a destination that is off, paused or broken.
     let has_other_cause =
         is_off(facts) || facts.backups.problem.is_some() || facts.backups.failure.is_some();
-    if let Some((image, error)) = images.backup_failures.first().filter(|_| !has_other_cause) {
+    if let Some((image, error)) = images.backup_failures.first()
+        && !has_other_cause
+    {
         let subject = subject(image, images.backup_failures.len());
         let cause = format!("The backup of {subject} failed: {error}");
         let remedy = "Correct the cause. The cluster tries again every minute.";
@@ -121,15 +123,16 @@ fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'
         let cause = format!("Only the backups have {subject}.");
         let remedy = match &facts.backups.resume_command {
             Some(command) => format!("Give the cluster access to its backups with `{command}`."),
-            None => "The cluster restores it by itself, if a node is ready and the backups can be \
-                     read. The leader's log says why it fails."
+            None => "The cluster restores the image by itself if a node is ready and the backups \
+                     can be read. If the restore fails, the leader's log says why."
                 .to_owned(),
         };
         Finding::new(IMAGE_NOT_RESTORED, object, cause, remedy)
     } else {
         let cause = format!("Neither the backups nor a node that is up has {subject}.");
-        let remedy = "Bring back a node that has it, or upload it again with `kontiki compose up \
-                      --build`. If only an old revision names it, delete that.";
+        let remedy = "Bring back a node that has the image, or upload the image again with \
+                      `kontiki compose up --build`. If only an old revision names the image, \
+                      delete that revision.";
         Finding::new(IMAGE_LOST, object, cause, remedy)
     };
     let is_explained = group.iter().all(|it| !it.holders.is_empty());
@@ -139,7 +142,7 @@ fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'
 
 fn single_copy(group: &[&ClusterImage]) -> Finding {
     let cause = format!("Only one machine has {}.", subject(group[0], group.len()));
-    let remedy = "Make sure that a node of another machine is ready and has free disk space. The \
+    let remedy = "Make sure that a node on another machine is ready and has free disk space. The \
                   leader's log says why a copy fails.";
     let object = namespace_of(group[0]);
     Finding::new(IMAGE_ON_ONE_MACHINE, object, cause, remedy)

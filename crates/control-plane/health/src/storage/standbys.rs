@@ -9,7 +9,7 @@ use kontiki_findings::{Finding, ObjectRef, reasons};
 use kontiki_volume_copies::inventory::{Directory, LocalVolume};
 use kontiki_volume_copies::standby::{Policy, Switch, SwitchCause};
 
-use super::{claim_ref, quote};
+use super::{bound_claim, claim_ref, quote};
 use crate::Input;
 use crate::facts::machines::{Machines, Storage};
 
@@ -68,7 +68,7 @@ pub(super) fn check(
     volume: &LocalVolume,
     standby: Option<&Directory>,
 ) -> Option<Finding> {
-    let claim = volume.claim.as_deref().filter(|_| volume.is_bound)?;
+    let claim = bound_claim(volume)?;
     let object = claim_ref(claim);
     let stored = input.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &object.namespace, &object.name)?;
     let warning =
@@ -82,10 +82,13 @@ pub(super) fn check(
     };
     let Some(record) = &volume.record else {
         let cause = format!(
-            "The claim {claim} has settings for a standby copy, but a plain directory as its volume."
+            "The claim {claim} has settings for a standby copy, but its volume is a plain \
+             directory."
         );
-        let remedy =
-            format!("Run `kontiki volume convert {}`, which restarts its pods.", quote(claim));
+        let remedy = format!(
+            "Run `kontiki volume convert {}`, which restarts the pods that use the claim.",
+            quote(claim)
+        );
         return (policy != Policy::default())
             .then(|| warning(STANDBY_MISCONFIGURED, cause, &remedy));
     };
@@ -94,9 +97,11 @@ pub(super) fn check(
         promotion.filter(|it| input.now_ms < it.unix_ms.saturating_add(PROMOTION_NOTICE_MS))
     {
         let cause = format!(
-            "The standby of {claim} has been promoted, because {from_node} was down. It lacks the last writes, which remain on {from_node}."
+            "The standby of {claim} has been promoted, because {from_node} was down. The promoted \
+             copy lacks the last writes, which remain on {from_node}."
         );
-        let remedy = "The claim's event StandbyPromoted says how many seconds are lost. `kontiki volume list` shows the old copy once its node is back.";
+        let remedy = "The claim's event StandbyPromoted says how many seconds of writes are lost. \
+                      `kontiki volume list` shows the old copy once its node is back.";
         return Some(warning(STANDBY_PROMOTED, cause, remedy));
     }
     let storage = standby.map(|it| machines.storage(&it.node));
@@ -113,13 +118,16 @@ pub(super) fn check(
     if let Some(state) = state {
         let problem = record.copy_problem.as_ref().map_or_else(String::new, |it| format!(": {it}"));
         let cause = format!("The standby copy of {claim} {state}{problem}.");
-        let remedy = "A second node needs btrfs-progs, room for the whole volume, and a disk and a link that keep up with its writes (docs/reference/standby-volumes.md).";
-        let down = standby.filter(|_| matches!(storage, Some(Storage::Down)));
+        let remedy = "A second node needs btrfs-progs, room for the whole volume, and a disk and \
+                      a link that keep up with the volume's writes. See \
+                      `kontiki help reference/standby-volumes`.";
+        let down = if matches!(storage, Some(Storage::Down)) { standby } else { None };
         let caused_by = down.map(|it| ObjectRef::node(&it.node));
         return Some(Finding { caused_by, ..warning(STANDBY_BEHIND, cause, remedy) });
     }
     let problem = record.promotion_problem.as_ref()?;
     let cause = format!("The standby of {claim} would not be promoted automatically: {problem}.");
-    let remedy = "Until that is corrected, `kontiki retire` promotes it after a failure (docs/reference/standby-volumes.md).";
+    let remedy = "Until that is corrected, `kontiki retire` promotes the standby after a failure. \
+                  See `kontiki help reference/standby-volumes`.";
     Some(warning(PROMOTION_UNAVAILABLE, cause, remedy))
 }

@@ -88,9 +88,10 @@ fn unprotected(claims: &[String]) -> Finding {
         names = format!("{names} and {} more", claims.len() - MAX_NAMED);
     }
     let cause = format!(
-        "Local volumes are not backed up, so the loss of a node loses the files of {names}."
+        "Local volumes are not backed up, so the files of {names} are lost if their node is lost."
     );
-    let remedy = "Set backup.volumes with `kontiki config set` (docs/operate/volume-backups.md).";
+    let remedy = "Set backup.volumes with `kontiki config set`. See \
+                  `kontiki help operate/volume-backups`.";
     let object = ObjectRef::new("", "Setting", "", "backup.volumes");
     Finding::new(NO_VOLUME_BACKUPS, object, cause, remedy)
 }
@@ -106,15 +107,17 @@ fn check_claim(backups: &ClaimBackups) -> Option<Finding> {
     let retry =
         || format!("Correct the cause. `kontiki volume backup {claim_arg}` tries again now.");
     if let Some(error) = &backups.error {
-        let cause = format!("The backup of {claim} failed (last: {}): {error}", last());
+        let cause = format!("The backup of {claim} failed (last backup: {}): {error}", last());
         Some(finding(VOLUME_BACKUP_FAILED, cause, retry()))
     } else if backups.n_damaged > 0 {
         let damaged = counted(backups.n_damaged, "backup");
         let cause = format!("{damaged} of {claim} cannot be restored completely.");
-        let remedy = format!("`kontiki backup verify {claim_arg}` shows which, and what to do.");
+        let remedy = format!(
+            "`kontiki backup verify {claim_arg}` shows which backups are damaged, and what to do."
+        );
         Some(finding(VOLUME_BACKUP_DAMAGED, cause, remedy))
     } else if backups.is_overdue {
-        let cause = format!("The backup of {claim} is overdue (last: {}).", last());
+        let cause = format!("The backup of {claim} is overdue (last backup: {}).", last());
         Some(finding(VOLUME_BACKUP_OVERDUE, cause, retry()))
     } else {
         None

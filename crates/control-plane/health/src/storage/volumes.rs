@@ -16,7 +16,7 @@ use kontiki_state::Object;
 use kontiki_volume_copies::Location;
 use kontiki_volume_copies::inventory::{Directory, LocalVolume, Status, compare};
 
-use super::{claim_ref, quote, standbys};
+use super::{bound_claim, claim_ref, quote, standbys};
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, Machines, Storage, counted, summarize_unchecked};
 
@@ -143,7 +143,7 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
 }
 
 fn about(volume: &LocalVolume, reason: &Reason, cause: String, remedy: String) -> Finding {
-    let object = match volume.claim.as_deref().filter(|_| volume.is_bound) {
+    let object = match bound_claim(volume) {
         Some(claim) => claim_ref(claim),
         None => ObjectRef::new("persistentvolumes", "PersistentVolume", "", &volume.name),
     };
@@ -165,7 +165,8 @@ fn check_volume(
     let unavailable = |state: &str| {
         let cause = format!("The volume of {claim} is on the node {node}, which {state}.");
         let remedy = format!(
-            "Bring the node back. If it is lost for good, `kontiki retire {}` restores its claims from their standby copies or backups.",
+            "Bring the node back. If the node is lost for good, `kontiki retire {}` restores the \
+             node's claims from their standby copies or backups.",
             quote(node)
         );
         error(VOLUME_UNAVAILABLE, cause, remedy)
@@ -176,10 +177,12 @@ fn check_volume(
             let [name, node] = [&current.name, &current.node].map(|it| quote(it));
             let command = Location::new(&node, &name).adopt_command(&claim_arg);
             let cause = format!(
-                "The volume of {claim} refers to {location}, an outdated copy that pods cannot mount."
+                "The volume of {claim} refers to {location}, an outdated copy that pods cannot \
+                 mount."
             );
             let remedy = format!(
-                "`{command}` gives the claim its current copy. If that is lost, `kontiki volume restore {claim_arg} --replace` uses the last backup."
+                "`{command}` gives the claim its current copy. If that copy is lost, `kontiki \
+                 volume restore {claim_arg} --replace` uses the last backup."
             );
             Some(error(VOLUME_OUTDATED, cause, remedy).with_command(command))
         }
@@ -189,14 +192,18 @@ fn check_volume(
                 "The directory of the volume {name} is missing on {node} (claim: {claim})."
             );
             let remedy = format!(
-                "Mount its disk, or run `kontiki volume restore {}`. To start empty, run `kubectl annotate pv {name} {DIRECTORY_STATE}-`.",
+                "Mount the disk that holds the directory, or run `kontiki volume restore {}`. To \
+                 start with an empty volume, run `kubectl annotate pv {name} {DIRECTORY_STATE}-`.",
                 quote(claim)
             );
             let remedy = match volume.record.as_ref().and_then(|it| it.standby.as_ref()) {
                 Some(copy) => {
                     let command = Location::new(&quote(&copy.node), &quote(&copy.name))
                         .adopt_command(&quote(claim));
-                    format!("Mount its disk, or promote its standby copy with `{command}`.")
+                    format!(
+                        "Mount the disk that holds the directory, or promote the standby copy \
+                         with `{command}`."
+                    )
                 }
                 None => remedy,
             };
@@ -214,15 +221,16 @@ fn check_volume(
 
 fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
     let (used, limit) = directory.used_bytes.zip(directory.size_bytes)?;
-    let claim = volume.claim.as_deref().filter(|_| volume.is_bound)?;
+    let claim = bound_claim(volume)?;
     if used.saturating_mul(100) < limit.saturating_mul(NEARLY_FULL_PERCENT) {
         return None;
     }
     let node = &directory.node;
     let consequence = match volume.record {
-        Some(_) => "That includes its snapshots. Writes fail when it is full.",
+        Some(_) => "That includes its snapshots. Writes fail when the volume is full.",
         None => {
-            "The pods of a claim that exceeds its size are stopped when the node's disk is low."
+            "If a claim exceeds its size, its pods are stopped when the node runs low on disk \
+             space."
         }
     };
     let cause = format!(
@@ -240,7 +248,7 @@ fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
         quote(&name),
         quote(&namespace)
     );
-    let remedy = format!("Delete files, or raise its storage request: `{command}`.");
+    let remedy = format!("Delete files, or raise the claim's storage request: `{command}`.");
     Some(about(volume, VOLUME_FILLING, cause, remedy).with_command(command))
 }
 
@@ -261,11 +269,14 @@ fn orphan(orphan: &Directory, all: &[Directory]) -> Finding {
     let node = quote(&orphan.node);
     let remedy = match successor.filter(is_newer) {
         Some(successor) => format!(
-            "The claim now uses {}. If that has all the data you need, `kontiki volume delete {name} --node {node}` deletes the old copy.",
+            "The claim now uses {}. If that copy has all the data you need, `kontiki volume \
+             delete {name} --node {node}` deletes the old copy.",
             successor.location()
         ),
         None => format!(
-            "It may have the newest files. `kontiki volume list` shows when each copy was modified, and `kontiki volume adopt {name} --node {node}` gives it to a claim."
+            "This directory may have the newest files. `kontiki volume list` shows when each copy \
+             was modified, and `kontiki volume adopt {name} --node {node}` gives the directory to \
+             a claim."
         ),
     };
     let location = orphan.location();

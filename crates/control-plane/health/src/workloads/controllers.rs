@@ -46,7 +46,7 @@ pub(super) fn examine(round: &Round<'_>, workload: &Object) -> Result<Option<Fin
     if troubles.is_empty() && lacks_pods && !pods.is_changing && !pods.has_suspects() {
         troubles.extend(match pods.failed.last() {
             Some(failed) => pods.trouble(round, failed)?,
-            None => Trouble::new(Cause::of(STARTING, "Its pods have not been created yet.")),
+            None => Trouble::new(Cause::of(STARTING, "The pods have not been created yet.")),
         });
     }
     let Some(trouble) = Trouble::worst(troubles) else {
@@ -69,12 +69,12 @@ fn stuck_rollout(workload: &Object, summary: &Summary) -> Option<Trouble> {
     let name = &workload.key.name;
     let cause = Cause::of(
         ROLLOUT_STUCK,
-        "Its rollout has exceeded `progressDeadlineSeconds`.",
+        "The rollout has exceeded `progressDeadlineSeconds`.",
     )
     .detail(condition.message.or_empty())
     .since(condition.last_transition_time.as_ref())
     .remedy(format!(
-        "Fix its new pods, or go back with `kubectl rollout undo -n {namespace} deployment/{name}`."
+        "Fix the new pods, or go back with `kubectl rollout undo -n {namespace} deployment/{name}`."
     ));
     Trouble::new(cause)
 }

@@ -29,8 +29,8 @@ pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<F
     let job = decode::<Job>(object)?;
     let namespace = &*object.key.namespace;
     let name = &*object.key.name;
-    let trouble = match cron_job::failed_job(&job, "It").filter(|_| !object.header.deleting) {
-        Some(cause) => {
+    let trouble = match cron_job::failed_job(&job, "The Job") {
+        Some(cause) if !object.header.deleting => {
             let delete = ["kubectl", "delete", "job", "-n", namespace, name];
             let cause = cause.remedy_command(
                 &delete,
@@ -38,7 +38,7 @@ pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<F
             );
             with_failed_pod(round, object, cause)?
         }
-        None => Trouble::worst(pod_troubles(round, object, &job)?),
+        _ => Trouble::worst(pod_troubles(round, object, &job)?),
     };
     Ok(trouble.map(|it| finding(round, object, "Job", it)))
 }
@@ -69,7 +69,8 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
             let namespace = &object.key.namespace;
             let name = &object.key.name;
             let cause = cause.remedy(format!(
-                "Fix the cause. Then wait for the next run, or start one with `kubectl create job -n {namespace} --from cronjob/{name} NAME`."
+                "Fix the cause. Then wait for the next run, or start one with `kubectl create job \
+                 -n {namespace} --from cronjob/{name} NAME`."
             ));
             with_failed_pod(round, job, cause)?
         }

@@ -209,8 +209,8 @@ impl Pods {
         let replaced = lost.find_map(|it| round.failing_node(node_of(it)));
         // A drain is planned work, as long as the workload still serves.
         let verdict = pod_condition(pod, "PodScheduled").map_or("", |it| it.message.or_empty());
-        let cordon =
-            round.cordon.as_ref().filter(|_| self.n_serving > 0 && verdict.contains(CORDONED));
+        let is_drained = self.n_serving > 0 && verdict.contains(CORDONED);
+        let cordon = if is_drained { round.cordon.as_ref() } else { None };
         replaced.or_else(|| round.total_outage()).or(cordon.map(|(_, name)| ObjectRef::node(name)))
     }
 }

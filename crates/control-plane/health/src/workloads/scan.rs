@@ -58,7 +58,9 @@ pub(super) fn suspects(snapshot: &Snapshot, now_ms: u64) -> Vec<Arc<Object>> {
             continue;
         }
         let controller = top_controller(snapshot, &pod);
-        suspect_owners.extend(owner.filter(|_| controller.is_some()));
+        if controller.is_some() {
+            suspect_owners.extend(owner);
+        }
         add(controller.unwrap_or(pod));
     }
 

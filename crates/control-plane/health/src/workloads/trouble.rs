@@ -97,7 +97,8 @@ fn general_remedy(reason: &Reason) -> Option<&'static str> {
         (UNSCHEDULABLE, "Add a node, or lower the pod's requests or constraints."),
         (
             CONFIGURATION_MISSING,
-            "Create the ConfigMap or Secret in the pod's namespace, or correct the reference to it.",
+            "Create the ConfigMap or Secret in the pod's namespace, or correct the reference to \
+             it.",
         ),
         (NOT_READY, "Fix what the probe checks, or correct `readinessProbe`."),
         (STUCK_TERMINATING, "See the log of the agent or kubelet on the pod's node."),

@@ -51,8 +51,9 @@ pub fn namespace(client: &ObjectClient, requested: Option<String>) -> Result<Str
 /// The objects in pasted YAML or JSON.
 pub fn parse_manifests(pasted: &str) -> Result<Manifests> {
     let too_large = |limit: String| {
-        let message =
-            format!("the text has more than {limit}; use `kontiki plan` and `kontiki apply`");
+        let message = format!(
+            "the text has more than {limit}. Use `kontiki plan` and `kontiki apply` instead."
+        );
         with_reason(Reason::RequestEntityTooLarge, message)
     };
     if pasted.len() > MAX_TEXT_BYTES {

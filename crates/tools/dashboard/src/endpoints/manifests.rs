@@ -65,7 +65,7 @@ pub async fn apply(client: &ObjectClient, request: ApplyRequest) -> Result<Value
     match apply::apply(client, &manifests.objects, &namespace, index, report).await {
         Err(error) if applied.is_empty() && reason_of(&error) == Reason::Conflict => {
             let message =
-                "the objects have changed since the plan, so nothing was applied; plan again";
+                "the objects have changed since the plan, so nothing was applied. Plan again.";
             return Err(with_reason(Reason::Conflict, message));
         }
         Err(error) => errors.push(format!("{error:#}")),

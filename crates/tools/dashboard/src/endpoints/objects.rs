@@ -126,7 +126,8 @@ pub async fn undo(client: &ObjectClient, request: UndoRequest) -> Result<Value> 
     let mut known = history.versions.iter().filter(|it| it.origin != Origin::Unknown);
     let newest = known.next_back().map(|it| it.revision);
     if request.current.is_some_and(|seen| Some(seen) < newest) {
-        let message = "the object has changed since its history was shown; look at it again";
+        let message = "the object has changed since its history was shown. Look at the history \
+                       again.";
         return Err(with_reason(Reason::Conflict, message));
     }
     let to = request.to;

@@ -38,7 +38,7 @@ impl Slots {
             Some(Slot { _permits: [own, shared] })
         };
         let slot = tokio::time::timeout(MAX_WAIT, acquire).await.ok().flatten();
-        let message = "the dashboard is busy with other requests; try again";
+        let message = "the dashboard is busy with other requests. Try again.";
         slot.ok_or_else(|| Status::new(Reason::TooManyRequests, message))
     }
 

@@ -43,11 +43,12 @@ impl Login {
         });
         if !is_valid {
             let message =
-                "this link has been used; open the newest one that `kontiki dashboard` printed";
+                "this link has been used. Open the newest link that `kontiki dashboard` printed.";
             return Err(Status::new(Reason::Unauthorized, message));
         }
         if owner().is_some_and(|uid| !self.allowed_uids.contains(&uid)) {
-            let message = "the browser runs as another user than `kontiki dashboard`; run both as the same user";
+            let message = "the browser runs as another user than `kontiki dashboard`. Run both as \
+                           the same user.";
             return Err(Status::new(Reason::Forbidden, message));
         }
         Ok(&self.token)

@@ -87,7 +87,7 @@ impl Replica {
             Some(Ok(Ok(value))) => return Ok(value),
             Some(Ok(Err(error))) => format!("{error:#}"),
             Some(Err(_)) | None => format!(
-                "{} did not respond; a write may still have happened",
+                "{} did not respond. A write may still have happened.",
                 self.config.endpoint()
             ),
         };
@@ -155,15 +155,15 @@ impl Upstream {
         let code = incoming.status();
         let mut headers = select(incoming.headers(), &RESPONSE_HEADERS);
         let replaced = replica.replaced.clone();
-        let body = match browser.filter(|_| code == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(browser) => {
+        let body = match browser {
+            Some(browser) if code == StatusCode::SWITCHING_PROTOCOLS => {
                 headers.extend(select(incoming.headers(), &[UPGRADE]));
                 headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
                 let copy = splice(browser, hyper::upgrade::on(&mut incoming));
                 spawn(TaskKind::Request, replaced.run_until_cancelled_owned(copy));
                 Body::empty()
             }
-            None => until_replaced(Body::new(incoming.into_body()), replaced),
+            _ => until_replaced(Body::new(incoming.into_body()), replaced),
         };
         let mut response = Response::new(body);
         (*response.status_mut(), *response.headers_mut()) = (code, headers);

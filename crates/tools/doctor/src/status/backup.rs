@@ -27,7 +27,8 @@ impl BackupStatus {
     /// Prints the age of the last backup.
     pub fn print(&self) {
         let Some(status) = &self.0 else {
-            return println!("no scheduled backups");
+            println!("no scheduled backups");
+            return;
         };
         match &status.last {
             Some(last) => {

@@ -54,7 +54,9 @@ impl PodNetworkStatus {
 
     fn add(&mut self, node: &Node) {
         // The last report of a node that is not ready may be out of date.
-        if let Some(condition) = broken_pod_network(node).filter(|_| is_node_ready(node)) {
+        if let Some(condition) = broken_pod_network(node)
+            && is_node_ready(node)
+        {
             let since = condition.last_transition_time.as_ref();
             self.problems.push(Problem {
                 node: name_of(node).to_owned(),
