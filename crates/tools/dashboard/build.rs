@@ -23,15 +23,16 @@ const CONTENT_TYPES: &[(&str, &str)] = &[
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=assets");
     let mut table = String::from("&[\n");
-    add_folder("", &mut table)?;
+    add_directory("", &mut table)?;
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     fs::write(out_dir.join("assets.rs"), table + "]\n")
 }
 
-/// `folder` is relative to `assets/`, and is empty or ends with a slash.
-fn add_folder(folder: &str, table: &mut String) -> io::Result<()> {
+/// Adds the files below `directory` to the table. `directory` is relative to `assets/`, and is
+/// empty or ends with a slash.
+fn add_directory(directory: &str, table: &mut String) -> io::Result<()> {
     let mut entries =
-        fs::read_dir(Path::new("assets").join(folder))?.collect::<io::Result<Vec<_>>>()?;
+        fs::read_dir(Path::new("assets").join(directory))?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -39,9 +40,9 @@ fn add_folder(folder: &str, table: &mut String) -> io::Result<()> {
         if name.starts_with('.') || name.ends_with('~') {
             continue;
         }
-        let path = format!("{folder}{name}");
+        let path = format!("{directory}{name}");
         if entry.path().is_dir() {
-            add_folder(&format!("{path}/"), table)?;
+            add_directory(&format!("{path}/"), table)?;
             continue;
         }
         let extension = name.rsplit('.').next().unwrap_or_default();
@@ -49,7 +50,8 @@ fn add_folder(folder: &str, table: &mut String) -> io::Result<()> {
             let message = format!("assets/{path} has no content type; add one to build.rs");
             return Err(io::Error::other(message));
         };
-        // `include_bytes!` would need an absolute path, and no other clone could use the build.
+        // Copy the content into the table. `include_bytes!` would need an absolute path, so another
+        // clone of the repository could not reuse the build.
         let content = fs::read(entry.path())?;
         let _ = writeln!(table, "({path:?}, {content_type:?}, b\"{}\"),", content.escape_ascii());
     }

@@ -1,4 +1,5 @@
-//! What nodes and the allocator record in objects for the check of addresses.
+//! The records about addresses that nodes and the address allocator write into API objects. The
+//! health check `addresses` reads them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,25 +8,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::ObjectRef;
 
-/// The node condition whose message is a [`HeldAddresses`]. A node only has it while addresses of
-/// the pool are in use.
+/// The type of the node condition whose message is a [`HeldAddresses`]. A node only has this
+/// condition while addresses of the pool are in use.
 pub const HELD_ADDRESSES_CONDITION: &str = "kontiki.io/AddressesHeld";
-/// The ConfigMap in `kube-system` with what the allocator records but nodes do not need.
+/// The name of a ConfigMap in `kube-system`. It holds those records of the allocator that nodes do
+/// not need.
 pub const ALLOCATIONS: &str = "kontiki-pool-allocations";
 /// The entry of [`ALLOCATIONS`] that lists [`Refusal`]s, as JSON.
 pub const REFUSALS_FIELD: &str = "refusals.json";
 
-/// The labels of the lists in a message. Replicas of all versions read them.
+/// The labels of the three lists in the condition's message. They must not change, because replicas
+/// of other releases parse them.
 const LABELS: [&str; 3] = ["held", "no other node heard", "default route lost"];
 
-/// A node's part in holding the pool's addresses.
+/// What one node reports about the addresses of the pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct HeldAddresses {
     pub held: BTreeSet<IpAddr>,
-    /// Those of `held` on whose link the node hears no other machine of the cluster.
+    /// The held addresses on whose link the node hears no other machine of the cluster.
     pub unheard: BTreeSet<IpAddr>,
-    /// Those that the node held when it lost its default route, until the route is back.
+    /// The addresses that the node held when it lost its default route. The list is emptied when
+    /// the route is back.
     pub route_lost: BTreeSet<IpAddr>,
 }
 
@@ -39,7 +43,8 @@ impl HeldAddresses {
         Vec::from_iter(parts).join("; ")
     }
 
-    /// Skips what it does not know, so that a later release can add lists.
+    /// Parses the condition's message. Unknown parts are skipped, so that a later release can add
+    /// lists.
     pub fn from_message(message: &str) -> Self {
         let [held, unheard, route_lost] = LABELS.map(|label| {
             let list = message.split("; ").find_map(|it| it.strip_prefix(label)?.strip_prefix(':'));
@@ -53,7 +58,7 @@ impl HeldAddresses {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Refusal {
-    /// The cluster stands for all Ingresses.
+    /// The refused object. [`ObjectRef::cluster`] stands for all Ingresses.
     pub object: ObjectRef,
     pub cause: String,
     /// Whether the object is served at other addresses.

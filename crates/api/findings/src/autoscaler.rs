@@ -1,5 +1,6 @@
-//! Why a HorizontalPodAutoscaler does not scale: its target or its metrics are missing, another one
-//! has the same target, or a limit or a stabilization window holds it back.
+//! Finds out why a HorizontalPodAutoscaler does not scale. Its target or its metrics may be
+//! missing, another autoscaler may have the same target, or a limit or a stabilization window may
+//! hold it back.
 
 use std::time::Duration;
 
@@ -28,18 +29,20 @@ reasons! {
 
 /// What the caller has read about an autoscaler.
 pub struct Related<'a> {
-    /// The pod template of its target.
+    /// The pod template of the autoscaler's target.
     pub target: Lookup<&'a PodSpec>,
-    /// The autoscalers of its namespace.
+    /// All autoscalers in the same namespace.
     pub autoscalers: &'a [&'a HorizontalPodAutoscaler],
     /// Whether an API group is served.
     pub is_served: &'a dyn Fn(&str) -> bool,
 }
 
-/// Causes that keep the autoscaler from working at all have [`AUTOSCALER_FAILING`].
+/// Returns why the autoscaler does not scale. A cause that keeps the autoscaler from working at all
+/// has the reason [`AUTOSCALER_FAILING`].
 pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Vec<Cause> {
     let spec = &autoscaler.spec;
-    // Metrics that the controller gets are not in doubt: a LimitRange may add the requests.
+    // If the controller gets the metrics, do not examine them. The template may lack requests that
+    // a LimitRange adds to the pods.
     let metrics: &[MetricSpec] = if is_active(autoscaler) { &[] } else { spec.metrics.or_empty() };
     let mut causes = Vec::new();
     match related.target {
@@ -60,7 +63,8 @@ pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Ve
     causes.extend(rivals(autoscaler, related.autoscalers));
     causes.extend(metrics.iter().filter_map(|metric| missing_api(metric, related.is_served)));
     causes.dedup();
-    // The conditions repeat the causes above in the controller's words.
+    // The conditions would repeat the causes above in the controller's words, so they are only used
+    // if there is no other cause.
     if causes.is_empty() {
         causes.extend(conditions(autoscaler).filter_map(|it| condition_cause(autoscaler, it)));
     }
@@ -82,7 +86,8 @@ fn failure(summary: impl Into<String>) -> Cause {
     Cause::of(AUTOSCALER_FAILING, summary)
 }
 
-/// A utilization is a percentage of the request, so each container that counts needs one.
+/// Finds a container that lacks the resource request which a metric needs. A utilization is a
+/// percentage of the request, so it cannot be computed without one.
 fn missing_request(metric: &MetricSpec, spec: &PodSpec) -> Option<Cause> {
     let (resource, goal, only) = match (&metric.resource, &metric.container_resource) {
         (Some(it), _) => (&it.name, &it.target, None),
@@ -92,7 +97,7 @@ fn missing_request(metric: &MetricSpec, spec: &PodSpec) -> Option<Cause> {
     if goal.average_utilization.is_none() || only.is_none() && spec.resources.is_some() {
         return None;
     }
-    // A limit is also the default of the request.
+    // A limit is enough, because the request defaults to the limit.
     let lacking = long_running_containers(spec).find(|container| {
         let mut amounts =
             container.resources.iter().flat_map(|it| [&it.requests, &it.limits]).flatten();

@@ -1,4 +1,5 @@
-//! One reason why an object does not work.
+//! A [`Cause`] explains one way in which an object does not work. `kontiki explain` prints causes,
+//! and the leader's checks turn them into findings.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::accessors::unix_ms;
@@ -6,7 +7,8 @@ use serde::Serialize;
 
 use crate::Reason;
 
-/// The longest part of a finding's text. Events quote users' text of any length.
+/// The size limit for the summary and for each detail in a finding's text. Events can quote users'
+/// text of any length.
 const MAX_SENTENCE_BYTES: usize = 1000;
 
 /// The result of reading an object that another one refers to.
@@ -34,12 +36,13 @@ pub struct LogSource {
     pub is_previous: bool,
 }
 
-/// The serialized fields are part of the JSON output of `kontiki explain`.
+/// One thing that is wrong with an object. The serialized fields are part of the JSON output of
+/// `kontiki explain`.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Cause {
     /// What is wrong, in one sentence.
     pub summary: String,
-    /// The messages that show it.
+    /// Messages that support the summary, such as those of Events.
     pub details: Vec<String>,
     /// The last lines that a failed container wrote.
     pub log: Vec<String>,
@@ -107,7 +110,8 @@ impl Cause {
         self
     }
 
-    /// Sets the remedy to a command that ends the state, followed by the rest of the sentence.
+    /// Sets the remedy to "Run `COMMAND`" followed by `rest`. The command is made of `words`, and
+    /// must end the problem.
     pub fn remedy_command(self, words: &[&str], rest: &str) -> Self {
         // Only a NUL byte cannot be quoted, and no valid name has one.
         let Ok(command) = shlex::try_join(words.iter().copied()) else {

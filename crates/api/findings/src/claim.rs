@@ -26,9 +26,11 @@ reasons! {
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
-/// Why pods cannot use a claim. `None` if it is bound, or only waits for its first pod.
+/// Returns why pods cannot use a claim. Returns `None` if the claim is bound, or only waits for its
+/// first pod.
 ///
-/// `classes` is `None` if they cannot be listed. Both lists only matter for a pending claim.
+/// `classes` is `None` if the StorageClasses cannot be listed. `classes` and `events` are only read
+/// for a pending claim.
 pub fn cause(
     claim: &PersistentVolumeClaim,
     classes: Option<&[StorageClass]>,

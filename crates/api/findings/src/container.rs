@@ -1,5 +1,5 @@
-//! Why a pod's containers are not ready: their images, their configuration, their exits and their
-//! probes.
+//! Finds out why the containers of a pod are not ready, by examining their images, configuration,
+//! exits and probes.
 
 use std::time::Duration;
 
@@ -105,12 +105,12 @@ reasons! {
 
 /// Two failures are a crash loop if the last run was no longer than this.
 const SHORT_RUN_MS: u64 = 120_000;
-/// Three failures are a crash loop if the last run was no longer than this. After a longer run, a
-/// node resets the back-off too.
+/// Three or more failures are a crash loop if the last run was no longer than this. A node also
+/// resets its restart back-off after a run of this length.
 const MAX_LOOP_RUN_MS: u64 = 600_000;
-/// The least by which the runs of one crash loop may differ.
+/// The runs of one crash loop may differ in length by at least this much.
 const RUN_MARGIN_MS: u64 = 10_000;
-/// The longest start that is expected, whatever the probes allow.
+/// The upper limit for the start time that a container's probes can allow.
 const MAX_ALLOWANCE_S: u64 = 24 * 3600;
 
 /// A container with its spec, status and events.
@@ -160,8 +160,9 @@ pub(crate) fn causes(pod: &Pod, events: &[Event], now_ms: u64) -> Vec<Cause> {
     causes
 }
 
-/// Until when a pod may be in a crash loop, in which it looks ready for a moment after each
-/// restart. `None` if no container runs again after an exit.
+/// Returns the time until which a restarted container may still turn out to be in a crash loop.
+/// Such a container looks ready for a moment after each restart. Returns `None` if no container is
+/// running again after an exit.
 pub fn restarting_until_ms(pod: &Pod) -> Option<u64> {
     statuses(pod).filter_map(|status| next_exit_by_ms(pod, status)).max()
 }
@@ -171,7 +172,8 @@ pub fn has_looped(pod: &Pod) -> bool {
     statuses(pod).any(|status| last_own_exit(pod, status).is_some_and(|exit| is_loop(status, exit)))
 }
 
-/// Whether a container has exited with an error, or waits for something other than its turn.
+/// Whether any container has restarted, has exited with an error, or waits for another reason than
+/// being created.
 pub fn has_failure(pod: &Pod) -> bool {
     statuses(pod).any(|status| {
         status.restart_count > 0
@@ -188,12 +190,13 @@ fn is_being_created(waiting_reason: &str) -> bool {
     matches!(waiting_reason, "" | "ContainerCreating" | "PodInitializing")
 }
 
-/// Whether a container's current run is so short that it may still end as the last one did.
+/// Whether a container has restarted so recently that the current run may still fail like the
+/// previous run.
 fn has_just_restarted(pod: &Pod, status: &ContainerStatus, now_ms: u64) -> bool {
     next_exit_by_ms(pod, status).is_some_and(|until_ms| now_ms <= until_ms)
 }
 
-/// When the current run has lasted long enough to show that it is unlike the previous one.
+/// Returns the time by which the current run would end if it failed like the previous run.
 fn next_exit_by_ms(pod: &Pod, status: &ContainerStatus) -> Option<u64> {
     let last = last_own_exit(pod, status).filter(|it| it.finished_at.is_some())?;
     let restarted_ms = unix_ms(running(status)?.started_at.as_ref())?;
@@ -205,8 +208,10 @@ fn next_exit_by_ms(pod: &Pod, status: &ContainerStatus) -> Option<u64> {
     })
 }
 
-/// The end of a container's previous run, unless the container runs again in a later sandbox. That
-/// run has ended with its node, as in a reboot or `kontiki stop`, and says nothing about this one.
+/// Returns the exit of a container's previous run, unless that run ended together with its sandbox.
+///
+/// This happens in a reboot or in `kontiki stop`. If the container is running again in a new
+/// sandbox, the old exit says nothing about its health.
 fn last_own_exit<'a>(
     pod: &Pod,
     status: &'a ContainerStatus,
@@ -214,16 +219,17 @@ fn last_own_exit<'a>(
     let exit = last_terminated(status)?;
     let sandbox = pod_condition(pod, "PodReadyToStartContainers").filter(|it| it.status == "True");
     let sandbox_ms = unix_ms(sandbox.and_then(|it| it.last_transition_time.as_ref()));
-    // Times are whole seconds, so a run that began in that second may be the sandbox's first.
+    // Timestamps have whole seconds. A run that began in the same second as the sandbox may
+    // therefore belong to that sandbox.
     let has_ended_with_node = unix_ms(exit.started_at.as_ref()) < sandbox_ms
         && unix_ms(exit.finished_at.as_ref()) <= sandbox_ms
         && running(status).is_some()
-        // The sandbox itself may be killed for the pod's memory limit.
+        // An OOM kill still counts, because the pod's memory limit can kill the sandbox too.
         && exit.reason.or_empty() != "OOMKilled";
     (!has_ended_with_node).then_some(exit)
 }
 
-/// Whether a container's latest exit is one of a series.
+/// Whether a container's latest exit is part of a crash loop.
 fn is_loop(status: &ContainerStatus, exit: &ContainerStateTerminated) -> bool {
     match status.restart_count.saturating_add(running(status).is_none().into()) {
         ..=1 => false,
@@ -232,7 +238,8 @@ fn is_loop(status: &ContainerStatus, exit: &ContainerStateTerminated) -> bool {
     }
 }
 
-/// 0 for a container that never started. Runtimes report its start as absent, or as the epoch.
+/// Returns the length of a run, or 0 if the container never started. In that case, runtimes report
+/// no start time or the Unix epoch.
 fn run_ms(exit: &ContainerStateTerminated) -> u64 {
     let started_ms = unix_ms(exit.started_at.as_ref()).filter(|it| *it > 0);
     let times = started_ms.zip(unix_ms(exit.finished_at.as_ref()));
@@ -252,8 +259,8 @@ impl Container<'_> {
             return Some(self.exit(exit, false));
         }
         if let Some(run) = running(self.status) {
-            // A container in a crash loop runs for a moment each time, and fails its readiness
-            // probe on the way.
+            // A container in a crash loop runs for a moment after each restart, and fails its
+            // readiness probe meanwhile. Report the exit instead of the probe.
             if let Some(exit) = last_exit
                 && has_just_restarted(self.pod, self.status, self.now_ms)
             {
@@ -265,7 +272,8 @@ impl Container<'_> {
         let state = waiting(self.status);
         let message = state.map_or("", |it| it.message.or_empty());
         let reason = state.map_or("", |it| it.reason.or_empty());
-        // After its back-off, a container is created again, which may include a pull.
+        // After the back-off, the container is created again, which may include a pull. The crash
+        // loop is still the cause during that time.
         if let Some(exit) = last_exit
             && (reason == "CrashLoopBackOff"
                 || is_being_created(reason) && is_loop(self.status, exit))
@@ -289,7 +297,8 @@ impl Container<'_> {
                     }
                 })
             }
-            // In a Compose project, a user may stop a container, and a policy may leave it stopped.
+            // In a Compose project, a user may stop a container, or its restart policy may leave it
+            // stopped.
             EXITED | STOPPED => {
                 let failure = last_exit.filter(|it| reason == EXITED && it.exit_code != 0);
                 let waits = || Cause::new(format!("{title} waits: {reason}"));
@@ -317,7 +326,7 @@ impl Container<'_> {
     }
 
     fn missing_image(&self, waiting_message: &str) -> Cause {
-        // While the pull backs off, the status no longer says why it failed.
+        // During the back-off, the status no longer says why the pull failed. The Events do.
         let failure = newest(&self.events, is_pull_failure);
         let title = &self.title;
         let image = self.spec.image.or_empty();
@@ -332,7 +341,7 @@ impl Container<'_> {
     fn slow_pull(&self) -> Option<Cause> {
         let is_pull = |it: &Event| matches!(it.reason.or_empty(), "Pulling" | "Pulled");
         let pull = newest(&self.events, is_pull).filter(|it| it.reason.or_empty() == "Pulling")?;
-        // The next attempt at a pull that has failed is not a slow pull.
+        // If an earlier pull has failed, this pull is only a retry. Report the failure.
         if self.events.iter().any(is_pull_failure) {
             return Some(self.missing_image(""));
         }
@@ -388,7 +397,7 @@ impl Container<'_> {
             (true, true) => OUT_OF_MEMORY,
         });
         cause.log_source = Some(LogSource { container: self.spec.name.clone(), is_previous });
-        // A status only has the time of the last exit, not that of the first one of a loop.
+        // The status only has the time of the last exit, so the start of a crash loop is unknown.
         let restarted = running(self.status).and_then(|it| it.started_at.as_ref());
         cause.since(restarted.or(exit.finished_at.as_ref()))
     }
@@ -454,7 +463,8 @@ impl Container<'_> {
         let ready = pod_condition(self.pod, "Ready");
         let unready_ms = unix_ms(ready.and_then(|it| it.last_transition_time.as_ref()));
         cause.since_ms = started_ms.max(unready_ms.unwrap_or(0));
-        // The time that the probes allow for a start is over once the container has been ready.
+        // The probes only allow extra time for the start. That time does not apply if the container
+        // has already been ready.
         if cause.since_ms <= started_ms + RUN_MARGIN_MS {
             cause.allowance_ms = self.start_allowance_ms();
         }
@@ -517,8 +527,8 @@ fn probed_port(probe: &Probe) -> Option<String> {
     }
 }
 
-/// [`CONFIGURATION_MISSING`] if a node's message is about an absent ConfigMap or Secret, or
-/// one of their keys. Kubelets report that only as text.
+/// Returns [`CONFIGURATION_MISSING`] if a node's message is about a missing ConfigMap or Secret, or
+/// about a missing key. Kubelets report this only as text.
 pub(crate) fn missing_configuration(message: &str) -> Option<&'static Reason> {
     let message = message.to_lowercase();
     let has_any = |parts: &[&str]| parts.iter().any(|part| message.contains(part));

@@ -47,7 +47,7 @@ reasons! {
 /// How long the controller may take to start a run before the run counts as missed.
 const TOLERANCE_MS: u64 = 30_000;
 
-/// The first time of a schedule for which no Job has been created.
+/// The earliest scheduled time for which a CronJob has not created a Job.
 pub struct Due {
     pub at_ms: u64,
     /// Formatted in the time zone of the schedule.
@@ -71,13 +71,13 @@ pub fn last_scheduled_ms(cron_job: &CronJob) -> Option<u64> {
     unix_ms(last.or(cron_job.metadata.creation_timestamp.as_ref()))
 }
 
-/// The time after which the next run is [`Due`]. Runs from before a change of the schedule are not
-/// made up for.
+/// Returns the time after which the next run is [`Due`]. `changed_ms` is when the schedule last
+/// changed, because the controller does not catch up on runs from before that.
 pub fn unscheduled_since_ms(cron_job: &CronJob, changed_ms: Option<u64>) -> Option<u64> {
     last_scheduled_ms(cron_job).max(changed_ms)
 }
 
-/// `None` unless the Job has failed. `subject` names the Job in the summary.
+/// Returns why a Job has failed, or `None` if it has not. `subject` names the Job in the summary.
 pub fn failed_job(job: &Job, subject: &str) -> Option<Cause> {
     let failure = true_condition(job, "Failed")?;
     let summary = format!("{subject} has failed: {}", failure.reason.or_empty());
@@ -87,7 +87,8 @@ pub fn failed_job(job: &Job, subject: &str) -> Option<Cause> {
 
 /// The CronJob's last finished Job, if it has failed. `jobs` are sorted by their creation.
 pub fn failed_run<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Option<(&'a Job, Cause)> {
-    // A Job that has only just started would hide the failure of the one before it.
+    // Only look at finished Jobs. A Job that has just started would hide the failure of the
+    // previous Job.
     let job = *jobs.iter().rfind(|job| is_finished(job))?;
     let cause = failed_job(job, &format!("The last finished Job, {},", name_of(job)))?;
     // The history limit may have removed a later Job that has succeeded.

@@ -1,4 +1,4 @@
-//! One problem of one object.
+//! A [`Finding`] describes one problem of one object.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Reason, ReasonName};
 
-/// A group of related checks. It is text, so that a client can show those of a newer replica.
+/// The name of a health check, such as `nodes`. It is text instead of an enum, so that a client can
+/// show the checks of a newer replica.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Check(Cow<'static, str>);
@@ -16,11 +17,12 @@ pub struct Check(Cow<'static, str>);
 impl Check {
     pub const ADDRESSES: Self = Self::new("addresses");
     pub const BACKUPS: Self = Self::new("backups");
-    /// The cluster's own certificates. Those of sites belong to [`Self::HTTPS`].
+    /// The cluster's own certificates. The certificates of sites belong to [`Self::HTTPS`].
     pub const CERTIFICATES: Self = Self::new("certificates");
     pub const DISK: Self = Self::new("disk");
     pub const HTTPS: Self = Self::new("https");
-    /// The images that the cluster keeps. A pod that cannot pull one belongs to its workload.
+    /// The images that the cluster keeps. A pod that cannot pull an image is reported with its
+    /// workload instead.
     pub const IMAGES: Self = Self::new("images");
     pub const JOBS: Self = Self::new("jobs");
     pub const NODES: Self = Self::new("nodes");
@@ -53,12 +55,12 @@ pub enum Severity {
     Error,
 }
 
-/// What a finding is about. Only those who may get the object see the finding.
+/// The object that a finding is about. Only users who may get the object see the finding.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ObjectRef {
-    /// The plural with its API group, such as `deployments.apps`. It is empty for a replica and for
-    /// the cluster, which are no API objects.
+    /// The plural name of the resource with its API group, such as `deployments.apps`. It is empty
+    /// for a replica and for the cluster, because they are not API objects.
     pub resource: String,
     pub kind: String,
     pub namespace: String,
@@ -98,7 +100,7 @@ impl fmt::Display for ObjectRef {
 pub struct Remedy {
     /// What to do, in sentences that stand alone. They quote `command`, if there is one.
     pub text: String,
-    /// A shell command that ends the finding as it stands, without a placeholder.
+    /// A shell command that resolves the finding. It can be run as it is, and has no placeholders.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
@@ -120,14 +122,17 @@ pub struct Finding {
     /// The page of the manual that helps; see [`Reason::page`]. Older replicas send no page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page: Option<String>,
-    /// How long after `since_unix_ms` the finding is sent, so that what mends itself is not.
+    /// How long after `since_unix_ms` the finding is sent. The delay avoids notifications about
+    /// problems that resolve themselves.
     #[serde(default)]
     pub hold_seconds: u64,
-    /// The object whose finding explains this one, such as the node of a pod. This finding is then
-    /// part of that one's message, and gets none of its own.
+    /// The object whose finding explains this finding, such as the node of a pod. This finding is
+    /// then called an effect. An effect is listed in the notification of its cause, and gets no
+    /// notification of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caused_by: Option<ObjectRef>,
-    /// A pod in the object's namespace whose log shows the cause, and the name of its container.
+    /// The names of a pod and of a container whose log shows the cause. The pod is in the object's
+    /// namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_source: Option<(String, String)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,9 +163,10 @@ impl Finding {
         }
     }
 
-    /// Identifies the finding for as long as it lasts, such as `workloads:deployment/shop/web`. The
-    /// reason is no part of it, because one fault can show as several in turn. So a check has at
-    /// most one finding for an object.
+    /// Identifies the finding for as long as it lasts, such as `workloads:deployment/shop/web`.
+    ///
+    /// The id does not include the reason, because one fault can show several reasons in turn. A
+    /// check must therefore have at most one finding for each object.
     pub fn id(&self) -> String {
         format!("{}:{}", self.check.as_str(), self.object)
     }

@@ -1,10 +1,11 @@
-//! What is wrong with a cluster: the findings that the leader keeps, and that commands, the
-//! dashboard, metrics and notifications show.
+//! Findings describe what is wrong with a cluster. The leader keeps a list of them, which commands,
+//! the dashboard, metrics and notifications show.
 //!
 //! The types are the body of `GET /findings`, so fields may be added but not renamed or removed.
 //!
-//! The public modules hold the reasoning that the leader's checks share with `kontiki explain`.
-//! Each goes from an object, and the related objects that its caller has read, to [`Cause`]s.
+//! The modules for kinds of objects hold the reasoning that the leader's checks share with `kontiki
+//! explain`. They take an object and the related objects that the caller has read, and return
+//! [`Cause`]s. Each of these modules declares the [`Reason`]s of its causes.
 //!
 //! Not here: the store, I/O, a clock.
 

@@ -95,10 +95,12 @@ reasons! {
     }
 }
 
-/// The condition of a node that has an `ingress-default-cert-file`. If it is false, its reason is
-/// that of the finding.
+/// The type of a condition that a node has if its agent is configured with an
+/// `ingress-default-cert-file`. If the condition is false, its reason becomes the reason of a
+/// finding.
 pub const DEFAULT_CERTIFICATE_CONDITION: &str = "kontiki.io/DefaultCertificateValid";
-/// Conditions that are bad if they are true, the worst first: the type, and what it means.
+/// The conditions that mean trouble if they are true, with the worst first. Each entry has the
+/// condition's type, the reason, and the end of the sentence "Node NAME ...".
 const BAD_CONDITIONS: [(&str, &Reason, &str); 5] = [
     ("NetworkUnavailable", NETWORK_UNAVAILABLE, "has no pod network"),
     (
@@ -111,7 +113,8 @@ const BAD_CONDITIONS: [(&str, &Reason, &str); 5] = [
     ("PIDPressure", PID_PRESSURE, "is short of process IDs, and evicts pods"),
 ];
 
-/// The worst cause comes first. Empty if the node is ready and takes pods.
+/// Returns what is wrong with a node, with the worst cause first. The list is empty if the node is
+/// ready and takes pods.
 pub fn causes(node: &Node, now_ms: u64) -> Vec<Cause> {
     // The other conditions of a node that is not ready may be out of date.
     if let Some(cause) = not_ready(node, now_ms) {
@@ -146,7 +149,7 @@ pub fn causes(node: &Node, now_ms: u64) -> Vec<Cause> {
     causes
 }
 
-/// `None` if the node is ready.
+/// Returns why a node is not ready, or `None` if it is ready.
 pub fn not_ready(node: &Node, now_ms: u64) -> Option<Cause> {
     let ready = node_condition(node, "Ready");
     if ready.is_some_and(|it| it.status == "True") {
@@ -190,7 +193,7 @@ fn runs_docker(node: &Node) -> bool {
     info.is_some_and(|it| it.container_runtime_version.starts_with("docker://"))
 }
 
-/// What helps against a condition of a node that is ready.
+/// Returns the remedy for a bad condition of a node that is ready.
 fn remedy(node: &Node, reason: &Reason) -> String {
     let text = if reason == DISK_PRESSURE {
         let name = name_of(node);

@@ -1,5 +1,5 @@
-//! Why a pod does not run: it has no node, its node is down, its volumes or its sandbox fail, or
-//! one of its containers does.
+//! Finds out why a pod does not run. The pod may have no node, its node may be down, or its
+//! volumes, its sandbox or one of its containers may fail.
 
 use std::time::Duration;
 
@@ -95,13 +95,14 @@ pub struct Related<'a> {
     pub claims: Vec<Cause>,
 }
 
-/// Whether a pod has [`causes`]: it is being deleted, or is neither healthy nor has succeeded.
+/// Whether [`causes`] has anything to report: the pod is being deleted, or it is not healthy and
+/// has not succeeded.
 pub fn has_causes(pod: &Pod, now_ms: u64) -> bool {
     pod.metadata.deletion_timestamp.is_some()
         || !(is_healthy(pod, now_ms) || pod.phase() == PodPhase::Succeeded)
 }
 
-/// The most likely cause comes first.
+/// Returns what is wrong with a pod, with the most likely cause first.
 pub fn causes(pod: &Pod, related: Related<'_>, now_ms: u64) -> Vec<Cause> {
     if !has_causes(pod, now_ms) {
         return Vec::new();
@@ -203,7 +204,7 @@ fn unscheduled(pod: &Pod, claims: Vec<Cause>) -> Vec<Cause> {
             Cause::of(UNSCHEDULABLE, summary)
                 .remedy("Start that scheduler, or remove `schedulerName`.")
         }
-        // What follows "preemption:" repeats the count of nodes, and is rarely the point.
+        // Drop the part after "preemption:". It repeats the number of nodes, and rarely helps.
         (verdict, _) => {
             let (filters, _) = verdict.split_once(PREEMPTION).unwrap_or((verdict, ""));
             Cause::of(UNSCHEDULABLE, format!("No node can take the pod: {filters}"))

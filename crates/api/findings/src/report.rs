@@ -24,7 +24,7 @@ reasons! {
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
     pub checked_unix_ms: u64,
-    /// What each check has looked at. [`Report::is_complete`] tells what an absent one means.
+    /// What each check has looked at. See [`Report::is_complete`] for checks that are not listed.
     pub checks: Vec<Coverage>,
     pub findings: Vec<Finding>,
     /// The findings that did not fit into the list.
@@ -41,15 +41,16 @@ pub struct Omission {
     pub count: usize,
 }
 
-/// What one check has looked at, and what it could not. Without this, a check that has failed would
-/// look like one that has found nothing.
+/// What one check has looked at, and what it could not check. Without this, a check that has failed
+/// would look like a check that has found nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Coverage {
     pub check: Check,
     /// What to say if there is no finding, such as `3 ready`.
     pub summary: String,
-    /// What could not be checked, and why. While there is any, no finding of this check is over.
+    /// What could not be checked, and why. While this list has entries, no finding of this check
+    /// counts as resolved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked: Vec<String>,
 }
@@ -61,7 +62,8 @@ impl Report {
         &mut self.checks.push_mut(coverage).unchecked
     }
 
-    /// Whether the absence of the finding with this id shows that it has ended.
+    /// Whether this report would list the finding with this id if its problem still existed. Only
+    /// then does the absence of the finding show that it has ended.
     pub fn would_list(&self, id: &str) -> bool {
         let (check, object) = id.split_once(':').unwrap_or((id, ""));
         let parts = Vec::from_iter(object.split('/'));
@@ -73,8 +75,10 @@ impl Report {
                 .any(|it| it.check.as_str() == check && it.namespace == namespace)
     }
 
-    /// Whether a check has run and looked at everything. Some checks of storage are left out while
-    /// they have nothing to look at, and then count with that of the volumes.
+    /// Whether a check has run and has looked at everything.
+    ///
+    /// The checks of images, standbys and volume backups are not listed while they have nothing to
+    /// look at. They then count as complete if the check of volumes is complete.
     pub fn is_complete(&self, check: &str) -> bool {
         let mut own = self.checks.iter().filter(|it| it.check.as_str() == check).peekable();
         if own.peek().is_some() {

@@ -19,7 +19,7 @@ pub fn protocol_of(port: &ServicePort) -> &str {
     port.protocol.as_deref().unwrap_or("TCP")
 }
 
-/// The port of a pod to which a port of a Service leads.
+/// Returns the port of `pod` that a Service's port forwards to.
 pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
     match &port.target_port {
         None => Some(port.port),
@@ -65,7 +65,7 @@ pub fn exited(service: &str, pods: &[impl Borrow<Pod>]) -> Option<String> {
         .then(|| format!("Service {service} has no endpoints, because its containers have exited."))
 }
 
-/// The cause for a Service whose endpoints nobody supplies.
+/// The cause for a Service that has no selector, and for which nobody has created endpoints.
 pub fn no_selector(service: &str) -> String {
     format!("Service {service} has neither a selector nor ready endpoints.")
 }

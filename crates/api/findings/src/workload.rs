@@ -28,12 +28,14 @@ reasons! {
 
 const QUOTA_ERRORS: [&str; 3] = [EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS];
 
-/// The newest event of a controller that says that a pod was refused. It may be out of date.
+/// Returns the newest Event in which a controller reports that the API refused a pod. The refusal
+/// may have ended since.
 pub fn creation_failure_event(events: &[Event]) -> Option<&Event> {
     newest(events, |it| it.reason.or_empty() == "FailedCreate")
 }
 
-/// `account` is the `serviceAccountName` of the template, and `message` the API's refusal.
+/// Explains why the API refuses a controller's pods. `account` is the `serviceAccountName` of the
+/// pod template, and `message` is the API's error.
 pub fn pods_not_created(namespace: &str, account: &str, message: &str) -> Cause {
     let cause = Cause::of(PODS_NOT_CREATED, format!("Its pods cannot be created: {message}"));
     if message.contains(MISSING_SERVICE_ACCOUNT) && !account.is_empty() {

@@ -1,5 +1,5 @@
-//! The check for add-ons that compete with a built-in component. It belongs to the check of the
-//! settings, because a setting resolves each of its findings.
+//! Finds add-ons that compete with a built-in component, such as a second ingress controller. The
+//! findings belong to the check `settings`, because a setting resolves each of them.
 
 use std::time::Duration;
 
@@ -38,7 +38,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         let key = &stored.key;
         let kind = value["kind"].as_str().unwrap_or_default();
         let object = ObjectRef::new(key.resource.as_str(), kind, &key.namespace, &key.name);
-        // A Service that has been refused the port already has a finding with the same remedy.
+        // If the Service was refused its port, the check `addresses` has already reported that,
+        // with the same remedy.
         let is_reported =
             |other: &Finding| other.check == Check::ADDRESSES && other.object == object;
         if report.findings.iter().any(is_reported) {

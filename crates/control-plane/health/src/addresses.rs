@@ -1,6 +1,6 @@
-//! The checks of the addresses at which Services, Ingresses and Gateways are reached: whether each
-//! object has got one, and whether exactly one node holds it. `records` reads what the allocator
-//! and the nodes report.
+//! The check `addresses`, for the addresses at which Services, Ingresses and Gateways are reached.
+//! It verifies that each object has an address, and that exactly one node holds that address. The
+//! module `records` reads what the allocator and the nodes report.
 
 mod records;
 #[cfg(test)]
@@ -73,7 +73,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         nodes.iter().filter_map(lost_route).for_each(|finding| found.add(finding, None));
     }
     for refusal in &pool.refusals {
-        // One namespace's old or silenced finding must not hide the same mistake in another.
+        // Group refusals only within a namespace. Otherwise an old or silenced finding in one
+        // namespace would hide the same mistake in another.
         let shared_cause = format!("{}: {}", refusal.object.namespace, refusal.cause);
         found.add(no_address(refusal), Some(&shared_cause));
     }
@@ -86,11 +87,12 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     report.findings.extend(found.by_object.into_values());
 }
 
-/// The findings so far, of which the first one for each object counts.
+/// Collects the findings of this check. Only the first finding for each object is kept.
 #[derive(Default)]
 struct Found {
     by_object: BTreeMap<ObjectRef, Finding>,
-    /// The first object that each cause has hit, whose message includes the others.
+    /// For each shared cause, the first object that it affects. The findings of later objects
+    /// become effects of that object's finding.
     first_by_cause: BTreeMap<String, ObjectRef>,
 }
 
@@ -124,7 +126,7 @@ fn no_address(Refusal { object, cause, is_served }: &Refusal) -> Finding {
     Finding::new(NO_ADDRESS, object.clone(), cause, remedy).with_severity(severity)
 }
 
-/// Returns what could not be checked.
+/// Checks that one node holds each address of the pool. Returns what could not be checked.
 fn check_holders(
     input: &Input<'_>,
     pool: &Pool,
@@ -141,7 +143,7 @@ fn check_holders(
     let silent = Vec::from_iter(nodes.iter().filter(|it| it.may_hold_unreported(input.now_ms)));
     let has_live_node = nodes.iter().any(NodeRecord::is_live);
     let mut has_doubts = false;
-    // Floating IPs have no election, and a check of their own.
+    // Nodes do not elect a holder for a floating IP. The module `floating_ips` checks those.
     let floating_ips = &cluster_settings(input.snapshot).floating_ips;
     for (address, user) in pool.users.iter().filter(|(it, _)| !floating_ips.contains(it)) {
         let claimants = claimants.remove(address).unwrap_or_default();

@@ -231,7 +231,8 @@ fn check_store(usage: &StoreUsage, report: &mut Report) {
     report.findings.push(finding);
 }
 
-/// All replicas hold the same authorities, so the finding is about the cluster.
+/// Checks the expiry of certificates and the rotation of CAs. The finding is about the cluster,
+/// because all replicas hold the same CAs.
 fn check_certificates(input: &Input<'_>, machines: &Machines<'_>, report: &mut Report) {
     let mut expiries = Vec::new();
     let mut unchecked = Vec::new();

@@ -1,4 +1,5 @@
-//! What the checks need to know besides the objects in the store.
+//! The facts that the checks need besides the objects in the store, such as free disk space. The
+//! leader gathers them from itself, the other replicas and the nodes.
 
 pub(crate) mod machines;
 #[cfg(test)]
@@ -24,7 +25,8 @@ pub struct Facts {
     pub store: Option<StoreUsage>,
     pub backlog: Backlog,
     pub unfinished_rotation: Option<RotationStep>,
-    /// The [`connected_agents`] that have been asked.
+    /// The answers of the [`connected_agents`] that have been asked about their storage, by node
+    /// name.
     pub nodes: BTreeMap<Arc<str>, Answer<NodeStorage>>,
     /// How long it takes to ask all nodes in turn; 0 if each round asks all.
     pub node_cycle_ms: u64,
@@ -35,6 +37,7 @@ pub struct Facts {
 /// The outcome of the last request to a machine.
 pub type Answer<T> = Result<Arc<T>, Silence>;
 
+/// A machine's failure to answer the leader's requests.
 #[derive(Debug, Clone)]
 pub struct Silence {
     /// When the first of the failed requests began.
@@ -48,18 +51,18 @@ pub struct Replica {
     pub name: String,
     pub peer_endpoint: String,
     pub is_voter: bool,
-    /// How many log entries it is behind the leader; `None` while it has stored none of this
-    /// leader's entries, or none since it lost some.
+    /// How many log entries the replica is behind the leader. It is `None` if the replica has
+    /// stored no entry of this leader yet, or no entry since it lost a part of its log.
     pub lag: Option<u64>,
     pub answer: Answer<ReplicaStatus>,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct ReplicaStatus {
-    /// The free space of its disk, if it has reported that.
+    /// The free bytes on the replica's disk and their trend, if the replica has reported them.
     pub disk: Option<(u64, Growth)>,
-    /// The expiry in Unix seconds and the name of the certificate that expires first, if it has
-    /// reported its certificates.
+    /// The certificate that expires first: its expiry in Unix seconds, and its name. It is `None`
+    /// if the replica has not reported its certificates.
     pub first_expiry: Option<(i64, String)>,
     pub settings: Option<settings::Replica>,
 }
@@ -68,7 +71,7 @@ pub struct ReplicaStatus {
 pub struct NodeStorage {
     /// The store's revision before the node was asked.
     pub revision: u64,
-    /// Its `disks` have been moved to the next field.
+    /// The node's answer. `listing.disks` is empty, because the disks have been moved to `disks`.
     pub listing: Listing,
     pub disks: Vec<(DiskSpace, Growth)>,
 }
@@ -86,12 +89,12 @@ pub struct StoreUsage {
 /// The work that waits for the leader's controllers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Backlog {
-    /// How long its oldest part has been waiting.
+    /// How long the oldest piece of work has been waiting.
     pub delay_s: u64,
     pub n_rollouts: u64,
 }
 
-/// The last step of a rotation of the certificate authorities.
+/// The step that an unfinished rotation of the CAs has reached.
 #[derive(Debug, Clone, Copy)]
 pub enum RotationStep {
     Trust,
@@ -106,7 +109,7 @@ pub struct Backups {
     pub problem: Option<String>,
     /// The command that ends `problem`, if backups are paused after a restore.
     pub resume_command: Option<String>,
-    /// 0 if the cluster has never attempted a backup.
+    /// The time between two backups, or 0 if the cluster has never attempted a backup.
     pub interval_s: u64,
     pub last: Option<CompletedBackup>,
     pub failure: Option<BackupFailure>,
@@ -131,7 +134,8 @@ pub enum VolumeBackups {
     /// No claim has a local volume that needs backups.
     #[default]
     Unneeded,
-    /// Volumes are not backed up. These claims, as `namespace/name`, would be.
+    /// Backups of volumes are turned off. The list has the claims that need them, as
+    /// `namespace/name`.
     Off(Vec<String>),
     On(Vec<ClaimBackups>),
     /// Why the schedule cannot be read.
@@ -158,9 +162,9 @@ pub struct ClaimBackups {
 pub struct Images {
     pub n_images: usize,
     pub unavailable: Vec<UnavailableImage>,
-    /// Those that are on one machine, although the cluster has several.
+    /// The images that are on only one machine, although the cluster has several machines.
     pub single_copies: Vec<ClusterImage>,
-    /// Those whose last backup has failed, with the error.
+    /// The images whose last backup has failed, each with the error.
     pub backup_failures: Vec<(ClusterImage, String)>,
 }
 
@@ -168,7 +172,7 @@ pub struct Images {
 #[derive(Debug, Clone)]
 pub struct UnavailableImage {
     pub image: ClusterImage,
-    /// The nodes that have it, but are down.
+    /// The nodes that have the image, but are down.
     pub holders: Vec<String>,
     pub is_backed_up: bool,
 }

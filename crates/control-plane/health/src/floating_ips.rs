@@ -1,7 +1,8 @@
-//! The check of floating IPs: each one in use needs a ready holder, and nodes' hooks must work.
+//! Checks floating IPs, as a part of the check `addresses`. Each floating IP in use needs a ready
+//! node that holds it, and the hooks that move it to a node must work.
 //!
-//! All floating IPs share one finding. A fault at the provider fails the hooks of all nodes in
-//! turn, and is still only one cause.
+//! All floating IPs share one finding. A fault at the provider makes the hooks of all nodes fail in
+//! turn, and should still cause only one notification.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -62,7 +63,7 @@ struct HookNode {
     error: Option<String>,
 }
 
-/// By name.
+/// The nodes that have a hook, by name.
 type HookNodes = BTreeMap<String, Arc<Option<HookNode>>>;
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
@@ -95,7 +96,8 @@ fn record(config_map: &Object) -> Arc<Record> {
     record
 }
 
-/// `None` for a node without a hook, and for an undecodable one, which is never chosen either.
+/// Returns `None` for a node without a hook. The same goes for a Node that cannot be decoded,
+/// because such a node is never chosen as the holder.
 fn hook_node(node: &Object) -> Arc<Option<HookNode>> {
     let read = |object: &Object| {
         let node: Node = kontiki_base::json::from_slice(&object.json()).ok()?;

@@ -1,6 +1,9 @@
 //! The checks of a cluster's health, as pure functions from its objects and from [`Facts`] to
 //! findings.
 //!
+//! Each module declares the reasons of its findings with [`kontiki_findings::reasons!`]. To add a
+//! finding, add its reason there, raise it, and regenerate the reference (see `reference.rs`).
+//!
 //! Not here: I/O, a clock, what was found in earlier rounds.
 
 mod add_ons;
@@ -30,8 +33,8 @@ pub struct Input<'a> {
     pub now_ms: u64,
 }
 
-/// Runs all checks. Causes come before their effects, so that a check can attribute its findings to
-/// those that are already in the report.
+/// Runs all checks. The order matters: a check can only name a finding as the cause of its own
+/// findings if that finding is already in the report.
 pub fn check(input: &Input<'_>) -> Report {
     let mut report = Report { checked_unix_ms: input.now_ms, ..Report::default() };
     nodes::check(input, &mut report);

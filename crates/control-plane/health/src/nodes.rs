@@ -1,4 +1,4 @@
-//! The checks of nodes.
+//! The check `nodes`. It turns the conditions of each Node into a finding.
 
 #[cfg(test)]
 mod tests;
@@ -89,8 +89,10 @@ fn is_empty(snapshot: &Snapshot, node: &str) -> bool {
     })
 }
 
-/// One finding for all broken paths. Both ends of a path report it, each in its own time, and
-/// neither can tell which is at fault. So the finding is the cluster's, and theirs are its effects.
+/// Returns one finding about the cluster for all broken paths between nodes.
+///
+/// Both ends of a path report it at different times, and neither can tell which end is at fault.
+/// The findings about the single nodes are therefore effects of this finding.
 fn pod_network(causes: &[Cause]) -> Option<Finding> {
     let first = causes.iter().min_by_key(|it| it.since_ms)?;
     let mut parts = Vec::from_iter(causes.iter().take(MAX_QUOTED_NODES).map(Cause::text));

@@ -38,7 +38,8 @@ fn claim_ref(claim: &str) -> ObjectRef {
     ObjectRef::new("persistentvolumeclaims", "PersistentVolumeClaim", namespace, name)
 }
 
-/// Quotes a name for the shell. One with a NUL byte names nothing.
+/// Quotes a name for the shell. A name with a NUL byte cannot be quoted or exist, and becomes an
+/// empty word.
 fn quote(name: &str) -> Cow<'_, str> {
     shlex::try_quote(name).unwrap_or(Cow::Borrowed("''"))
 }

@@ -15,8 +15,8 @@ pub(crate) fn ago(seconds: u64) -> String {
     rfc3339(NOW_MS - seconds * 1000)
 }
 
-/// Adds type, name and uid to the other fields of an object. `name` is `namespace/name`, or a name
-/// alone.
+/// Completes an object: adds its type, name and uid to `fields`. `name` is either `namespace/name`
+/// or a plain name.
 pub(crate) fn object(api_version: &str, kind: &str, name: &str, mut fields: Value) -> Value {
     fields["apiVersion"] = json!(api_version);
     fields["kind"] = json!(kind);

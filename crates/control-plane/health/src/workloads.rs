@@ -1,8 +1,8 @@
 //! The checks of workloads, Jobs and pods.
 //!
-//! A round has two steps. `scan` visits all objects and picks the suspects, without decoding those
-//! that it has marked as healthy before. Only the suspects are then examined, with the reasoning
-//! that `kontiki explain` uses too.
+//! A round has two steps. First, `scan` visits all objects and picks the suspects, which are the
+//! objects that may be in trouble. It skips objects that it has marked as healthy in an earlier
+//! round. Then only the suspects are examined, with the same reasoning that `kontiki explain` uses.
 
 mod autoscalers;
 pub(crate) mod controllers;
@@ -31,7 +31,7 @@ use crate::facts::machines::counted;
 /// The most objects that a check examines in one round.
 const MAX_EXAMINED: usize = 500;
 
-/// An object that cannot be decoded is an error.
+/// The error says which object cannot be decoded.
 type Result<T> = std::result::Result<T, String>;
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
@@ -80,7 +80,8 @@ fn examine(
     let mut unchecked = Vec::new();
     if suspects.len() > MAX_EXAMINED {
         suspects = in_turns(suspects);
-        // Counted by namespace, so that the findings of the others can still end.
+        // Count the skipped objects by namespace, so that findings in other namespaces can still be
+        // resolved.
         let mut counts = BTreeMap::new();
         for skipped in suspects.drain(MAX_EXAMINED..) {
             *counts.entry(skipped.key.namespace.to_string()).or_insert(0) += 1;
@@ -111,7 +112,8 @@ fn finding(
     }
 }
 
-/// Lets the namespaces take turns, so that the many failures of one do not hide the others'.
+/// Reorders objects so that the namespaces take turns. Many failures in one namespace then do not
+/// hide the failures in other namespaces.
 fn in_turns(objects: Vec<Arc<Object>>) -> Vec<Arc<Object>> {
     let mut counts = HashMap::<Arc<str>, usize>::new();
     let mut turns = Vec::from_iter(objects.into_iter().map(|object| {

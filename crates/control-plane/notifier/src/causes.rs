@@ -1,17 +1,18 @@
-//! Groups the findings of a report by their first cause.
+//! Groups the findings of a report by their root cause, so that one fault gives one notification.
 
 use std::collections::HashMap;
 
 use kontiki_findings::{Check, Finding, ObjectRef};
 
-/// Far more than a node, its workload, a Service and an Ingress. At this depth a chain is cut.
+/// A chain of causes is cut at this length. Real chains are much shorter, such as a node, a
+/// workload, a Service and an Ingress.
 const MAX_DEPTH: usize = 16;
 
-/// For each finding, the index of the one at the start of its chain of causes. That is its own
-/// index if no finding in the list explains it.
+/// Returns the index of the root cause of each finding. A finding that no other finding in the list
+/// explains is its own root.
 pub(crate) fn roots(findings: &[Finding]) -> Vec<usize> {
-    // Several checks can have a finding for one object. The gravest stands for the object, unless
-    // another finding of the same object explains it.
+    // `caused_by` names an object, but several checks can have a finding for that object. Choose
+    // the most severe finding, and ignore findings that name their own object as their cause.
     let weight = |it: &Finding| (it.severity, it.caused_by.is_none());
     let mut by_object = HashMap::<&ObjectRef, usize>::new();
     for (idx, finding) in findings.iter().enumerate() {
@@ -26,7 +27,7 @@ pub(crate) fn roots(findings: &[Finding]) -> Vec<usize> {
     let of_cluster = findings.iter().enumerate().filter(|(_, it)| it.object == cluster);
     let of_cluster: HashMap<&Check, usize> = of_cluster.map(|(idx, it)| (&it.check, idx)).collect();
     let parent = |finding: &Finding| match finding.caused_by.as_ref()? {
-        // The findings of the cluster have nothing to do with each other.
+        // The findings about the cluster are unrelated to each other, so choose by check.
         cause if *cause == cluster => of_cluster.get(&check_of_cause(&finding.check)).copied(),
         cause => by_object.get(cause).copied(),
     };
@@ -49,7 +50,7 @@ pub(crate) fn roots(findings: &[Finding]) -> Vec<usize> {
     (0..findings.len()).map(root).collect()
 }
 
-/// The check whose finding of the cluster can explain the findings of another check.
+/// Returns the check whose finding about the cluster can explain a finding of the check `effect`.
 fn check_of_cause(effect: &Check) -> Check {
     if *effect == Check::VOLUME_BACKUPS {
         Check::BACKUPS

@@ -36,7 +36,8 @@ pub enum InvalidUrl {
 
 #[derive(Clone, PartialEq)]
 pub struct Destination {
-    /// Stands for the URL in all output: its format and its place in the list, such as `ntfy-2`.
+    /// The name that replaces the URL in all output. It consists of the format and the position in
+    /// the list, such as `ntfy-2`.
     pub(crate) name: String,
     /// A digest of the URL, which identifies the destination even if the list is reordered.
     pub(crate) key: String,
@@ -121,7 +122,8 @@ impl Destination {
         Ok(Self { name: format!("{kind}-{position}"), key, protocol })
     }
 
-    /// Alertmanager forgets an alert that is not repeated.
+    /// Whether open findings must be sent again periodically. Alertmanager forgets an alert that is
+    /// not repeated.
     pub(crate) fn needs_repeats(&self) -> bool {
         matches!(self.protocol, Protocol::Http(Format::Alertmanager, _))
     }
@@ -131,7 +133,8 @@ fn is_http(text: &str) -> bool {
     text.starts_with("https://") || text.starts_with("http://")
 }
 
-/// The format, which e-mail has none of, and the URL without the format's prefix.
+/// Splits a prefix such as `slack+` from a URL, and returns the format and the rest. The format is
+/// `None` for e-mail.
 fn split_scheme(text: &str) -> Option<(Option<Format>, &str)> {
     let prefixes = [
         ("", Format::Json),
@@ -146,7 +149,8 @@ fn split_scheme(text: &str) -> Option<(Option<Format>, &str)> {
     webhook.or(is_mail.then_some((None, text)))
 }
 
-/// A comma only separates if a URL follows it, because one may also separate a URL's recipients.
+/// Splits a list of URLs. A comma only counts as a separator if a URL follows it, because commas
+/// also separate the recipients within an e-mail URL.
 fn split(text: &str) -> Vec<&str> {
     let mut urls = Vec::new();
     for word in text.trim_start_matches('\u{feff}').split_whitespace() {

@@ -10,13 +10,15 @@ use serde_json::{Value, json};
 use crate::destination::Format;
 use crate::message::{Message, Status, clip, time};
 
-/// ntfy takes a body of 4,096 bytes for an attachment, and refuses it if those are off.
+/// ntfy treats a body of 4,096 bytes or more as an attachment, and refuses it if attachments are
+/// turned off.
 const MAX_NTFY_BYTES: usize = 4000;
 /// Slack advises against more than 4,000 characters.
 const MAX_SLACK_BYTES: usize = 3800;
-/// How long Alertmanager keeps an alert that is not repeated. It outlasts an election.
+/// How long Alertmanager keeps an alert that is not repeated. This is longer than the election of a
+/// new leader takes.
 const ALERT_TTL_MS: u64 = 5 * 60 * 1000;
-/// Breaks up a sequence that a chat would interpret, and is invisible.
+/// An invisible character. It is inserted into sequences that a chat service would interpret.
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 pub(crate) struct Request {
@@ -24,7 +26,7 @@ pub(crate) struct Request {
     pub(crate) body: String,
 }
 
-/// One request for each message, but a single one for Alertmanager.
+/// Returns one request for each message. Alertmanager gets all messages in a single request.
 pub(crate) fn requests(
     format: Format,
     cluster: &str,
@@ -108,7 +110,7 @@ fn alert(cluster: &str, message: &Message, now_ms: u64) -> Value {
     json!({
         "labels": labels,
         "annotations": {"summary": message.title(cluster), "description": message.text()},
-        // A start after the end is refused, and a node's clock may be ahead.
+        // Alertmanager refuses a start after the end, which can happen if a node's clock is ahead.
         "startsAt": time(message.unix_ms.min(*since_unix_ms)),
         "endsAt": time(ends_ms),
     })

@@ -5,8 +5,8 @@
 //!               └──────────┴─▶ the record, from which the next leader continues
 //! ```
 //!
-//! `tracker` decides, without I/O or a clock. `notifier` runs it, and reaches the replica through
-//! [`Host`].
+//! `tracker` decides which messages to send, without I/O or a clock. `notifier` runs the tracker,
+//! and reaches the replica through [`Host`].
 //!
 //! Not here: the checks, the store.
 

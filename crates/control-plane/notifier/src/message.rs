@@ -26,10 +26,10 @@ reasons! {
 /// How many lines of a log a message quotes.
 pub const LOG_LINES: usize = 10;
 const MAX_LOG_LINE_BYTES: usize = 200;
-/// The limit of a cause, and of a remedy. Both can quote users' text.
+/// The size limit for the text of a cause and of a remedy. Both can quote users' text.
 const MAX_TEXT_BYTES: usize = 1000;
 const MAX_TITLE_BYTES: usize = 250;
-/// Further effects are only counted.
+/// The number of effects that a message names. Further effects are only counted.
 const MAX_AFFECTED: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct Message {
     /// When the message became due, or when its finding ended.
     pub(crate) unix_ms: u64,
     pub(crate) finding: Finding,
-    /// The first of the findings that this one explains.
+    /// The effects of the finding, up to [`MAX_AFFECTED`].
     pub(crate) affected: Vec<Finding>,
     pub(crate) n_affected: usize,
     /// The end of a container's log. It is fetched for each delivery, and never stored.
@@ -57,7 +57,8 @@ pub struct Message {
 
 impl Message {
     pub(crate) fn firing(finding: &Finding, affected: &[&Finding], unix_ms: u64) -> Self {
-        // That a dead machine cannot be checked tells the reader nothing.
+        // Leave out the findings which only say that a dead machine was not checked. They tell the
+        // reader nothing new.
         let affected = Vec::from_iter(affected.iter().filter(|it| !it.reason.is(NOT_CHECKED)));
         Self {
             status: Status::Firing,
@@ -83,7 +84,7 @@ impl Message {
         Self { status: Status::Resolved, unix_ms, ..self }
     }
 
-    /// Adds the last lines of a log, without what looks like a credential.
+    /// Adds the last lines of a log, and redacts anything that looks like a credential.
     pub(crate) fn set_log(&mut self, log: &str) {
         let log = redact::text(log);
         let lines: Vec<&str> = log.lines().collect();
@@ -104,7 +105,8 @@ impl Message {
         clip(&single_line(&title), MAX_TITLE_BYTES)
     }
 
-    /// Plain text. The most important comes first, because some formats cut off the end.
+    /// Returns the body as plain text. The most important part comes first, because some formats
+    /// cut off the end.
     pub(crate) fn text(&self) -> String {
         let Finding { cause, remedy, since_unix_ms, .. } = &self.finding;
         let cause = single_line(cause);
@@ -128,7 +130,7 @@ impl Message {
         }
         let id = single_line(&self.finding.id());
         let mut footer = format!("Since {}.", time(*since_unix_ms));
-        // The summary of a storm is in no report, so no silence applies to it.
+        // `TooManyFindings` is not part of any report, so it cannot be silenced.
         if id != storm_id()
             && let Ok(id) = shlex::try_quote(&id)
         {
@@ -144,7 +146,7 @@ pub(crate) fn time(unix_ms: u64) -> String {
     rfc3339(unix_ms / 1000 * 1000)
 }
 
-/// Cuts a text to at most `max_bytes`, including the mark that says so.
+/// Cuts a text to at most `max_bytes`, including the ellipsis.
 pub(crate) fn clip(text: &str, max_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text.to_owned();
@@ -157,7 +159,7 @@ fn shortened(finding: &Finding) -> Finding {
     let mut short = Finding { page: None, ..finding.clone() };
     short.cause = clip(&finding.cause, MAX_TEXT_BYTES);
     short.remedy.text = clip(&finding.remedy.text, MAX_TEXT_BYTES);
-    // A part of a command could do harm.
+    // Drop a long command instead of cutting it, because a truncated command could do harm.
     short.remedy.command.take_if(|command| command.len() > MAX_TEXT_BYTES);
     short
 }

@@ -1,9 +1,9 @@
-//! Runs the tracker for one term of a leader: feeds it reports, stores its record, delivers its
-//! messages, and calls the heartbeat URL.
+//! Runs the tracker during one term of a leader. It passes reports to the tracker, stores the
+//! tracker's record, delivers the messages, and calls the heartbeat URL.
 //!
 //! A message is marked as delivered after the destination has accepted it, and sending never waits
-//! for the store. So if the leader dies before that mark is committed, the next one repeats the
-//! message.
+//! for the store. If the leader dies before that mark is committed, the next leader sends the
+//! message again.
 
 #[cfg(test)]
 mod tests;
@@ -80,7 +80,7 @@ pub trait Host: Sync {
 
 pub struct Notifier {
     tracker: Mutex<Tracker>,
-    /// The version of the tracker, to wake those who wait for it to change.
+    /// The tracker's version. Tasks subscribe to it to wake up when the tracker changes.
     version: watch::Sender<u64>,
     saved_version: Mutex<u64>,
     /// When the last report arrived.
@@ -122,7 +122,8 @@ impl Notifier {
         report.findings.extend(failures.iter().map(|(name, failure)| failure.finding(name)));
     }
 
-    /// Runs until it is dropped, or until the reports end. Call it again if the config changes.
+    /// Runs until the future is dropped, or until the reports end. Call it again if the config
+    /// changes.
     pub async fn run(
         &self,
         config: &Config,
@@ -192,7 +193,8 @@ impl Notifier {
         let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
         let mut n_refusals = 0;
         let mut repeat_at = Instant::now();
-        // The logs that were sent, because a repeat replaces the text of its alert.
+        // Remember the log that was sent with each alert. A repeat replaces the alert's text, so it
+        // must include the log again.
         let mut logs = HashMap::new();
         loop {
             versions.mark_unchanged();
@@ -235,7 +237,8 @@ impl Notifier {
         }
     }
 
-    /// The messages of all open findings, with their logs. Forgets the logs of the others.
+    /// Returns the messages of all open findings with their logs. Removes the logs of all other
+    /// findings from `logs`.
     fn repeats(&self, logs: &mut HashMap<String, Option<String>>) -> Vec<Message> {
         let mut messages = self.tracker.lock().open_messages();
         let mut earlier = std::mem::take(logs);
@@ -265,8 +268,11 @@ impl Notifier {
         }
     }
 
-    /// The heartbeat stops whenever a finding could not reach anybody, so that its service calls
-    /// for help instead. One working destination is enough, because it hears of the others.
+    /// Calls the heartbeat URL periodically.
+    ///
+    /// The calls stop whenever a finding could not reach anybody, so that the heartbeat service
+    /// raises the alarm instead. One working destination is enough, because it is notified about
+    /// the failing destinations.
     async fn beat(&self, config: &Config, host: &impl Host, transport: &impl Transport) {
         let Some(heartbeat) = &config.heartbeat else {
             return;
@@ -303,7 +309,8 @@ impl Failure {
                           `kontiki notify test` tries each destination.";
             (DELIVERY_FAILED, cause, remedy)
         };
-        // A refusal, such as that of a revoked URL, does not mend itself.
+        // Send a refusal at once. It does not go away by itself, for example if the URL was
+        // revoked.
         let is_refused = matches!(error, DeliveryError::Refused(_));
         let hold = if is_refused { Duration::ZERO } else { reason.hold };
         let object = ObjectRef::new("", "Destination", "", name);

@@ -1,4 +1,4 @@
-//! The messages that some destination has not accepted yet, in the order of their creation.
+//! The queue of messages that at least one destination has not accepted yet, with the oldest first.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::{Message, Status};
 
-/// How many ends of findings wait for a destination that has not heard of their start either.
-/// Beyond that, the oldest such finding is dropped. All other messages belong to findings that are
-/// open, or were open when the destination failed, so they are limited too.
+/// While a destination is down, findings can begin and end without it hearing of either. The outbox
+/// keeps the messages of this many such findings, and drops the oldest beyond that.
+///
+/// All other messages need no limit here. They belong to findings that are open, or were open when
+/// the destination failed, and the number of open findings is limited.
 pub(crate) const MAX_MISSED: usize = 20;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,7 +23,8 @@ pub(crate) struct Outbox {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Entry {
     number: u64,
-    /// The number of the first message since the finding last began.
+    /// Groups the messages about one occurrence of a finding, from its start to its end. The value
+    /// is the number of the first of these messages.
     episode: u64,
     id: String,
     /// The keys of the destinations that still need the message.
@@ -30,7 +33,8 @@ struct Entry {
 }
 
 impl Outbox {
-    /// Adds a message, and returns its episode. The first message of a finding starts one.
+    /// Adds a message, and returns its episode. Pass `None` as `episode` for the first message of a
+    /// finding.
     pub(crate) fn push(
         &mut self,
         message: Message,
@@ -63,8 +67,10 @@ impl Outbox {
         self.remove(destination, |entry| dropped.contains(&entry.episode));
     }
 
-    /// The next message for a destination, with its number. After refusals, other findings take
-    /// turns, so that one message cannot hold up the rest. Those of one finding stay in order.
+    /// Returns the next message for a destination, with its number.
+    ///
+    /// After each refusal, another finding gets its turn, so that one refused message cannot hold
+    /// up the rest. The messages of one finding stay in order.
     pub(crate) fn next(&self, destination: &str, n_refusals: usize) -> Option<(u64, Message)> {
         let mut ids = HashSet::new();
         let waiting = self.entries.iter().filter(|it| it.to.contains(destination));

@@ -23,7 +23,7 @@ pub struct TestResults {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct TestResult {
-    /// The destination's format and its place in `notify.to`, such as `ntfy-2`.
+    /// The destination's format and its position in `notify.to`, such as `ntfy-2`.
     pub name: String,
     /// Why the destination has not accepted the test.
     pub error: Option<String>,

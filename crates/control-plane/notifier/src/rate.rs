@@ -1,20 +1,23 @@
 //! Limits how many findings get a message of their own.
 //!
-//! Each namespace has a budget, and so has the cluster itself. All namespaces share a further one,
-//! which is larger and refills faster, so that no single namespace can use it up.
+//! Each namespace has its own budget, and so do the findings outside of namespaces. In addition,
+//! all namespaces share one budget. The shared budget is larger and refills faster, so that no
+//! single namespace can use it up.
 
 use std::collections::HashMap;
 
 use kontiki_findings::Severity;
 
-/// The rate of one namespace, and that of the findings outside of namespaces.
+/// The rate for one scope. A scope is a namespace, or all findings outside of namespaces.
 pub(crate) const SCOPE_RATE: Rate = Rate { burst: 40, period_ms: 120_000 };
+/// The rate for all namespaces together.
 pub(crate) const NAMESPACES_RATE: Rate = Rate { burst: 100, period_ms: 30_000 };
-/// How many findings of one namespace, or of the cluster, can be sent and not yet over. Warnings
-/// leave room for errors, because they often stay for long.
+/// How many findings of one scope can be open, which means sent but not resolved. Warnings have a
+/// lower limit, because they often stay for long and must leave room for errors.
 const MAX_OPEN_IN_SCOPE: usize = 60;
 const MAX_OPEN_IN_SCOPE_FOR_WARNING: usize = 40;
-/// The same for all namespaces together. The last places are for those that have none.
+/// How many findings of all namespaces together can be open. A namespace that already has an open
+/// finding gets the lower limit, which reserves the last places for the other namespaces.
 const MAX_OPEN: usize = 250;
 const MAX_OPEN_FOR_SECOND: usize = 200;
 
@@ -25,14 +28,14 @@ pub(crate) struct Rate {
     pub(crate) period_ms: u64,
 }
 
-/// A token bucket, as the time at which it is full again.
+/// A token bucket. Its whole state is the time at which it will be full again.
 #[derive(Clone, Copy, Default)]
 struct Bucket {
     full_at_ms: u64,
 }
 
 impl Bucket {
-    /// The bucket with one token less, if it has one.
+    /// Returns the bucket after taking one token, or `None` if it is empty.
     fn take(self, rate: Rate, now_ms: u64) -> Option<Self> {
         let full_at_ms = self.full_at_ms.max(now_ms) + rate.period_ms;
         (full_at_ms - now_ms <= rate.burst * rate.period_ms).then_some(Self { full_at_ms })
@@ -41,12 +44,13 @@ impl Bucket {
 
 #[derive(Default)]
 pub(crate) struct Limiter {
-    /// By namespace, which is empty for the cluster.
+    /// The bucket of each scope, by namespace. The empty name stands for findings outside of
+    /// namespaces.
     scopes: HashMap<String, Bucket>,
     namespaces: Bucket,
 }
 
-/// The numbers of findings that were sent and are not over.
+/// Counts the findings that were sent and are not resolved yet.
 #[derive(Default)]
 pub(crate) struct OpenCounts {
     scopes: HashMap<String, usize>,
@@ -75,7 +79,8 @@ impl OpenCounts {
 }
 
 impl Limiter {
-    /// Takes one message from the budgets of a namespace, if they all have one.
+    /// Returns whether a message about `namespace` may be sent now. If so, this takes a token from
+    /// the namespace's budget and from the shared budget.
     pub(crate) fn admit(&mut self, namespace: &str, now_ms: u64) -> bool {
         let own = self.scopes.get(namespace).copied().unwrap_or_default().take(SCOPE_RATE, now_ms);
         let shared = match namespace {

@@ -8,12 +8,13 @@ use kontiki_findings::{ObjectRef, Report};
 use serde::{Deserialize, Serialize};
 
 pub const MAX_SILENCE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The limit for one namespace, and for the objects outside of namespaces.
+/// The maximum number of silences in one namespace. The objects outside of namespaces have the same
+/// limit.
 const MAX_IN_SCOPE: usize = 100;
-/// The limit for all namespaces together.
+/// The maximum number of silences in all namespaces together.
 const MAX_IN_NAMESPACES: usize = 1000;
 
-/// The findings of an object: those of one check, or all.
+/// What a silence applies to: an object's finding from one check, or all findings of the object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,7 +38,7 @@ pub struct Silence {
     #[serde(flatten)]
     pub target: Target,
     pub until_unix_ms: u64,
-    /// Who has set it.
+    /// The user who set the silence.
     pub user: String,
 }
 

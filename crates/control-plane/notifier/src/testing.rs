@@ -46,7 +46,8 @@ pub(crate) fn report(findings: &[Finding]) -> Report {
     report
 }
 
-/// A message of more than 4 KiB, whose users' text tries to be more than text.
+/// A message of more than 4 KiB. Its texts contain markup, mail headers and control characters,
+/// which no format may interpret.
 pub(crate) fn hostile_message(now_ms: u64) -> Message {
     let mut finding = workload("shop", "wéb\r\nBcc: x@y.test =?utf-8?q?a=0Ab?=", now_ms);
     let markup = "<!channel> @channel <https://x.test|here> &lt; ````` \x1b[2J\r\n.\r\nQUIT\r\n";

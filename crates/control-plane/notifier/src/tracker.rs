@@ -1,4 +1,9 @@
-//! Decides which messages the findings give, as a state machine without I/O or a clock.
+//! Decides which messages to send for the findings of each report. This is a state machine without
+//! I/O or a clock.
+//!
+//! A finding is *open* from its first message until it is resolved. It is identified by its check
+//! and its object, so a change of its reason or text gives no new message. In a *storm*, more
+//! findings are due than the rate limits allow, and a single message sums up the rest.
 //!
 //! ```text
 //!          lasts for its hold, has no cause,
@@ -38,7 +43,7 @@ reasons! {
     }
 }
 
-/// How long a finding must stay away to be over. Each flap doubles it.
+/// How long a finding must stay away to count as resolved. Each flap doubles this time.
 const QUIET_MS: u64 = 30_000;
 const MAX_FLAPS: u32 = 3;
 /// A finding that returns with the same reason within this time has flapped.
@@ -47,14 +52,14 @@ const FLAP_TTL_MS: u64 = 10 * 60_000;
 const RECOVERY_MS: u64 = 3 * 60_000;
 /// The least time between two summaries of one storm.
 const SUMMARY_PERIOD_MS: u64 = 15 * 60_000;
-/// How many ids of effects, and of summarized findings, the record has. The next leader may
-/// summarize the others again.
+/// How many ids of effects the stored record holds, and how many ids of summarized findings. The
+/// next leader may summarize the remaining findings again.
 const MAX_STORED_IDS: usize = 1000;
 /// A larger record is stored without the effects in its messages, and with short texts.
 const MAX_RECORD_BYTES: usize = 512 * 1024;
 const SHORT_TEXT_BYTES: usize = 200;
 
-/// What a leader needs to know of its predecessor's messages.
+/// The tracker's stored state. It tells a new leader which messages the previous leader has sent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
@@ -67,7 +72,7 @@ pub struct Record {
     outbox: Outbox,
     /// The findings that a summary has covered, by id.
     summarized: BTreeMap<String, Severity>,
-    /// The findings that a cause explains, or did until recently.
+    /// The ids of the findings that are effects of another finding, or recently were.
     effects: BTreeSet<String>,
 }
 
@@ -80,7 +85,7 @@ impl Record {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Open {
-    /// The last message, whatever has become of its finding's reason and text since.
+    /// The last message that was sent. It keeps the reason and the text from that time.
     message: Message,
     /// See [`Outbox::push`].
     episode: u64,
@@ -95,11 +100,12 @@ struct Flaps {
 
 #[derive(Default)]
 pub(crate) struct Tracker {
-    /// Its `effects` are only filled in for storing it.
+    /// `record.effects` stays empty here. [`Self::record`] fills it in from `explained_ms`.
     record: Record,
     /// When each effect last had a cause.
     explained_ms: HashMap<String, u64>,
-    /// Since when the findings that are open, summarized or effects have been absent.
+    /// For each open finding, summarized finding and effect that is missing from the reports: since
+    /// when it has been missing.
     absent_ms: HashMap<String, u64>,
     flaps: HashMap<String, Flaps>,
     limiter: Limiter,
@@ -136,7 +142,8 @@ impl Tracker {
         record
     }
 
-    /// A new destination is told of all open findings, so that it gets no end without a start.
+    /// Changes the destinations. A new destination is told of all open findings, so that it never
+    /// gets the end of a finding without its start.
     pub(crate) fn set_destinations(&mut self, keys: BTreeSet<String>) {
         let Record { cluster_id, destinations, open, outbox, .. } = &mut self.record;
         if *destinations == keys {
@@ -144,7 +151,8 @@ impl Tracker {
         }
         self.version += 1;
         if keys.is_disjoint(destinations) {
-            // Nobody is left who has heard anything, so the findings are judged anew.
+            // None of the new destinations has received a message, so start again from an empty
+            // record.
             let cluster_id = std::mem::take(cluster_id);
             self.record = Record { cluster_id, destinations: keys, ..Record::default() };
             self.limiter = Limiter::default();
@@ -173,7 +181,7 @@ impl Tracker {
         self.record.open.values().map(|it| it.message.clone()).collect()
     }
 
-    /// Takes in one round of checks.
+    /// Processes the report of one round of checks, and queues the messages that are due.
     pub(crate) fn observe(&mut self, report: &Report, now_ms: u64) {
         if self.record.destinations.is_empty() {
             return;
@@ -223,7 +231,7 @@ impl Tracker {
         self.summarize(&excess, now_ms);
     }
 
-    /// Whether a finding that no other explains needs a message now.
+    /// Whether a root cause needs a message now.
     fn is_due(&self, id: &str, finding: &Finding, now_ms: u64) -> bool {
         let sent = self.record.open.get(id).map(|it| it.message.finding.severity);
         let hold_ms = finding.hold_seconds.saturating_mul(1000);
@@ -296,7 +304,8 @@ impl Tracker {
         }
     }
 
-    /// Covers the findings beyond the limits with one message, and ends it when they have all gone.
+    /// Sends one summary for the findings that exceed the rate limits. Resolves the summary when
+    /// all of these findings have ended.
     fn summarize(&mut self, excess: &[&Finding], now_ms: u64) {
         let id = storm_id();
         let last = self.record.open.get(&id).map(|it| &it.message);
@@ -333,8 +342,8 @@ pub(crate) fn storm_id() -> String {
     storm(Severity::Warning, String::new()).id()
 }
 
-/// Lets the namespaces take turns, beginning with those that have the fewest open findings. Within
-/// a namespace, errors come first.
+/// Orders the due findings so that the namespaces take turns, beginning with the namespaces that
+/// have the fewest open findings. Within a namespace, errors come first.
 fn in_fair_order(mut due: Vec<usize>, findings: &[Finding], counts: &OpenCounts) -> Vec<usize> {
     due.sort_by_key(|idx| Reverse(findings[*idx].severity));
     let mut turns = HashMap::new();

@@ -26,14 +26,14 @@ use crate::message::clip;
 use crate::{Config, Destination, Heartbeat, Message};
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// A mail server chooses the text of its errors.
+/// The size limit for the text of an error. A mail server can send any text.
 const MAX_ERROR_BYTES: usize = 300;
 
-/// Why a delivery has failed. It holds no part of the URL, and never a webhook's response body,
-/// which may repeat the URL.
+/// Why a delivery has failed. The text never contains a part of the URL, which holds credentials.
+/// It never contains a webhook's response body either, because that may repeat the URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DeliveryError {
-    /// The server may accept other messages.
+    /// The server has refused this message, but may accept other messages.
     #[error("the server refused the message: {0}")]
     Refused(String),
     #[error("{0}")]
@@ -110,7 +110,7 @@ async fn call(
     let trust = trust.map_err(|error| DeliveryError::Unavailable(error.to_string()))?;
     let proxies = Proxies::new(env_var);
     let response = direct::send(method, url, &trust, &proxies, headers, body.into()).await;
-    // Some services give each webhook a secret host name.
+    // Hide the host name in errors, because some services give each webhook a secret host name.
     let host = url.host_str().unwrap_or_default();
     let failed = |error: kontiki_outbound::Error| {
         DeliveryError::Unavailable(without(&error.to_string(), &[(host, "HOST")]))
@@ -136,7 +136,8 @@ async fn mail(
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
     let mut builder = lettre::Message::builder()
         .from(Mailbox::new(Some("Kontiki".into()), server.from.clone()))
-        // A mail program would decode the words of RFC 2047 in a user's text.
+        // Break up `=?`. A mail program would otherwise decode users' text as an encoded word (RFC
+        // 2047).
         .subject(message.title(&config.cluster).replace("=?", "= ?"))
         .message_id(None)
         .header(ContentType::TEXT_PLAIN)
@@ -183,7 +184,8 @@ fn mailer(
     Ok(builder.build())
 }
 
-/// An error's text on one line, with a placeholder for each part of a URL.
+/// Puts an error's text on one line, and hides secrets in it. `parts` pairs each secret with its
+/// placeholder.
 fn without(text: &str, parts: &[(&str, &str)]) -> String {
     let parts = parts.iter().filter(|(part, _)| !part.is_empty());
     let text = parts.fold(text.to_owned(), |text, (part, name)| text.replace(part, name));

@@ -1,4 +1,5 @@
-//! Reads the leader's findings, as far as the user may see them: the response of `GET /findings`.
+//! Reads the leader's findings with `GET /findings`. The response only has the findings that the
+//! user may see.
 
 use anyhow::{Context as _, Result};
 use kontiki_client::api::ApiClient;
@@ -39,8 +40,9 @@ pub async fn of_object(objects: &ObjectClient, object: &ObjectRef) -> Result<Vec
     Ok(findings)
 }
 
-/// Whether a finding says something that the causes of `explain` do not. The checks of workloads
-/// and routes reason as `explain` does, so they add nothing once it has found a cause.
+/// Whether a finding says something that the causes from `explain` do not. The checks of workloads
+/// and routes use the same reasoning as `explain`, so their findings add nothing once `explain` has
+/// found a cause.
 pub fn adds_to(finding: &Finding, causes: &[Cause]) -> bool {
     let is_shared = [Check::WORKLOADS, Check::JOBS, Check::PODS, Check::ROUTES];
     let is_shared = is_shared.contains(&finding.check);

@@ -1,5 +1,5 @@
 //! The server behind `kontiki dashboard`. It serves the page on a loopback port and adds the
-//! kubeconfig's credentials to its requests, so the browser needs neither the cluster's authority
+//! kubeconfig's credentials to the page's requests, so the browser needs neither the cluster's CA
 //! nor a client certificate.
 //!
 //! Other users of the machine and other web sites can reach the port too. So nothing but the assets

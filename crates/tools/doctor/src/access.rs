@@ -25,7 +25,8 @@ const NEW_KUBECONFIG: &str = "get a new kubeconfig. For a local cluster, `kontik
                               it. On servers, each replica has a kubeconfig in its data \
                               directory.";
 
-/// Returns the settings for a replica that answers.
+/// Runs the checks of access. Returns the client config for a replica that answers, if there is
+/// one.
 pub async fn check(
     report: &mut Report,
     args: &KubeconfigArgs,

@@ -1,5 +1,5 @@
-//! The checks of the cluster. The leader makes them; if it does not answer, this checks the
-//! replicas' quorum and disks instead.
+//! The checks of the cluster. Normally the leader makes them, and `doctor` shows its findings. If
+//! no leader answers, `doctor` checks the quorum and the disks of the replicas itself.
 
 use anyhow::anyhow;
 use kontiki_client::config::ClientConfig;
@@ -63,7 +63,7 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
         );
         report.error(CHECK, format!("{name} does not answer at {peer}"), remedy);
     }
-    // Replicas with full disks do not lead.
+    // A full disk may be the reason why there is no leader, because such a replica does not lead.
     let disks = members.iter().filter_map(|it| Some((*free.get(&it.id)?, &it.name)));
     if let Some((bytes, name)) = disks.min() {
         machine::disk_space(report, &format!("on {name}"), bytes);

@@ -1,4 +1,4 @@
-//! The leader's findings, as `kontiki doctor` and `kontiki status` get and order them.
+//! Fetches and sorts the leader's findings for `kontiki doctor` and `kontiki status`.
 
 use std::cmp::Reverse;
 
@@ -35,7 +35,8 @@ fn sorted(report: Option<kontiki_findings::Report>) -> Result<kontiki_findings::
     Ok(report)
 }
 
-/// Adds the lines of each check. A check is only `ok` if it is complete and has found nothing.
+/// Adds the results of the leader's checks to the report of `doctor`. A check is only `ok` if it is
+/// complete and has found nothing.
 pub fn add_to(report: &mut Report, of_leader: &kontiki_findings::Report) {
     let covered = of_leader.checks.iter().map(|it| &it.check);
     let mut checks = Vec::new();

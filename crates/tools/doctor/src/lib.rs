@@ -1,7 +1,7 @@
 //! `kontiki doctor`: checks this machine and the cluster, and says how to fix each problem. It
 //! changes nothing.
 //!
-//! [`status`] is `kontiki status`, which shows the same findings of the leader in short.
+//! [`status`] implements `kontiki status`, which includes a short form of the leader's findings.
 
 // Replaces the printing macros of `std`.
 #[macro_use]

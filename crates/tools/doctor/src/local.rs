@@ -24,8 +24,8 @@ pub fn cluster_in_dir(dir: &Path) -> Result<Layout> {
     Ok(layout)
 }
 
-/// The local cluster that the kubeconfig points to, if any. Only the address is compared, so that
-/// a cluster is still checked if the kubeconfig has an outdated authority.
+/// Returns the local cluster that the kubeconfig points to, if any. Only the address is compared,
+/// so that a cluster is still checked if the kubeconfig has an outdated CA.
 pub fn selected_cluster(args: &KubeconfigArgs) -> Option<Layout> {
     let server = args.server().ok()?;
     kubeconfigs::candidate_clusters(args)

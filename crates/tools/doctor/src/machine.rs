@@ -182,8 +182,8 @@ fn docker_remedy(error: &anyhow::Error) -> &'static str {
     }
 }
 
-/// The directory of the local cluster, else that of the installed node, else the one that
-/// `kontiki up` would use.
+/// Returns the data directory whose disk is checked. The first choice is the local cluster's
+/// directory, then the installed node's, and then the directory that `kontiki up` would use.
 fn data_dir(local: Option<&Layout>, config_dir: &Path) -> PathBuf {
     if let Some(layout) = local {
         return layout.dir().to_owned();

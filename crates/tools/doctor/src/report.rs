@@ -32,7 +32,7 @@ pub struct Finding {
     pub status: Status,
     pub message: String,
     pub remedy: Option<String>,
-    /// The leader's finding that this one shows.
+    /// The leader's finding that this entry shows, if any.
     #[serde(rename = "finding", skip_serializing_if = "Option::is_none")]
     source: Option<kontiki_findings::Finding>,
 }

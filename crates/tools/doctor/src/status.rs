@@ -47,7 +47,8 @@ async fn print_status(args: Args) -> Result<()> {
     let report = if !has_leader {
         Err(anyhow!(findings::NO_LEADER))
     } else if args.format.is_document() {
-        // Scripts poll this, also while replicas are away, when a round of checks takes seconds.
+        // Use the last report, because scripts poll this output. A new round of checks takes
+        // seconds while replicas are away.
         findings::get_cached(&client_config).await
     } else {
         findings::get(&client_config).await
@@ -124,7 +125,8 @@ fn print_store(usage: &StoreUsage) {
     println!("store: {size} of {quota} used ({percent}%)");
 }
 
-/// The relay of a local cluster reports this error only in its log.
+/// Warns if a local cluster cannot restore its nodes after a restart of Docker. The cluster's relay
+/// reports this error only in its log.
 fn warn_of_broken_config(cluster_id: &str) {
     let error =
         clusters::all().iter().find_map(|it| configs::restore_error(it, lineage(cluster_id)));

@@ -30,7 +30,8 @@ fn project<T: Send + Sync + 'static>(object: &Object, read: impl FnOnce(&Object)
     projection
 }
 
-/// The JSON in an entry of a ConfigMap. The allocator repairs a damaged one, which counts as empty.
+/// Decodes the JSON in one entry of a ConfigMap. A damaged entry counts as empty, because the
+/// allocator repairs it.
 fn entry<T>(config_map: Option<Arc<Object>>, field: &str) -> Arc<T>
 where
     T: DeserializeOwned + Default + Send + Sync + 'static,
@@ -56,17 +57,18 @@ struct Entry {
 }
 
 pub(super) struct Pool {
-    /// The addresses that nodes should hold.
+    /// The addresses that nodes should hold, each with the object that uses it.
     pub users: BTreeMap<IpAddr, User>,
     pub refusals: Vec<Refusal>,
 }
 
-/// The object at an address: its oldest Service, its Gateway, or the cluster for all Ingresses.
+/// The object that uses an address: the oldest Service with that address, a Gateway, or the
+/// cluster, which stands for all Ingresses.
 pub(super) struct User {
     pub object: ObjectRef,
     /// Whether only a node with an endpoint of the Service can hold the address.
     needs_endpoint: bool,
-    /// A replica holds the API's virtual IP in place of a node.
+    /// Whether this is the virtual IP of the API. A replica holds that address instead of a node.
     is_virtual_ip: bool,
 }
 
@@ -103,8 +105,8 @@ impl Pool {
 }
 
 impl User {
-    /// Whether some node should hold the address now. If it follows the pods of a Service and none
-    /// is ready, that is for the checks of their workload to report.
+    /// Whether some node should hold the address now. An address that follows the pods of a Service
+    /// needs no holder while no pod is ready. The check of the workload reports that case.
     pub(super) fn needs_holder(&self, snapshot: &Snapshot) -> bool {
         let has_endpoint = || {
             let labels = [("kubernetes.io/service-name", self.object.name.as_str())];
@@ -133,8 +135,8 @@ fn virtual_ip(snapshot: &Snapshot) -> Option<IpAddr> {
 
 struct GatewayStatus {
     addresses: Vec<IpAddr>,
-    /// Why the Gateway cannot have the address that it names. The allocator does not see those
-    /// outside the pool.
+    /// Why the Gateway cannot have the address that it asks for. This comes from the Gateway's
+    /// status, because the allocator does not see addresses outside the pool.
     unusable: Option<String>,
 }
 
@@ -206,7 +208,8 @@ impl NodeRecord {
         self.status.addresses.as_ref()
     }
 
-    /// Whether the node may hold addresses that it has not reported, or is about to.
+    /// Whether the node may hold addresses that it has not reported. This is the case if its agent
+    /// is too old to report them, or has only just become ready.
     pub(super) fn may_hold_unreported(&self, now_ms: u64) -> bool {
         let is_starting = |since_ms: u64| now_ms.abs_diff(since_ms) < STARTUP_MS;
         self.status.ready_since_ms.is_some_and(|it| self.addresses().is_none() || is_starting(it))

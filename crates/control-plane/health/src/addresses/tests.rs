@@ -1,4 +1,4 @@
-//! The check of addresses, on what the allocator and the nodes record.
+//! Tests of the check `addresses`, with the records that the allocator and the nodes write.
 
 use kontiki_findings::addresses::{ALLOCATIONS, HELD_ADDRESSES_CONDITION, REFUSALS_FIELD};
 use kontiki_queries::{POOL_ADDRESSES_FIELD, pool_addresses_key};
@@ -34,7 +34,7 @@ fn node(name: &str, ready: &str, message: &str) -> Value {
     object("v1", "Node", name, json!({"status": {"conditions": conditions}}))
 }
 
-/// Runs the check after that of nodes has found the node `dead`.
+/// Runs the check as if the check `nodes` had already reported the node `dead`.
 fn run(objects: impl IntoIterator<Item = Value>) -> Report {
     let dead = kontiki_findings::testing::finding(
         Check::NODES,

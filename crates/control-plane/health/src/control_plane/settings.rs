@@ -1,4 +1,5 @@
-//! The check that all replicas use the same settings, and that those in the store are in effect.
+//! The check `settings`. It verifies that all replicas use the same settings, and that the stored
+//! settings are in effect.
 
 use kontiki_apimachinery::cluster_settings::is_replica_key;
 use kontiki_client::settings::{ReplicaState, Row, Settings, Source, disagree};
@@ -72,7 +73,7 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     }
 }
 
-/// The most important problem comes first.
+/// Returns all problems of the settings, with the most important first.
 fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
     let keys = settings.by_key();
     let mut problems = Vec::new();

@@ -108,7 +108,8 @@ fn missed_renewals_and_unfinished_rotations_are_reported() {
     assert_eq!(cluster.unchecked(), [Check::CERTIFICATES]);
 }
 
-/// The first two replicas have `store-quota` with a value and its source, or else are outdated.
+/// Returns the severity of the finding about settings. Each entry of `quotas` gives one replica a
+/// value of `store-quota` and its source. `None` makes that replica outdated.
 fn severity_of_settings(quotas: [Option<(&str, Source)>; 2]) -> Option<Severity> {
     let mut cluster = Cluster::new();
     for (id, quota) in (1..).zip(quotas) {

@@ -1,4 +1,5 @@
-//! Which replica and node share a machine, and which finding explains that one does not answer.
+//! Matches replicas with the nodes on the same machine, and finds the finding that explains why a
+//! machine does not answer. Checks use this to report a dead machine only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,15 +16,16 @@ use kontiki_state::{Object, Snapshot};
 use super::{Facts, NodeStorage, Replica};
 use crate::Input;
 
-/// The hold of what is neither urgent nor expected to last, such as a step of a procedure.
+/// The hold time for a state that is not urgent and should end soon, such as a step of an upgrade.
 pub(crate) const LONG_HOLD: Duration = Duration::from_secs(3600);
-/// The hold of advice, for which somebody who sets up a cluster needs no message.
+/// The hold time for advice. It is long, so that nobody is notified while setting up a cluster.
 pub(crate) const ADVICE_HOLD: Duration = Duration::from_secs(24 * 3600);
 
-/// The projection of a Node.
+/// The fields of a Node that these checks need. They are cached with the stored object.
 #[derive(Default)]
 pub(crate) struct NodeView {
-    /// A node that is not ready still answers, unless its condition is `Unknown`.
+    /// Whether the node can be asked. A node that is not ready still answers, unless its `Ready`
+    /// condition is `Unknown`.
     is_connected: bool,
     pub(crate) runs_kubelet: bool,
     pub(crate) runs_docker: bool,
@@ -34,7 +36,7 @@ impl NodeView {
     fn of(node: &Object) -> Arc<Self> {
         let decode =
             |it: &Object| kontiki_base::json::from_slice(&it.json_without_managed_fields());
-        // The check of nodes reports one that cannot be decoded.
+        // If the Node cannot be decoded, the check `nodes` reports that.
         node.project(|it| decode(it).map(Self::new)).unwrap_or_default()
     }
 
@@ -76,7 +78,7 @@ pub(crate) struct Machines<'a> {
 }
 
 impl<'a> Machines<'a> {
-    /// `report` has the findings about nodes.
+    /// `report` must already contain the findings of the check `nodes`.
     pub(crate) fn new(input: &Input<'a>, report: &Report) -> Self {
         let nodes = input.snapshot.list(NODES, None, None);
         let not_ready = report.findings.iter().filter(|it| it.reason.is(NODE_NOT_READY));
@@ -104,7 +106,8 @@ impl<'a> Machines<'a> {
         matches!(self.storage(node), Storage::Down)
     }
 
-    /// The node on a replica's machine: the one with its name, or else with its address.
+    /// Returns the node on a replica's machine. That is the node with the replica's name, or else
+    /// the node with the replica's address.
     pub(crate) fn node_of(&self, replica: &Replica) -> Option<&str> {
         let endpoint = &replica.peer_endpoint;
         let host = match endpoint.parse::<SocketAddr>() {
@@ -119,7 +122,7 @@ impl<'a> Machines<'a> {
         Some(name)
     }
 
-    /// The node that is down together with a replica that does not answer.
+    /// Returns the node on a replica's machine, if that node is down.
     pub(crate) fn dead_node_of(&self, replica: &Replica) -> Option<&str> {
         self.node_of(replica).filter(|name| self.is_down(name))
     }
@@ -130,7 +133,8 @@ impl<'a> Machines<'a> {
         node.map_or_else(|| ObjectRef::replica(&replica.name), ObjectRef::node)
     }
 
-    /// The effects that stand for the replicas that are down in a check of all replicas.
+    /// Returns a `NotChecked` finding for each replica that is down. `subject` says what `check`
+    /// could not look at.
     pub(crate) fn unchecked_replicas(&self, check: &Check, subject: &str) -> Vec<Finding> {
         let down = self.facts.replicas.iter().filter(|it| it.answer.is_err());
         down.map(|it| not_checked(check, ObjectRef::replica(&it.name), subject, self.cause_of(it)))
@@ -138,8 +142,10 @@ impl<'a> Machines<'a> {
     }
 }
 
-/// Says that a machine that is known to be down was not checked. An entry in
-/// `Coverage::unchecked` would also keep the findings about other machines from ending.
+/// Returns a finding which says that a machine was not checked because it is down.
+///
+/// An entry in `Coverage::unchecked` would say the same, but it would also keep the findings about
+/// other machines from ending.
 pub(crate) fn not_checked(
     check: &Check,
     machine: ObjectRef,
@@ -153,7 +159,8 @@ pub(crate) fn not_checked(
     Finding { caused_by: Some(cause), ..finding }
 }
 
-/// One entry of `Coverage::unchecked` for any number of machines, each with its reason.
+/// Summarizes unchecked machines as one entry of `Coverage::unchecked`. Each pair has the name of a
+/// machine and the reason why it was not checked.
 pub(crate) fn summarize_unchecked(machines: &[(&str, &str)]) -> Option<String> {
     let (name, reason) = machines.first()?;
     Some(format!("{} not checked; {name}: {reason}", counted(machines.len(), "machine")))

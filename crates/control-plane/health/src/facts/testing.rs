@@ -19,7 +19,7 @@ pub(crate) const GIB: u64 = 1 << 30;
 pub(crate) struct Cluster {
     pub(crate) facts: Facts,
     pub(crate) store: Store,
-    /// The reasons of the findings about nodes, by their names.
+    /// The reason that the check `nodes` would report, by node name.
     pub(crate) node_reasons: BTreeMap<String, &'static str>,
 }
 
@@ -94,7 +94,7 @@ impl Cluster {
         self.node_reasons.extend((ready != "True").then_some((name, "NodeNotReady")));
     }
 
-    /// The node evicts pods below 10 GiB.
+    /// Sets what a node reports about its storage. Its eviction threshold is 10 GiB.
     pub(crate) fn set_storage(&mut self, id: u64, free_bytes: u64, directories: Value) {
         let disk = DiskSpace { free_bytes, threshold_bytes: 10 * GIB, ..DiskSpace::default() };
         let storage = NodeStorage {
@@ -109,7 +109,7 @@ impl Cluster {
         Arc::make_mut(self.facts.replicas[id - 1].answer.as_mut().unwrap())
     }
 
-    /// The replica and the agent of a machine no longer answer.
+    /// Makes the replica and the agent of a machine stop answering.
     pub(crate) fn halt(&mut self, id: usize) {
         self.facts.replicas[id - 1].answer = Err(silence());
         self.facts.nodes.insert(format!("m{id}").into(), Err(silence()));
@@ -138,7 +138,7 @@ impl Cluster {
         report
     }
 
-    /// The findings that are no effects.
+    /// The findings that are not effects of another finding.
     pub(crate) fn causes(&self) -> Vec<Finding> {
         self.report().findings.into_iter().filter(|it| it.caused_by.is_none()).collect()
     }

@@ -1,7 +1,7 @@
-//! How fast a disk fills up.
+//! Estimates how fast a disk fills up, from samples of its free space.
 //!
-//! A window is split into segments, and its rate is that of the slowest segment. So a burst, such
-//! as an image pull, is no trend, however large it is.
+//! The recent past is split into segments, and the estimate is the rate of the slowest segment. A
+//! burst such as an image pull therefore does not count as a trend, however large it is.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,14 +18,15 @@ struct Window {
     horizon_ms: u64,
 }
 
-/// The first finds a runaway writer within minutes, and the second finds slow growth a day ahead.
+/// The short window finds a runaway writer within minutes. The long window finds slow growth a day
+/// ahead.
 const WINDOWS: [Window; 2] = [
     Window { segment_ms: MINUTE_MS, horizon_ms: HOUR_MS },
     Window { segment_ms: 30 * MINUTE_MS, horizon_ms: 24 * HOUR_MS },
 ];
 const RETENTION_MS: u64 = (SEGMENTS + 1) * WINDOWS[1].segment_ms;
 
-/// The recent free space of a disk, as times and bytes.
+/// Recent samples of a disk. Each sample has a time in milliseconds and the free bytes.
 #[derive(Debug, Default)]
 pub struct Trend(VecDeque<(u64, u64)>);
 
@@ -45,7 +46,8 @@ impl Trend {
         Growth(WINDOWS.each_ref().map(|window| self.rate(window, (now_ms, free_bytes))))
     }
 
-    /// `None` unless the free space has shrunk in every segment.
+    /// Returns the bytes per hour of the window's slowest segment, or `None` unless the free space
+    /// has shrunk in every segment.
     fn rate(&self, window: &Window, newest: (u64, u64)) -> Option<u64> {
         let mut end = newest;
         let mut slowest = u64::MAX;
@@ -62,7 +64,8 @@ impl Trend {
 }
 
 impl Growth {
-    /// The bytes per hour, and the time until `room_bytes` are used up, if that will be soon.
+    /// If `room_bytes` will be used up soon, returns the growth in bytes per hour and the time that
+    /// is left.
     pub fn uses_up(self, room_bytes: u64) -> Option<(u64, Duration)> {
         self.0.into_iter().zip(&WINDOWS).find_map(|(rate, window)| {
             let left_ms = u128::from(room_bytes) * u128::from(HOUR_MS) / u128::from(rate?);
@@ -78,7 +81,8 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// Whether any forecast has a disk of 100 GiB full soon. `used` maps seconds to bytes.
+    /// Whether any forecast says that a disk of 100 GiB will be full soon. `used` returns the used
+    /// bytes at a given second.
     fn warns(duration_s: u64, period_s: usize, used: impl Fn(u64) -> u64) -> bool {
         let mut trend = Trend::default();
         (0..=duration_s).step_by(period_s).any(|at_s| {

@@ -58,14 +58,16 @@ const WORKLOADS: [(&ResourceId, &str); 5] = [
     (REPLICATION_CONTROLLERS, "ReplicationController"),
 ];
 
-/// Checks each Service once in a round.
+/// Checks the endpoints of Services. It caches the results, so that each Service is checked only
+/// once in a round.
 pub(super) struct Endpoints<'a> {
     snapshot: &'a Snapshot,
     /// The workloads, pods and nodes that have a finding.
     failing: HashSet<ObjectRef>,
-    /// By Service and port. `None` stands for all ports.
+    /// The results so far, by Service and port. The port `None` stands for all ports.
     checked: HashMap<(Key, Option<Port>), Option<Fault>>,
-    /// By namespace, for those with a Service that lacks endpoints.
+    /// An index of the workloads in each namespace. It is only built for a namespace in which a
+    /// Service lacks endpoints.
     workloads: HashMap<Arc<str>, WorkloadsByLabel>,
 }
 
@@ -86,7 +88,8 @@ impl<'a> Endpoints<'a> {
         self.of_port(key, Some(backend.port.clone()))
     }
 
-    /// Charts often declare ports that no pod serves, so one port with endpoints is enough.
+    /// Checks a whole Service. One port with endpoints is enough, because Helm charts often declare
+    /// ports that no pod serves.
     pub fn of_service(&mut self, key: &Key) -> Option<Fault> {
         self.of_port(key.clone(), None)
     }
@@ -133,7 +136,8 @@ impl<'a> Endpoints<'a> {
         }
     }
 
-    /// `None` if the pods are only starting. If that lasts, their workload gets a finding.
+    /// Explains why a Service with the selector `labels` has no endpoints. Returns `None` if its
+    /// pods are only starting, because their workload gets a finding if that takes too long.
     fn explain(
         &mut self,
         key: &Key,
@@ -176,7 +180,7 @@ impl<'a> Endpoints<'a> {
         Some(Fault::new(NO_ENDPOINTS, cause, remedy))
     }
 
-    /// The workloads whose templates have all of some labels.
+    /// Returns the workloads whose pod templates have all of `labels`.
     fn workloads_with(
         &mut self,
         namespace: &Arc<str>,

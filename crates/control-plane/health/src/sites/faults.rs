@@ -1,5 +1,5 @@
-//! Turns the faults of objects into one finding for each object, and one cause for each shared
-//! fault.
+//! Turns the faults of Ingresses, Gateways, routes and Services into findings. Each object gets at
+//! most one finding. If several objects share a fault, one finding becomes the cause of the others.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -19,7 +19,8 @@ pub(super) struct Fault {
     pub cause: String,
     pub remedy: Remedy,
     pub caused_by: Option<ObjectRef>,
-    /// Identifies what is broken, if other objects can depend on it too.
+    /// A key for what is broken, such as a Secret, if other objects can depend on it too. Faults
+    /// with the same key give only one notification.
     pub shared: Option<String>,
 }
 
@@ -61,13 +62,15 @@ pub(super) struct Findings {
 struct Entry {
     finding: Finding,
     shared: Option<String>,
-    /// Among the objects with a shared fault, the lowest is reported: a site before a Service, and
-    /// then the oldest, so that a new object does not take over an open finding.
+    /// Among the objects that share a fault, the object with the lowest rank is reported as the
+    /// cause. A site ranks before a Service. Then the oldest object comes first, so that a new
+    /// object does not take over a finding that was already sent.
     rank: (bool, Revision),
 }
 
 impl Findings {
-    /// Adds a finding for an object's gravest fault. Of equal ones, that is the first.
+    /// Adds a finding for the most severe of an object's faults. Among equally severe faults, the
+    /// first is chosen.
     pub fn add<'a>(
         &mut self,
         object: &Object,

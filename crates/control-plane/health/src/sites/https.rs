@@ -1,5 +1,5 @@
-//! The check `https`: whether each certificate of an Ingress or a Gateway exists, suits its hosts
-//! and will last, whoever has written it.
+//! The check `https`. It verifies that each certificate of an Ingress or a Gateway exists, covers
+//! its hosts and does not expire soon. This includes certificates that Kontiki did not issue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,7 +88,7 @@ const ISSUER_REMEDY: &str = "Check that each host resolves to this cluster and t
                              open, or remove the hosts that have moved away. Kontiki keeps trying. \
                              See `kontiki help guides/https`.";
 
-/// One use of a TLS Secret.
+/// A reference to a TLS Secret from an Ingress or from a listener of a Gateway.
 struct Use<'a> {
     owner: &'a Object,
     secret: Key,
@@ -150,7 +150,8 @@ pub(super) fn check(input: &Input<'_>, sites: &Sites, report: &mut Report) {
     report.add_check(Check::HTTPS, summary).clone_from(&sites.unchecked);
 }
 
-/// The hostnames of the routes that each Gateway has accepted, with their references to it.
+/// Returns the accepted routes of each Gateway. Each entry has the route's reference to the
+/// Gateway, and the route's hostnames.
 fn attached_hosts(sites: &Sites) -> BTreeMap<ParentKey, Vec<(&ParentRef, &[Host])>> {
     let mut attached = BTreeMap::<_, Vec<_>>::new();
     for (object, view) in &sites.routes {
@@ -163,9 +164,10 @@ fn attached_hosts(sites: &Sites) -> BTreeMap<ParentKey, Vec<(&ParentRef, &[Host]
     attached
 }
 
-/// The hosts that each of a listener's certificates must suit.
+/// Returns the hosts that each certificate of a listener must cover.
 fn hosts_of(listener: &ListenerState, routes: &[(&ParentRef, &[Host])]) -> Vec<Host> {
-    // Several certificates can share the hosts of the routes among them.
+    // The hosts of the routes only count if the listener has no hostname and a single certificate.
+    // Several certificates could each cover a part of these hosts.
     if listener.host() != Host::Any || listener.secrets.len() != 1 {
         return vec![listener.host()];
     }
@@ -224,7 +226,7 @@ impl Use<'_> {
         })
     }
 
-    /// The remedy for a certificate that somebody else has written.
+    /// The remedy for a certificate that Kontiki did not issue.
     fn replacement(&self) -> String {
         let namespace = &self.secret.namespace;
         let name = &self.secret.name;
@@ -237,7 +239,7 @@ impl Use<'_> {
 
     /// The text of the issuer's newest warning about the Secret.
     fn last_issuer_error(&self, snapshot: &Snapshot) -> Option<String> {
-        // The name of an event begins with that of its object.
+        // The name of an Event begins with the name of its object.
         let namespace = &*self.owner.key.namespace;
         let prefix = format!("{}.", self.owner.key.name);
         let near = snapshot.list(EVENTS, Some(namespace), Some((namespace, &prefix)));

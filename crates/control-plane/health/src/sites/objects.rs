@@ -13,16 +13,17 @@ use kontiki_routes::ingress::{self, Claim};
 use kontiki_routes::{Backend, Host, Port, Problem, issuance};
 use kontiki_state::{Object, Snapshot};
 
-/// The objects that are not being deleted. There are none while `ingress` is disabled.
+/// The Ingresses, Gateways and routes that are not being deleted. All lists are empty while the
+/// component `ingress` is disabled.
 #[derive(Default)]
 pub(super) struct Sites {
     pub ingresses: Vec<(Arc<Object>, Arc<IngressView>)>,
-    /// Those that Kontiki does not serve.
+    /// The Ingresses that Kontiki does not serve.
     pub other_ingresses: Vec<(Arc<Object>, Arc<IngressView>)>,
     /// The routes of all controllers.
     pub routes: Vec<(Arc<Object>, Arc<RouteView>)>,
     pub gateways: Gateways,
-    /// The objects that cannot be decoded, as entries of a check's coverage.
+    /// Describes the objects that cannot be decoded, for `Coverage::unchecked`.
     pub unchecked: Vec<String>,
 }
 
@@ -32,12 +33,14 @@ pub(super) struct IngressView {
     pub hosts: BTreeSet<Host>,
     /// The TLS Secrets, each with its hosts.
     pub certificates: Vec<(String, Vec<Host>)>,
-    /// Whether the cluster's issuer may create its missing Secrets.
+    /// Whether the cluster's issuer may create the missing Secrets of this Ingress.
     pub uses_issuer: bool,
-    /// `None` if the translation depends on a Secret, and so cannot be kept.
+    /// The cached translation. It is `None` if the translation depends on a Secret, which can
+    /// change while the Ingress stays the same.
     translation: Option<Arc<Translation>>,
 }
 
+/// The parts of an Ingress's translation into proxy routes that the check needs.
 #[derive(Default)]
 pub(super) struct Translation {
     pub problems: Vec<Problem>,
@@ -125,7 +128,7 @@ impl IngressView {
 
 impl Translation {
     fn new(snapshot: &Snapshot, decoded: &Ingress) -> Arc<Self> {
-        // The claim only decides about the rules for older agents.
+        // Any `Claim` works here, because it only affects the rules for older agents.
         let translated = ingress::translate(decoded, Claim::Own, &SnapshotResolver(snapshot));
         let mut backends = Vec::from_iter(translated.routes.backends().cloned());
         backends.dedup();

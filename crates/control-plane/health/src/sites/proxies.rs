@@ -1,5 +1,6 @@
-//! What nodes report about their proxies: whether they serve, and whether their default
-//! certificates last. Nodes with the same fault are one cause.
+//! Checks what nodes report about their ingress proxies: whether the proxy serves, and whether its
+//! default certificate is valid. If several nodes have the same fault, the first node's finding
+//! becomes the cause of the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ reasons! {
 
 /// Call this only if the cluster has something to serve.
 pub(super) fn findings(input: &Input<'_>) -> Vec<Finding> {
-    // The check of nodes reports those that cannot be decoded or are not ready.
+    // Skip nodes that cannot be decoded or are not ready. The check `nodes` reports them.
     let nodes = input.snapshot.list(NODES, None, None);
     let nodes = nodes.filter(|it| it.header.label(NODE_LABEL) != Some("false"));
     let nodes: Vec<Arc<Node>> =

@@ -55,7 +55,8 @@ struct Checker<'a> {
     snapshot: &'a Snapshot,
     gateways: &'a Gateways,
     endpoints: Endpoints<'a>,
-    /// The hosts that several namespaces name. Only their objects are searched for conflicts.
+    /// The hosts that appear in several namespaces. Only objects with such a host are searched for
+    /// conflicts.
     contested: HashSet<String>,
     host_index: HostIndex,
 }
@@ -115,7 +116,8 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
 impl Checker<'_> {
     fn ingress(&mut self, object: &Object, view: &IngressView) -> Vec<Fault> {
         let translation = view.translation(self.snapshot, object);
-        // A rule for all hosts is meant to leave out the reserved ones.
+        // Only exact hosts can violate a reservation. A wildcard rule is expected to leave out the
+        // reserved hosts.
         let exact = view.hosts.iter().filter(|host| host.is_exact()).cloned().collect();
         let reserved = reserved_hosts(self.snapshot).problems(&exact, &object.key.namespace);
         let problems = translation.problems.iter().cloned().chain(reserved);
@@ -128,7 +130,8 @@ impl Checker<'_> {
         faults
     }
 
-    /// A route's status is up to date within moments, and much cheaper than its evaluation.
+    /// Returns the faults of a route. They are read from the route's status, which is up to date
+    /// within moments and much cheaper than evaluating the route.
     fn route(
         &mut self,
         object: &Object,
@@ -162,8 +165,9 @@ impl Checker<'_> {
         }
         match own.iter().find_map(|it| it.unresolved_reference()) {
             Some(condition) if condition.is_backend_missing() => {
-                // The text of the Ingresses' fault makes it one cause with theirs. A backend in
-                // another namespace may lack a grant, and then must not be looked at.
+                // Prefer the text that an Ingress gets for this backend, so that both findings are
+                // grouped under one cause. Skip backends in other namespaces, because the route may
+                // lack the ReferenceGrant to learn about them.
                 let mut near =
                     view.backends.iter().filter(|it| *it.namespace == *object.key.namespace);
                 let missing = near.find_map(|backend| self.missing_backend(backend));
@@ -204,9 +208,11 @@ fn backend_missing(cause: &str) -> Fault {
     Fault::new(BACKEND_MISSING, cause, BACKEND_REMEDY).shared(cause)
 }
 
-/// The faults of a Gateway or a ListenerSet. Its address and its certificates have other checks.
+/// Returns the faults of a Gateway or a ListenerSet. Other checks cover its address and its
+/// certificates.
 fn of_parent(object: &Object, parent: &Parent) -> Vec<Fault> {
-    // A wildcard that leaves out a reserved host is a problem too, but the listener is served.
+    // A wildcard listener that leaves out a reserved host also has the problem `HostReserved`. That
+    // listener is still served, so the problem only counts if a listener is refused.
     let has_refusal = parent.listeners.iter().any(|it| it.refusal().is_some());
     let problems = parent.problems().into_iter();
     let problems = problems.filter(|it| it.kind != ProblemKind::HostReserved || has_refusal);
@@ -221,7 +227,7 @@ fn of_parent(object: &Object, parent: &Parent) -> Vec<Fault> {
     faults
 }
 
-/// The fault for a problem that keeps requests from an object or from one of its hosts.
+/// Returns a fault if the problem keeps requests from reaching the object or one of its hosts.
 fn refusal(object: &Object, problem: Problem) -> Option<Fault> {
     use ProblemKind::{Closed, HostReserved, NotServed, TooLarge};
     let key = &object.key;

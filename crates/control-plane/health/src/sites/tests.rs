@@ -13,7 +13,7 @@ use crate::{Facts, Input};
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 
-/// The findings of one check. `earlier` are those of the checks that run before it.
+/// Returns the findings of one check. `earlier` has the findings of the checks that run before it.
 fn run(check: Check, objects: Vec<Value>, earlier: Vec<Finding>) -> Vec<Finding> {
     let snapshot = snapshot(objects);
     let facts = Facts::default();

@@ -1,5 +1,5 @@
-//! The check of the scheduled snapshots, and of the destination that they share with the backups
-//! of volumes.
+//! The check `backups`. It covers the scheduled snapshots, and the destination that they share with
+//! the backups of volumes.
 
 use std::time::Duration;
 
@@ -64,8 +64,8 @@ reasons! {
 
 pub(crate) const BACKUP_TO: &str = "backup.to";
 const OVERDUE_INTERVALS: u64 = 2;
-/// Longer than it takes another replica to take over from one that died during a backup, and than
-/// a restart delays a backup with a short interval.
+/// How long a backup may be overdue before we notify. This must cover two harmless delays: a
+/// takeover after a replica dies during a backup, and a restart when the backup interval is short.
 const OVERDUE_HOLD: Duration = Duration::from_secs(900);
 const CHECK_SETTINGS: &str =
     "Check the destination of the backups, and their settings in `kontiki config list`.";
@@ -116,7 +116,8 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
         Some(Finding { caused_by, ..finding })
     };
     report.findings.extend(failed(backups, age).or_else(|| paused(backups)).or_else(overdue));
-    // It has its own object, so that it does not hide the end of a failure.
+    // This finding is about the setting instead of the cluster. With the same id as a failed
+    // backup, it would keep that finding from being resolved.
     if backups.last.as_ref().is_some_and(|last| !last.is_encrypted) {
         let cause = "The last backup is not encrypted, and contains the cluster's private keys \
                      and all Secrets.";
@@ -131,7 +132,8 @@ fn finding(reason: &Reason, cause: &str, remedy: &str) -> Finding {
     Finding::new(reason, ObjectRef::cluster(), cause, remedy)
 }
 
-/// `None` if the replica has not reported its settings.
+/// Whether a replica is configured to take backups. Returns `None` if the replica has not reported
+/// its settings.
 fn takes_backups(replica: &Replica) -> Option<bool> {
     let settings = replica.answer.as_ref().ok()?.settings.as_ref()?;
     let has_destination =
@@ -139,7 +141,8 @@ fn takes_backups(replica: &Replica) -> Option<bool> {
     (settings.state == ReplicaState::Reported).then_some(has_destination)
 }
 
-/// Whether no replica is set up to take backups. The record of an earlier schedule remains then.
+/// Whether no replica is configured to take backups. The stored record cannot tell, because it
+/// remains after backups are turned off.
 pub(super) fn is_off(facts: &Facts) -> bool {
     let was_ever_on = facts.backups.interval_s > 0;
     facts.backups.problem.is_none()
@@ -158,8 +161,8 @@ pub(super) fn fails_at_destination(claim: &ClaimBackups, backups: &Backups) -> b
     backups.failure.is_some() || destination.is_some_and(|it| error.contains(it))
 }
 
-/// A broken destination is one finding, from the first backup of any kind that fails until the last
-/// one has succeeded again.
+/// Returns one finding for a broken destination. The finding begins when the first snapshot or
+/// volume backup fails, and ends when all of them have succeeded again.
 fn failed(backups: &Backups, age: impl Fn(u64) -> String) -> Option<Finding> {
     let cause = match (&backups.failure, &backups.volumes) {
         (Some(BackupFailure { unix_ms, replica, message }), _) => {
@@ -185,6 +188,6 @@ fn paused(backups: &Backups) -> Option<Finding> {
         ));
     };
     let remedy = format!("If the old cluster is gone for good, run `{command}`.");
-    // Whoever has restored the cluster is still at work.
+    // Wait longer after a restore, because the operator is still working on the cluster.
     Some(paused(&remedy).with_command(command).with_hold(LONG_HOLD))
 }

@@ -30,11 +30,12 @@ reasons! {
     }
 }
 
-/// A replica that has stopped accepting writes for lack of space does so again above this.
+/// A replica that refuses writes for lack of space accepts them again above this level.
 const REPLICA_ERROR_BYTES: u64 = 256 << 20;
 const REPLICA_WARNING_BYTES: u64 = 2 << 30;
-/// A node gets a warning a quarter above its eviction threshold, and at least this much above it.
-/// With the default threshold, that is below the level at which unused images are removed.
+/// A node gets a warning when its free space is within a quarter of its eviction threshold, or
+/// within this many bytes. With the default threshold, unused images are removed before that
+/// happens.
 const MIN_NODE_HEADROOM_BYTES: u64 = 256 << 20;
 
 /// The severity and the description of a lack of space.
@@ -90,8 +91,8 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
             Storage::Unchecked(reason) => unchecked.push((name, reason)),
         }
     }
-    // The condition lasts five minutes longer than its cause. So does this finding, which explains
-    // it.
+    // A node keeps the condition `DiskPressure` for five minutes after space has been freed. Keep
+    // the finding about the disk for as long, because it is the cause of the node's finding.
     let is_pressure = |it: &&mut Finding| it.check == Check::NODES && it.reason.is(DISK_PRESSURE);
     for pressure in report.findings.iter_mut().filter(is_pressure) {
         let node = &pressure.object;
@@ -143,7 +144,8 @@ fn node_shortage(name: &str, disk: &DiskSpace, growth: Growth) -> Option<Shortag
     ))
 }
 
-/// The text continues a sentence about the disk.
+/// `error` and `warning` are the free bytes below which each severity applies. The returned text
+/// continues the sentence "The disk ...".
 fn space_shortage(free_bytes: u64, [error, warning]: [u64; 2], growth: Growth) -> Option<Shortage> {
     let severity = if free_bytes < error { Severity::Error } else { Severity::Warning };
     let forecast = if free_bytes >= error { growth.uses_up(free_bytes - error) } else { None };

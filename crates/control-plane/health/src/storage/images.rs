@@ -52,7 +52,7 @@ reasons! {
     }
 }
 
-/// Longer than it takes to copy, restore or back up large images.
+/// A hold time that is longer than it takes to copy, restore or back up large images.
 const TRANSFER_HOLD: Duration = Duration::from_secs(1800);
 
 pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report) {
@@ -61,7 +61,7 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
         return;
     }
     report.add_check(Check::IMAGES, counted(images.n_images, "image"));
-    // Each namespace gets one finding, about its gravest problem.
+    // Each namespace gets one finding, about its most severe problem.
     let mut findings = BTreeMap::new();
     let (backed_up, lost): (Vec<_>, Vec<_>) =
         images.unavailable.iter().partition(|it| it.is_backed_up);

@@ -56,12 +56,13 @@ reasons! {
     }
 }
 
-/// A reboot of the standby's machine, its replacement or a first copy should give no message.
+/// The hold time covers a reboot of the standby's machine, the replacement of a standby, and the
+/// first copy of a volume.
 const HOLD: Duration = Duration::from_secs(600);
 /// How long an automatic promotion is reported.
 const PROMOTION_NOTICE_MS: u64 = 600_000;
 
-/// `standby` is the entry of the volume's standby copy.
+/// Checks one volume. `standby` is the directory of the volume's standby copy, if it has one.
 pub(super) fn check(
     input: &Input<'_>,
     machines: &Machines<'_>,
@@ -112,7 +113,8 @@ pub(super) fn check(
         (None, Some(Storage::Down)) => Some("is on a node that is down".to_owned()),
         // The check's summary names the nodes that could not be asked.
         (None, Some(Storage::Unchecked(_))) => None,
-        // With a single node, the class is only used for its size and its snapshots.
+        // A single node cannot have a standby. The storage class is then only used for its size
+        // limit and its snapshots.
         (None, None) => (machines.nodes.len() > 1).then(|| "is missing".to_owned()),
     };
     if let Some(state) = state {

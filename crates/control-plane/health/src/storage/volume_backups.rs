@@ -53,8 +53,8 @@ reasons! {
     }
 }
 
-/// A backup that has lost its node waits this long for the node to be marked, or for the next
-/// attempt after the agent's restart.
+/// The hold time for a backup that has lost the connection to its node. Within this time, either
+/// the node is marked as down, or the restarted agent gets another attempt.
 const NODE_FAILURE_HOLD: Duration = Duration::from_secs(150);
 /// How many of the claims without backups are named.
 const MAX_NAMED: usize = 3;
@@ -124,7 +124,8 @@ fn check_claim(backups: &ClaimBackups) -> Option<Finding> {
     }
 }
 
-/// Makes a finding the effect of a dead node or a broken destination, or waits for that to show.
+/// Marks a finding as the effect of a dead node or a broken destination. If the node may be at
+/// fault but is not marked as down yet, this extends the hold time instead.
 fn attribute(
     finding: Finding,
     claim: &ClaimBackups,
@@ -138,7 +139,7 @@ fn attribute(
     if has_own_cause {
         return finding;
     }
-    // A retry that runs for long has reached the node.
+    // A backup that is running has reached the node, so give it time to finish.
     let hold = if claim.is_running { LONG_HOLD } else { NODE_FAILURE_HOLD };
     let caused_by = if machines.nodes.contains_key(claim.node.as_str()) {
         machines.is_down(&claim.node).then(|| ObjectRef::node(&claim.node))

@@ -1,5 +1,5 @@
-//! The check of local volumes: directories without a volume, volumes without their directory or
-//! their node, and claims that outgrow their size.
+//! The check `volumes`, for local volumes. It finds directories without a volume, volumes that have
+//! lost their directory or their node, and claims that outgrow their size.
 //!
 //! A remedy only offers to delete a directory if a newer copy has just been seen in use.
 
@@ -73,10 +73,10 @@ reasons! {
 }
 
 const NEARLY_FULL_PERCENT: u64 = 90;
-/// A node that is deleted may register again.
+/// The hold time for a volume whose Node is deleted. The node may register again.
 const DELETED_NODE_HOLD: Duration = Duration::from_secs(300);
 
-/// The projection of a PersistentVolume; `None` unless it is a local one.
+/// The cached form of a PersistentVolume. It holds `None` unless the volume is local.
 struct VolumeView(Option<LocalVolume>);
 
 fn view(volume: &Object) -> Option<Arc<VolumeView>> {
@@ -123,7 +123,8 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
                 findings.extend(check_size(directory, volume));
                 findings.extend(standbys::check(input, machines, volume, standby));
             }
-            // The finding about the waiting claim names this directory.
+            // A claim needs this directory, so it is no orphan. The finding `VolumeOutdated` names
+            // it.
             None if awaited.contains(&directory.location()) => {}
             None => findings.push(orphan(directory, &directories)),
         }
@@ -136,7 +137,8 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
     // While a claim's volume is replaced, two volumes can name the claim.
     let mut ids = BTreeSet::new();
     for mut finding in findings.into_iter().filter(|it| ids.insert(it.id())) {
-        // In a large cluster, the node is asked once more before the finding is sent.
+        // In a large cluster, nodes are asked in turn. Extend the hold time, so that the node is
+        // asked once more before the finding is sent.
         finding.hold_seconds += input.facts.node_cycle_ms / 1000;
         report.findings.push(finding);
     }
@@ -150,7 +152,7 @@ fn about(volume: &LocalVolume, reason: &Reason, cause: String, remedy: String) -
     Finding::new(reason, object, cause, remedy)
 }
 
-/// `revision` is that of the volume's last change.
+/// `revision` is the store's revision at the volume's last change.
 fn check_volume(
     directory: &Directory,
     volume: &LocalVolume,
@@ -186,7 +188,8 @@ fn check_volume(
             );
             Some(error(VOLUME_OUTDATED, cause, remedy).with_command(command))
         }
-        // The directory of a volume that has changed may be newer than the listing.
+        // Only trust a listing that is newer than the volume. Otherwise the directory may have been
+        // created since.
         (Status::Missing, _, Storage::Listed(storage)) if revision <= storage.revision => {
             let cause = format!(
                 "The directory of the volume {name} is missing on {node} (claim: {claim})."

@@ -21,14 +21,15 @@ use super::trouble::Trouble;
 /// The most autoscalers of a namespace that are searched for one with the same target.
 const MAX_RIVALS: usize = 200;
 
-/// The condition that says why an autoscaler does not work. Scaling to zero is deliberate.
+/// Returns the condition that says why an autoscaler does not work. A target that is scaled to zero
+/// does not count, because that is deliberate.
 pub(super) fn failure(summary: &Summary) -> Option<&DeploymentCondition> {
     let inactive = summary.condition("ScalingActive", "False");
     let inactive = inactive.filter(|it| it.reason.or_empty() != "ScalingDisabled");
     summary.condition("AbleToScale", "False").or(inactive)
 }
 
-/// `earlier` are the findings so far, among which its target's may be.
+/// `earlier` has the findings so far. It may include a finding about the autoscaler's target.
 pub(super) fn examine(
     round: &Round<'_>,
     object: &Object,
@@ -64,7 +65,7 @@ pub(super) fn examine(
     let Some(mut trouble) = cause.and_then(|it| Trouble::new(it.since(since))) else {
         return Ok(None);
     };
-    // Pods that do not run have no metrics.
+    // If the target has a finding, that is the cause: pods that do not run have no metrics.
     let target = target.as_deref().map(reference);
     trouble.caused_by = target.filter(|target| earlier.iter().any(|it| it.object == *target));
     let lead = format!("HorizontalPodAutoscaler {namespace}/{} cannot work.", object.key.name);

@@ -79,19 +79,21 @@ fn stuck_rollout(workload: &Object, summary: &Summary) -> Option<Trouble> {
     Trouble::new(cause)
 }
 
-/// The refusal of a pod, for the kinds that have a condition for it.
+/// Reports that the API refuses new pods, for the kinds that record this in the condition
+/// `ReplicaFailure`.
 fn replica_failure(workload: &Object, summary: &Summary) -> Option<Trouble> {
     let condition = summary.condition("ReplicaFailure", "True")?;
     let message = condition.message.or_empty();
     let cause = pods_not_created(&workload.key.namespace, summary.service_account(), message);
-    // A quota may refuse the surplus pods of a rollout that progresses all the same.
+    // A quota may refuse the surge pods of a rollout that still makes progress. Count from the last
+    // progress, so that such a rollout is not sent.
     let progress = summary.condition("Progressing", "True");
     let progressed = progress.and_then(|it| it.last_update_time.as_ref());
     Trouble::new(cause.since(condition.last_transition_time.as_ref().max(progressed)))
 }
 
-/// The refusal of a pod, for the kinds that only record an event. The event counts until another
-/// pod has been created.
+/// Reports that the API refuses new pods, for the kinds that record this only in an Event. The
+/// Event counts until another pod has been created.
 pub(super) fn creation_failure(
     round: &Round<'_>,
     owner: &Object,

@@ -20,9 +20,10 @@ use super::round::Round;
 use super::summary::{NextRun, Summary, decode};
 use super::trouble::{SLOW_HOLD_MS, Trouble};
 
-/// Of a CronJob's Jobs, only this many of the newest are read.
+/// Only this many of the newest Jobs of a CronJob are read.
 const MAX_JOBS: usize = 20;
-/// A run that waits for the previous one is sent after its period, or at most after this time.
+/// A run that waits for the previous Job is sent when the next run is due, but after this time at
+/// the latest.
 const MAX_BLOCKED_MS: u64 = 3_600_000;
 
 pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<Finding>> {
@@ -58,7 +59,8 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
     for (object, job) in objects.iter().zip(&jobs) {
         troubles.extend(pod_troubles(round, object, job)?);
     }
-    // Without the mark, the CronJob would be examined for as long as it keeps a failed Job.
+    // Mark finished Jobs as healthy. Otherwise the CronJob would be examined in every round for as
+    // long as its history has a failed Job.
     if failed.is_none() {
         let finished = objects.iter().zip(&jobs).filter(|(_, job)| is_finished(job));
         finished.map(|(object, _)| object).chain(&old).for_each(|it| it.mark_healthy());
@@ -75,7 +77,8 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
             with_failed_pod(round, job, cause)?
         }
         _ => {
-            // A Job whose pod cannot start explains the runs that it blocks.
+            // If the pod of a Job cannot start, report that instead of the runs that this Job
+            // blocks.
             let stuck = Trouble::worst(troubles);
             if stuck.as_ref().is_some_and(|it| it.caused_by.is_some() || it.hold_ms < SLOW_HOLD_MS)
             {
@@ -95,7 +98,8 @@ fn finding(round: &Round<'_>, object: &Object, kind: &str, trouble: Trouble) -> 
     trouble.into_finding(Check::JOBS, object, &lead, round).with_severity(severity)
 }
 
-/// Adds to the failure of a Job what its last failed pod shows, if that still exists.
+/// Adds the cause that a Job's last failed pod shows to the failure of the Job, if that pod still
+/// exists.
 fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<Option<Trouble>> {
     let pods = Pods::new(round, pods_of(round.snapshot, job));
     let found = pods.failed.last().map(|pod| pods.trouble(round, pod)).transpose()?.flatten();
@@ -107,7 +111,7 @@ fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<
     Ok(Trouble::new(cause).map(|trouble| Trouble { pod: Some(pod), ..trouble }))
 }
 
-/// What keeps the pods of a Job from running, or from going away.
+/// Returns what keeps the pods of a Job from running or from terminating.
 fn pod_troubles(round: &Round<'_>, object: &Object, job: &Job) -> Result<Vec<Trouble>> {
     let summary = Summary::of(object)?;
     let pods = Pods::new(round, pods_of(round.snapshot, object));
@@ -155,8 +159,10 @@ fn schedule_trouble(
     })
 }
 
-/// Until when a run may wait for the previous one: until the run after it is due, because it is
-/// only late before that, and for twice as long as earlier runs took. 0 if it waits for none.
+/// Returns the time until which a run may wait for the previous Job, or 0 if no Job blocks it. This
+/// is the later of two times:
+/// - when the following run is due, because until then the run is only late, and
+/// - when the running Job has taken twice as long as the longest Job in the history.
 fn blocked_until_ms(cron_job: &CronJob, jobs: &[&Job], due: &Due, period_ms: u64) -> u64 {
     let is_exclusive = cron_job.spec.concurrency_policy.or_empty() == "Forbid";
     let Some(running) = jobs.iter().find(|job| is_exclusive && !is_finished(job)) else {

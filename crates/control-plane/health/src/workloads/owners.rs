@@ -13,8 +13,8 @@ use kontiki_registry::pod_header::sole_controller;
 use kontiki_state::{Object, Snapshot};
 use serde::Deserialize;
 
-/// The kinds that are followed: the resource of an object, and the kind and resource of its
-/// controller.
+/// The owner references that are followed. Each entry has the resource of an object, and then the
+/// kind and the resource of its controller.
 const CONTROLLERS: [(&ResourceId, &str, &ResourceId); 7] = [
     (PODS, "ReplicaSet", REPLICA_SETS),
     (PODS, "StatefulSet", STATEFUL_SETS),
@@ -42,7 +42,8 @@ pub(crate) fn owner_of(snapshot: &Snapshot, pod: &Object) -> ObjectRef {
     reference(top_controller(snapshot, pod).as_deref().unwrap_or(pod))
 }
 
-/// `None` if the object has no controller of a built-in kind, or if that is gone.
+/// Returns the topmost controller of an object. Returns `None` if the object has no controller of a
+/// built-in kind, or if that controller is gone.
 pub(super) fn top_controller(snapshot: &Snapshot, object: &Object) -> Option<Arc<Object>> {
     let direct = controller(snapshot, object)?;
     Some(controller(snapshot, &direct).unwrap_or(direct))

@@ -1,4 +1,5 @@
-//! Examines the pods of one owner, or a pod without one, and attributes their trouble to nodes.
+//! Examines the pods of one owner, or a single pod without an owner. If a failing node explains the
+//! trouble of a pod, the node is named as the cause.
 
 use std::sync::Arc;
 
@@ -29,23 +30,23 @@ use super::scan::{PodState, phase, pod_state};
 use super::summary::{PodSummary, decode};
 use super::trouble::{SLOW_HOLD_MS, Trouble};
 
-/// Of an owner's suspect pods, this many of the oldest and of the newest are examined. The oldest
-/// have failed for longest, and the newest have the current template.
+/// Only this many of an owner's oldest suspect pods are examined, and as many of its newest. The
+/// oldest pods have failed for the longest time, and the newest have the current template.
 const SAMPLE_PODS: usize = 2;
-/// A pod that is younger may simply be starting.
+/// A pod that is younger than this may simply be starting.
 const START_MS: u64 = 60_000;
 /// The time that pods get to recover after their node has returned.
 const RECOVERY_MS: u64 = 120_000;
-/// The labels in which the pods of one owner differ if their templates do.
+/// The labels that tell which version of its owner's template a pod was created from.
 const TEMPLATE_LABELS: [&str; 2] = ["pod-template-hash", "controller-revision-hash"];
 
-/// The pods of one owner, each list with the oldest first.
+/// The pods of one owner, sorted by state. Each list begins with the oldest pod.
 #[derive(Default)]
 pub(super) struct Pods {
     pub healthy: Vec<Arc<Object>>,
     suspects: Vec<Arc<Object>>,
     pub failed: Vec<Arc<Object>>,
-    /// The pods that are ready and in no crash loop.
+    /// The number of pods that are ready and not in a crash loop.
     pub n_serving: usize,
     /// Whether a pod has just been created or deleted.
     pub is_changing: bool,
@@ -110,7 +111,8 @@ impl Pods {
         sample.into_iter().filter_map(|pod| self.trouble(round, pod).transpose()).collect()
     }
 
-    /// `None` if the pod is healthy, is starting as usual, or was stopped on request.
+    /// Returns the worst trouble of one pod. Returns `None` if the pod is healthy, is starting as
+    /// usual, or was stopped on request.
     pub fn trouble(&self, round: &Round<'_>, object: &Object) -> Result<Option<Trouble>> {
         let now_ms = round.now_ms;
         let pod = decode::<Pod>(object)?;
@@ -157,7 +159,8 @@ impl Pods {
         } else if effects_of_nodes.contains(&reason) {
             trouble.caused_by = round.failing_node(node_of(object));
         }
-        // A pod that stays in the way of its replacement is an outage.
+        // A StatefulSet cannot replace a pod before the old pod is gone. If no other pod serves,
+        // that is an outage.
         if reason == STUCK_TERMINATING && self.is_only_replica(object) {
             trouble.hold_ms = AMBIGUOUS_HOLD.as_secs() * 1000;
         }
@@ -170,7 +173,7 @@ impl Pods {
         Ok(Some(trouble))
     }
 
-    /// Whether a pod has never been ready, while another with the same template is.
+    /// Whether a pod has never been ready, while another pod with the same template is ready.
     fn is_slow_start(&self, object: &Object, pod: &Pod, cause: &Cause) -> bool {
         let ready = pod_condition(pod, "Ready");
         let unready_ms = unix_ms(ready.and_then(|it| it.last_transition_time.as_ref()));
@@ -187,7 +190,8 @@ impl Pods {
         self.n_serving == 0 && pod.header.label("statefulset.kubernetes.io/pod-name").is_some()
     }
 
-    /// The node, or the cluster without nodes, whose finding explains why a pod has no node.
+    /// Returns the object whose finding explains why a pod cannot be scheduled. This is a node, or
+    /// the cluster if it has no nodes.
     fn scheduling_obstacle(
         &self,
         round: &Round<'_>,
@@ -204,7 +208,7 @@ impl Pods {
         if !cause.is(UNSCHEDULABLE) {
             return None;
         }
-        // The pod replaces one that a failing node has lost or evicted.
+        // The pod may replace a pod that a failing node has lost or evicted.
         let mut lost = self.suspects.iter().chain(&self.failed);
         let replaced = lost.find_map(|it| round.failing_node(node_of(it)));
         // A drain is planned work, as long as the workload still serves.
@@ -215,7 +219,7 @@ impl Pods {
     }
 }
 
-/// Empty for a pod that has no node.
+/// Returns the name of a pod's node, which is empty if the pod has no node.
 fn node_of(pod: &Object) -> &str {
     pod.header.field("spec.nodeName").unwrap_or_default()
 }

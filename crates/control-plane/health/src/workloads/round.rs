@@ -1,4 +1,5 @@
-//! What the examinations of one round share: the snapshot, the states of the nodes, and events.
+//! The data that all examinations of workloads share in one round of checks: the snapshot, the
+//! states of the nodes, and the Events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +17,9 @@ const MAX_EVENTS: usize = 100;
 pub(super) struct Round<'a> {
     pub snapshot: &'a Snapshot,
     pub now_ms: u64,
-    /// The nodes that cannot start pods because of a fault, each with its worst one.
+    /// The nodes that cannot start pods because of a fault, each with its worst fault.
     failing_nodes: BTreeMap<Arc<str>, Cause>,
-    /// When the latest cordon began, and the name of its node.
+    /// The node that was cordoned last: the time when that happened, and the node's name.
     pub cordon: Option<(u64, Arc<str>)>,
 }
 
@@ -27,7 +28,7 @@ impl<'a> Round<'a> {
         let mut failing_nodes = BTreeMap::new();
         let mut cordon = None;
         for object in snapshot.list(NODES, None, None) {
-            // The check of nodes reports one that cannot be decoded.
+            // If the Node cannot be decoded, the check `nodes` reports that.
             let Ok(node) = object.typed::<Node>() else {
                 continue;
             };
@@ -47,7 +48,8 @@ impl<'a> Round<'a> {
         self.failing_nodes.get(node).is_some_and(|it| it.is(NODE_NOT_READY))
     }
 
-    /// The node, if it cannot start pods because of a fault. It then has a finding.
+    /// Returns a reference to the node if a fault keeps it from starting pods. Such a node has a
+    /// finding.
     pub fn failing_node(&self, node: &str) -> Option<ObjectRef> {
         self.failing_nodes.contains_key(node).then(|| ObjectRef::node(node))
     }
@@ -60,8 +62,9 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// The events of an object, without any that cannot be decoded. Events have no index, but
-    /// Kontiki's and Kubernetes' components name them after their object.
+    /// Returns the Events of an object, and skips those that cannot be decoded. The store has no
+    /// index for this. The search relies on the convention that the name of an Event begins with
+    /// the name of its object.
     pub fn events(&self, object: &Object) -> Vec<Event> {
         let namespace = &*object.key.namespace;
         let prefix = format!("{}.", object.key.name);

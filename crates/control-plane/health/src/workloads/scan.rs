@@ -1,6 +1,7 @@
-//! Visits all objects, and picks those that may be in trouble. This is the part of the checks whose
-//! cost grows with the cluster, so it marks each revision that can never be in trouble, and then
-//! only reads that mark.
+//! Visits all workloads, Jobs and pods, and picks those that may be in trouble.
+//!
+//! The cost of this step grows with the size of the cluster. To keep it low, the scan marks each
+//! revision of an object that can never be in trouble. Later rounds only read that mark.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::{Result, autoscalers};
 
 const WORKLOADS: [&ResourceId; 5] =
     [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, REPLICATION_CONTROLLERS];
-/// A pod that is younger is not examined, unless one of its containers has failed.
+/// A pod that is younger than this is not examined, unless one of its containers has failed.
 const NEW_POD_MS: u64 = 10_000;
 /// How long a pod may outlast its grace period.
 const TERMINATION_MARGIN_MS: u64 = 60_000;
@@ -26,15 +27,15 @@ const TERMINATION_MARGIN_MS: u64 = 60_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PodState {
     Healthy,
-    /// It has succeeded or failed, which only its owner can judge.
+    /// The pod has succeeded or failed. Only its owner can tell whether that is a problem.
     Finished,
-    /// It has just been created or deleted.
+    /// The pod has just been created or deleted.
     Changing,
     Suspect,
 }
 
-/// The topmost owners that need a closer look, and such pods without an owner, sorted by key. An
-/// object that cannot be decoded is among them, so that its examination reports that.
+/// Returns the objects that need a closer look, sorted by key: topmost owners, and pods without an
+/// owner. An object that cannot be decoded is included, so that its examination reports the error.
 pub(super) fn suspects(snapshot: &Snapshot, now_ms: u64) -> Vec<Arc<Object>> {
     let mut suspects = BTreeMap::new();
     let mut add = |object: Arc<Object>| {
@@ -87,7 +88,8 @@ pub(super) fn suspects(snapshot: &Snapshot, now_ms: u64) -> Vec<Arc<Object>> {
     suspects.into_values().collect()
 }
 
-/// Whether an object's own status shows trouble. The trouble of existing pods shows in these.
+/// Whether the status of a workload, Job or autoscaler shows trouble. Failing pods do not count
+/// here, because the scan of pods finds them.
 fn has_bad_status(object: &Object) -> Result<bool> {
     if object.header.deleting {
         return Ok(false);

@@ -1,5 +1,5 @@
-//! The few fields of an object that tell whether it needs a closer look. Each summary is decoded
-//! once for a revision, and is much smaller than the decoded object.
+//! Summaries of objects, with just the fields that tell whether an object needs a closer look. A
+//! summary is decoded once for each revision, and is much smaller than the decoded object.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::Result;
 
 pub(super) struct PodSummary {
     pub is_ready: bool,
-    /// Until then, a container that has restarted may fail again.
+    /// Until this time, a container that has restarted may turn out to be in a crash loop.
     pub restarting_until_ms: Option<u64>,
     pub has_looped: bool,
     pub has_failure: bool,
@@ -61,7 +61,7 @@ impl PodSummary {
     }
 }
 
-/// What workloads, Jobs and autoscalers have in common.
+/// The fields that the checks read from workloads, Jobs and autoscalers.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Summary {
@@ -96,7 +96,8 @@ pub(super) struct Status {
     desired_number_scheduled: Option<usize>,
     current_number_scheduled: Option<usize>,
     pub active: Option<usize>,
-    /// The conditions of the other kinds have the same fields, or fewer.
+    /// `DeploymentCondition` can decode the conditions of all these kinds, because they have no
+    /// other fields.
     conditions: Option<Vec<DeploymentCondition>>,
 }
 

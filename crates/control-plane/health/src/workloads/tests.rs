@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::testing::{NOW_MS, ago, is_sent, node, object, owned_by, snapshot, with_condition};
 use crate::{Facts, Input};
 
-/// The age of what has nothing to do with a test.
+/// The age of objects and states whose age does not matter to a test.
 const OLD_S: u64 = 100_000;
 
 fn check(snapshot: &Snapshot, now_ms: u64) -> Report {

@@ -1,4 +1,5 @@
-//! Turns causes into findings: how long each may last, and which of several is reported.
+//! Turns the causes of a workload's problems into a finding. It decides which of several causes is
+//! reported, and when the finding is sent.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -39,8 +40,9 @@ impl Trouble {
         Some(Self { reason, cause, pod: None, hold_ms, not_before_ms: 0, caused_by: None })
     }
 
-    /// The trouble to report. A failure of the workload's own comes first, because the message of
-    /// a node would hide it. Among equals, it is the one that is sent first.
+    /// Picks the trouble to report. A failure of the workload itself ranks above an effect of a
+    /// node, because the notification about the node would hide that failure. Among troubles of
+    /// equal rank, the one that is due first wins.
     pub fn worst(troubles: impl IntoIterator<Item = Self>) -> Option<Self> {
         troubles.into_iter().max_by_key(|it| {
             let rank = if it.caused_by.is_some() {
@@ -91,7 +93,7 @@ impl Trouble {
     }
 }
 
-/// What helps if the cause has no remedy of its own.
+/// Returns the remedy for a cause that has no specific remedy.
 fn general_remedy(reason: &Reason) -> Option<&'static str> {
     let remedies = [
         (UNSCHEDULABLE, "Add a node, or lower the pod's requests or constraints."),

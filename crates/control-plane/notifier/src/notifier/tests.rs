@@ -4,7 +4,7 @@ use super::*;
 use crate::Heartbeat;
 use crate::testing::{report, workload};
 
-/// The replica and the network.
+/// A fake of both the replica and the network.
 struct World {
     start: Instant,
     state: Mutex<State>,

@@ -15,7 +15,7 @@ use crate::testing::hostile_message;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A folder with a certificate, and a server that runs until this is dropped.
+/// A temporary directory with a certificate, and a server that runs until this is dropped.
 struct Server {
     dir: TempDir,
     address: SocketAddr,

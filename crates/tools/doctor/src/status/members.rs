@@ -55,7 +55,7 @@ pub fn print_members(members: &[Member], free: &FreeBytes) {
     output::styled_table(&headers, &rows);
 }
 
-/// Red without a quorum, and yellow if a voter is away or catching up.
+/// Returns red if there is no quorum, and yellow if a voter is away or catching up.
 pub fn quorum_style(members: &[Member]) -> Style {
     let voters = members.iter().filter(|member| member.voter);
     match voters.clone().filter(|member| member.away).count() {

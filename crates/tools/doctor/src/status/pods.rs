@@ -16,7 +16,8 @@ const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const FINISHED: &str = "/api/v1/pods?includeObject=None&resourceVersion=0&fieldSelector=\
                         status.phase!=Running,status.phase!=Pending,status.phase!=Unknown";
 
-/// Pods that have finished, such as those of Jobs, are not expected to run.
+/// Returns the line about pods. Finished pods, such as those of Jobs, are counted separately,
+/// because they are not expected to run.
 pub async fn line(config: &ClientConfig, status: &GetStatusResponse, has_leader: bool) -> String {
     let n_running = status.n_pods_running;
     let n_others = status.n_pods.saturating_sub(status.n_pods_running);

@@ -21,7 +21,7 @@ pub fn print(report: &Result<Report>) {
     }
 }
 
-/// Findings that others explain are only counted.
+/// Returns a line for each root cause. Effects of other findings are only counted.
 fn lines(report: &Report) -> Vec<(Style, String)> {
     let causes = report.findings.iter().filter(|it| it.caused_by.is_none());
     let mut lines = Vec::from_iter(causes.take(MAX_PRINTED).map(|it| match it.severity {

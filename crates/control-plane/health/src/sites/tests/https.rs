@@ -1,4 +1,4 @@
-//! The check `https`.
+//! Tests of the check `https`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn check(objects: Vec<Value>) -> Vec<Finding> {
     run(Check::HTTPS, objects, Vec::new())
 }
 
-/// The Secret `shop/tls`, whose certificate begins and ends that many hours from now.
+/// The Secret `shop/tls`. Its certificate is valid from `start_h` until `end_h`, in hours from now.
 fn secret(host: &str, start_h: i64, end_h: i64) -> Value {
     let at = |hours: i64| {
         let unix_ms = NOW_MS.saturating_add_signed(hours * 3_600_000);

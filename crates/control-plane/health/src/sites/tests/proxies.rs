@@ -1,4 +1,4 @@
-//! The findings about nodes' proxies.
+//! Tests of the findings about the ingress proxies of nodes.
 
 use kontiki_findings::node::DEFAULT_CERTIFICATE_CONDITION;
 use kontiki_routes::NODE_CONDITION;

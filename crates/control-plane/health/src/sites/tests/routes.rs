@@ -1,4 +1,4 @@
-//! The check `routes`.
+//! Tests of the check `routes`.
 
 use kontiki_findings::{ObjectRef, Severity};
 

@@ -1,4 +1,4 @@
-//! Workloads, their autoscalers, and pods without an owner.
+//! Tests of the findings about workloads, their autoscalers, and pods without an owner.
 
 use kontiki_base::resources::PODS;
 use kontiki_findings::{Check, Severity};
@@ -166,7 +166,7 @@ fn slow_starts_and_rollouts_send_nothing() {
     }
     // Another pod shows that the template works.
     assert_silent(deployment(2, [healthy("old"), pod("new", 300, running(300, false))]));
-    // For its first minute, a start does not even show.
+    // A pod that is starting has no finding at all during its first minute.
     assert_eq!(findings(deployment(1, [pod("new", 50, running(50, false))])), []);
     assert_eq!(findings(deployment(0, [])), []);
     assert_eq!(findings(deployment(1, [pod("p", OLD_S, waiting("Stopped", ""))])), []);

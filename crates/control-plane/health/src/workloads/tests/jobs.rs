@@ -1,10 +1,11 @@
-//! Jobs and CronJobs.
+//! Tests of the findings about Jobs and CronJobs.
 
 use kontiki_findings::Severity;
 
 use super::*;
 
-/// A Job that is active, or that has had the condition `outcome` since ten seconds after it began.
+/// A Job that is `age_s` old. It is active if `outcome` is empty. Otherwise it got the condition
+/// `outcome` ten seconds after it began.
 fn job(name: &str, age_s: u64, outcome: &str) -> Value {
     let fields = json!({"metadata": {"creationTimestamp": ago(age_s)}, "spec": {"template": {}}});
     let mut job = object("batch/v1", "Job", &format!("shop/{name}"), fields);

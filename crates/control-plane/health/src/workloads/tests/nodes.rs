@@ -1,4 +1,5 @@
-//! Trouble of pods that their nodes explain, and trouble that they must not hide.
+//! Tests of which problems of pods are blamed on a failing node, and which problems a failing node
+//! must not hide.
 
 use kontiki_findings::ObjectRef;
 
