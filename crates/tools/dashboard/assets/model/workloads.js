@@ -67,8 +67,8 @@ function readWorkload(object, resource, progress) {
  * @returns {string}
  */
 function rolloutObstacle({ paused, updateStrategy }) {
-  if (paused) return 'Its rollout is paused. Resume it first, by removing spec.paused.';
-  return updateStrategy?.type === 'OnDelete' ? 'Its update strategy is OnDelete. Delete its pods to restart them.' : '';
+  if (paused) return 'The rollout is paused. Resume it first, by removing spec.paused.';
+  return updateStrategy?.type === 'OnDelete' ? 'The update strategy is OnDelete. Delete the pods to restart them.' : '';
 }
 
 /**

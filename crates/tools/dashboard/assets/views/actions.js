@@ -33,9 +33,9 @@ const MAX_REPLICAS = 2 ** 31 - 1;
  */
 const GRAVE_DELETIONS = {
   namespaces: 'Everything in the namespace is deleted with it, including its volume claims and their data.',
-  nodes: 'Its pods are deleted without regard for disruption budgets. Drain the node first.',
+  nodes: 'The pods on this node are deleted without regard for disruption budgets. Drain the node first.',
   persistentvolumeclaims:
-    'Its volume and all data on it are deleted too, unless the volume has the reclaim policy Retain.',
+    'The volume of this claim and all its data are deleted too, unless the volume has the reclaim policy Retain.',
   persistentvolumes: 'The data on the volume may be deleted too.',
   'customresourcedefinitions.apiextensions.k8s.io': 'All objects of this kind are deleted with it, in every namespace.',
 };

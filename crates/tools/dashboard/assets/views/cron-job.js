@@ -63,7 +63,7 @@ function confirmSuspension(app) {
   const verb = isSuspended ? 'Resume' : 'Suspend';
   const effect = isSuspended
     ? 'follows its schedule again. If it has missed a run, one starts at once, unless its starting deadline has passed.'
-    : 'starts no further Jobs. Those that are running go on.';
+    : 'starts no further Jobs. Running Jobs continue.';
   confirmChange({
     title: `${verb} ${name}?`,
     verb,

@@ -58,7 +58,7 @@ function confirmCordon(name, isCordoned) {
     body: () =>
       h(
         'p',
-        isCordoned ? 'The node gets no new pods. Those that it has keep running.' : 'The node gets new pods again.',
+        isCordoned ? 'The node gets no new pods. Existing pods keep running.' : 'The node gets new pods again.',
       ),
     run: () => cordon(name, isCordoned).then(() => drains.delete(name)),
   });

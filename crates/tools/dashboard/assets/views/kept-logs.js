@@ -87,7 +87,7 @@ export function keptLogCards(namespace, name, identity) {
   if (!value) return failure(error?.message) || h('div.card', loading());
   const [pod] = value.items;
   if (!pod) {
-    const why = value.missingNodes > 0 ? 'Its node does not answer.' : 'Its node no longer keeps it.';
+    const why = value.missingNodes > 0 ? 'The node does not answer.' : 'The node no longer keeps the log.';
     return h('div.card', empty('logs', 'The log is not available', why));
   }
   return pod.runs.map(({ container, attempt, exitCode, hasFailed, finishedUnixMs, log }) => {

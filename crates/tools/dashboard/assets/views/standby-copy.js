@@ -33,7 +33,7 @@ export function standbyCopy(volumeName) {
         ['Promotion', fencing === 'Armed' && !promotionProblem ? 'Automatic' : h('code', 'kontiki retire')],
       ]),
       copyProblem && note('bad', `The copy is not being updated: ${copyProblem}`),
-      promotionProblem && note('warn', `It would not be promoted automatically: ${promotionProblem}`),
+      promotionProblem && note('warn', `The standby would not be promoted automatically: ${promotionProblem}`),
     ),
   );
 }
