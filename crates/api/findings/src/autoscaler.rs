@@ -1,5 +1,8 @@
-//! Why a HorizontalPodAutoscaler does not scale: its target or its metrics are missing, another one
-//! has the same target, or a limit or a stabilization window holds it back.
+//! Finds out why a HorizontalPodAutoscaler does not scale. Its target or its metrics may be
+//! missing, another autoscaler may have the same target, or a limit or a stabilization window may
+//! hold it back.
+
+use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, MetricSpec,
@@ -9,22 +12,37 @@ use kontiki_apimachinery::accessors::name_of;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pod::sidecars::long_running_containers;
 
-use crate::{Cause, Lookup, Reason};
+use crate::{Cause, Lookup, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub AUTOSCALER_FAILING {
+        name: "AutoscalerFailing",
+        checks: [WORKLOADS],
+        severity: Warning,
+        hold: Duration::from_mins(5),
+        page: "guides/explain",
+        meaning: "A HorizontalPodAutoscaler cannot get its metrics or scale its target.",
+    }
+}
 
 /// What the caller has read about an autoscaler.
 pub struct Related<'a> {
-    /// The pod template of its target.
+    /// The pod template of the autoscaler's target.
     pub target: Lookup<&'a PodSpec>,
-    /// The autoscalers of its namespace.
+    /// All autoscalers in the same namespace.
     pub autoscalers: &'a [&'a HorizontalPodAutoscaler],
     /// Whether an API group is served.
     pub is_served: &'a dyn Fn(&str) -> bool,
 }
 
-/// Causes that keep the autoscaler from working at all have [`Reason::AutoscalerFailing`].
+/// Returns why the autoscaler does not scale. A cause that keeps the autoscaler from working at all
+/// has the reason [`AUTOSCALER_FAILING`].
 pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Vec<Cause> {
     let spec = &autoscaler.spec;
-    // Metrics that the controller gets are not in doubt: a LimitRange may add the requests.
+    // If the controller gets the metrics, do not examine them. The template may lack requests that
+    // a LimitRange adds to the pods.
     let metrics: &[MetricSpec] = if is_active(autoscaler) { &[] } else { spec.metrics.or_empty() };
     let mut causes = Vec::new();
     match related.target {
@@ -32,7 +50,7 @@ pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Ve
             let kind = &spec.scale_target_ref.kind;
             let name = &spec.scale_target_ref.name;
             causes.push(
-                failure(format!("Its target, {kind} {name}, does not exist.")).remedy(
+                failure(format!("The autoscaler's target, {kind} {name}, does not exist.")).remedy(
                     "Correct `scaleTargetRef`, or create the target in the same namespace.",
                 ),
             );
@@ -45,7 +63,8 @@ pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Ve
     causes.extend(rivals(autoscaler, related.autoscalers));
     causes.extend(metrics.iter().filter_map(|metric| missing_api(metric, related.is_served)));
     causes.dedup();
-    // The conditions repeat the causes above in the controller's words.
+    // The conditions would repeat the causes above in the controller's words, so they are only used
+    // if there is no other cause.
     if causes.is_empty() {
         causes.extend(conditions(autoscaler).filter_map(|it| condition_cause(autoscaler, it)));
     }
@@ -64,10 +83,11 @@ fn conditions(
 }
 
 fn failure(summary: impl Into<String>) -> Cause {
-    Cause::of(Reason::AutoscalerFailing, summary)
+    Cause::of(AUTOSCALER_FAILING, summary)
 }
 
-/// A utilization is a percentage of the request, so each container that counts needs one.
+/// Finds a container that lacks the resource request which a metric needs. A utilization is a
+/// percentage of the request, so it cannot be computed without one.
 fn missing_request(metric: &MetricSpec, spec: &PodSpec) -> Option<Cause> {
     let (resource, goal, only) = match (&metric.resource, &metric.container_resource) {
         (Some(it), _) => (&it.name, &it.target, None),
@@ -77,7 +97,7 @@ fn missing_request(metric: &MetricSpec, spec: &PodSpec) -> Option<Cause> {
     if goal.average_utilization.is_none() || only.is_none() && spec.resources.is_some() {
         return None;
     }
-    // A limit is also the default of the request.
+    // A limit is enough, because the request defaults to the limit.
     let lacking = long_running_containers(spec).find(|container| {
         let mut amounts =
             container.resources.iter().flat_map(|it| [&it.requests, &it.limits]).flatten();
@@ -89,7 +109,8 @@ fn missing_request(metric: &MetricSpec, spec: &PodSpec) -> Option<Cause> {
         lacking.name
     );
     Some(failure(summary).remedy(format!(
-        "Set `resources.requests.{resource}` in each container, or use a target of type AverageValue."
+        "Set `resources.requests.{resource}` in each container, or use a target of type \
+         AverageValue."
     )))
 }
 
@@ -100,8 +121,10 @@ fn missing_api(metric: &MetricSpec, is_served: &dyn Fn(&str) -> bool) -> Option<
         "External" => ("external.metrics.k8s.io", adapter),
         _ => ("metrics.k8s.io", "See `kubectl get apiservices`."),
     };
-    let summary =
-        format!("Its {} metric needs the API {group}, which serves nothing.", metric.type_);
+    let summary = format!(
+        "The autoscaler's {} metric needs the API {group}, which serves nothing.",
+        metric.type_
+    );
     (!is_served(group)).then(|| failure(summary).remedy(remedy))
 }
 
@@ -115,8 +138,8 @@ fn rivals(autoscaler: &HorizontalPodAutoscaler, all: &[&HorizontalPodAutoscaler]
     });
     let rivals = Vec::from_iter(rivals.map(name_of)).join(", ");
     let summary = format!("{} {} has further autoscalers: {rivals}.", target.kind, target.name);
-    let cause = failure(summary).detail("None of them scales it.");
-    (!rivals.is_empty()).then(|| cause.remedy("Keep one, and give it all the metrics."))
+    let cause = failure(summary).detail("None of these autoscalers scales the target.");
+    (!rivals.is_empty()).then(|| cause.remedy("Keep one autoscaler, and give it all the metrics."))
 }
 
 fn condition_cause(
@@ -125,22 +148,33 @@ fn condition_cause(
 ) -> Option<Cause> {
     let max = autoscaler.spec.max_replicas;
     let cause = match (condition.type_.as_str(), condition.reason.or_empty()) {
-        (_, "TooManyReplicas") => Cause::new(format!("It is at its `maxReplicas` of {max}."))
-            .remedy("Raise `maxReplicas`, or the pods' requests."),
-        (_, "ScaleDownStabilized") => Cause::new("It waits before it scales down.")
-            .remedy("To scale sooner, lower `behavior.scaleDown.stabilizationWindowSeconds`; the default is 300."),
-        (_, "ScaleUpStabilized") => Cause::new("It waits before it scales up.")
+        (_, "TooManyReplicas") => {
+            Cause::new(format!("The autoscaler is at its `maxReplicas` of {max}."))
+                .remedy("Raise `maxReplicas`, or the pods' requests.")
+        }
+        (_, "ScaleDownStabilized") => Cause::new("The autoscaler waits before it scales down.")
+            .remedy(
+                "To scale sooner, lower `behavior.scaleDown.stabilizationWindowSeconds`. The \
+                 default is 300.",
+            ),
+        (_, "ScaleUpStabilized") => Cause::new("The autoscaler waits before it scales up.")
             .remedy("To scale sooner, lower `behavior.scaleUp.stabilizationWindowSeconds`."),
-        (_, "ScaleUpLimit" | "ScaleDownLimit") => Cause::new("It scales in steps of limited size.")
-            .remedy("To scale faster, change the policies in `behavior`."),
-        (_, "ScalingDisabled") => Cause::new("It is inactive, because its target is scaled to zero.")
-            .remedy("Run `kubectl scale` with at least one replica."),
+        (_, "ScaleUpLimit" | "ScaleDownLimit") => {
+            Cause::new("The autoscaler scales in steps of limited size.")
+                .remedy("To scale faster, change the policies in `behavior`.")
+        }
+        (_, "ScalingDisabled") => {
+            Cause::new("The autoscaler is inactive, because its target is scaled to zero.")
+                .remedy("Run `kubectl scale` with at least one replica.")
+        }
         (_, "AmbiguousSelector") => failure("Another autoscaler's target selects the same pods.")
             .remedy("Give the workloads selectors that do not overlap."),
         _ if condition.status != "False" => return None,
-        ("AbleToScale", _) => failure("It cannot scale its target."),
-        ("ScalingActive", _) => failure("It cannot get its metrics.")
-            .remedy("Check that the pods are ready, and that the metric exists; `kubectl top pods` shows CPU and memory."),
+        ("AbleToScale", _) => failure("The autoscaler cannot scale its target."),
+        ("ScalingActive", _) => failure("The autoscaler cannot get its metrics.").remedy(
+            "Check that the pods are ready, and that the metric exists. `kubectl top pods` shows \
+             CPU and memory.",
+        ),
         _ => return None,
     };
     Some(cause.detail(condition.message.or_empty()))

@@ -1,12 +1,14 @@
-//! One reason why an object does not work.
-
-use std::fmt;
+//! A [`Cause`] explains one way in which an object does not work. `kontiki explain` prints causes,
+//! and the leader's checks turn them into findings.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::accessors::unix_ms;
 use serde::Serialize;
 
-/// The longest part of a finding's text. Events quote users' text of any length.
+use crate::Reason;
+
+/// The size limit for the summary and for each detail in a finding's text. Events can quote users'
+/// text of any length.
 const MAX_SENTENCE_BYTES: usize = 1000;
 
 /// The result of reading an object that another one refers to.
@@ -27,53 +29,6 @@ impl<T> Lookup<T> {
     }
 }
 
-/// The kind of a cause. Its name is the `reason` of a finding, so variants must not be renamed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Reason {
-    /// Only `explain` shows such a cause.
-    #[default]
-    Other,
-
-    NodeNotReady,
-    PodNetworkBroken,
-    NetworkUnavailable,
-    AssignmentsStalled,
-    DiskPressure,
-    MemoryPressure,
-    PIDPressure,
-    Cordoned,
-
-    /// A pod is not ready, but nothing has failed yet.
-    Starting,
-    /// A container has ended, but not repeatedly.
-    ContainerFailed,
-    CrashLoop,
-    OutOfMemory,
-    ImageUnavailable,
-    ConfigurationMissing,
-    VolumeUnavailable,
-    CannotStart,
-    NotReady,
-    Unschedulable,
-    ClaimPending,
-    NodeMissing,
-    PodFailed,
-    StuckTerminating,
-
-    PodsNotCreated,
-    RolloutStuck,
-    JobFailed,
-    ScheduleMissed,
-    ScheduleInvalid,
-    AutoscalerFailing,
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
-}
-
 /// The run of a container whose log shows a cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSource {
@@ -81,19 +36,21 @@ pub struct LogSource {
     pub is_previous: bool,
 }
 
-/// The serialized fields are part of the JSON output of `kontiki explain`.
+/// One thing that is wrong with an object. The serialized fields are part of the JSON output of
+/// `kontiki explain`.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Cause {
     /// What is wrong, in one sentence.
     pub summary: String,
-    /// The messages that show it.
+    /// Messages that support the summary, such as those of Events.
     pub details: Vec<String>,
     /// The last lines that a failed container wrote.
     pub log: Vec<String>,
     /// What to do about it.
     pub remedy: Option<String>,
+    /// `None` for a cause that only `kontiki explain` shows, and that never becomes a finding.
     #[serde(skip)]
-    pub reason: Reason,
+    pub reason: Option<&'static Reason>,
     /// When the state began; 0 if the objects do not say.
     #[serde(skip)]
     pub since_ms: u64,
@@ -125,8 +82,12 @@ impl Cause {
         Self { summary: summary.into(), ..Self::default() }
     }
 
-    pub fn of(reason: Reason, summary: impl Into<String>) -> Self {
-        Self { reason, ..Self::new(summary) }
+    pub fn of(reason: &'static Reason, summary: impl Into<String>) -> Self {
+        Self { reason: Some(reason), ..Self::new(summary) }
+    }
+
+    pub fn is(&self, reason: &Reason) -> bool {
+        self.reason == Some(reason)
     }
 
     /// Adds a detail, unless it is empty.
@@ -149,7 +110,8 @@ impl Cause {
         self
     }
 
-    /// Sets the remedy to a command that ends the state, followed by the rest of the sentence.
+    /// Sets the remedy to "Run `COMMAND`" followed by `rest`. The command is made of `words`, and
+    /// must end the problem.
     pub fn remedy_command(self, words: &[&str], rest: &str) -> Self {
         // Only a NUL byte cannot be quoted, and no valid name has one.
         let Ok(command) = shlex::try_join(words.iter().copied()) else {

@@ -1,5 +1,7 @@
 //! Why a Job has failed, and why a CronJob does not run. The caller evaluates the schedule.
 
+use std::time::Duration;
+
 use k8s_openapi::api::batch::v1::{CronJob, Job, JobCondition};
 use k8s_openapi::api::core::v1::Event;
 use kontiki_apimachinery::accessors::{
@@ -7,12 +9,45 @@ use kontiki_apimachinery::accessors::{
 };
 use kontiki_apimachinery::field_path::OrEmpty as _;
 
-use crate::{Cause, Reason};
+use crate::{Cause, reasons};
+
+reasons! {
+    list: REASONS;
+
+    pub JOB_FAILED {
+        name: "JobFailed",
+        checks: [JOBS],
+        severity: Error,
+        hold: Duration::ZERO,
+        page: "guides/explain#pods-that-are-gone",
+        meaning: "A Job has failed, or the last finished Job of a CronJob. The finding ends when \
+                  that Job is deleted, or when a later run succeeds.",
+    }
+
+    pub SCHEDULE_MISSED {
+        name: "ScheduleMissed",
+        checks: [JOBS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        hold_note: "see below for `Forbid`",
+        page: "guides/explain",
+        meaning: "A run of a CronJob was not started.",
+    }
+
+    pub SCHEDULE_INVALID {
+        name: "ScheduleInvalid",
+        checks: [JOBS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "guides/explain",
+        meaning: "The schedule of a CronJob cannot be used, or is never due.",
+    }
+}
 
 /// How long the controller may take to start a run before the run counts as missed.
 const TOLERANCE_MS: u64 = 30_000;
 
-/// The first time of a schedule for which no Job has been created.
+/// The earliest scheduled time for which a CronJob has not created a Job.
 pub struct Due {
     pub at_ms: u64,
     /// Formatted in the time zone of the schedule.
@@ -20,13 +55,13 @@ pub struct Due {
 }
 
 pub fn invalid_schedule(error: &str) -> Cause {
-    Cause::of(Reason::ScheduleInvalid, format!("Its schedule cannot be used: {error}"))
+    Cause::of(SCHEDULE_INVALID, format!("The CronJob's schedule cannot be used: {error}"))
         .remedy("Correct `schedule`, or set `timeZone` to a name such as Europe/Berlin.")
 }
 
 pub fn never_due(cron_job: &CronJob) -> Cause {
-    let summary = format!("Its schedule {:?} is never due.", cron_job.spec.schedule);
-    Cause::of(Reason::ScheduleInvalid, summary)
+    let summary = format!("The CronJob's schedule {:?} is never due.", cron_job.spec.schedule);
+    Cause::of(SCHEDULE_INVALID, summary)
         .remedy("Correct the day of the month, which is the third field, or the month.")
 }
 
@@ -36,25 +71,26 @@ pub fn last_scheduled_ms(cron_job: &CronJob) -> Option<u64> {
     unix_ms(last.or(cron_job.metadata.creation_timestamp.as_ref()))
 }
 
-/// The time after which the next run is [`Due`]. Runs from before a change of the schedule are not
-/// made up for.
+/// Returns the time after which the next run is [`Due`]. `changed_ms` is when the schedule last
+/// changed, because the controller does not catch up on runs from before that.
 pub fn unscheduled_since_ms(cron_job: &CronJob, changed_ms: Option<u64>) -> Option<u64> {
     last_scheduled_ms(cron_job).max(changed_ms)
 }
 
-/// `None` unless the Job has failed. `subject` names the Job in the summary.
+/// Returns why a Job has failed, or `None` if it has not. `subject` names the Job in the summary.
 pub fn failed_job(job: &Job, subject: &str) -> Option<Cause> {
     let failure = true_condition(job, "Failed")?;
     let summary = format!("{subject} has failed: {}", failure.reason.or_empty());
-    let cause = Cause::of(Reason::JobFailed, summary).detail(failure.message.or_empty());
+    let cause = Cause::of(JOB_FAILED, summary).detail(failure.message.or_empty());
     Some(cause.since(failure.last_transition_time.as_ref()))
 }
 
 /// The CronJob's last finished Job, if it has failed. `jobs` are sorted by their creation.
 pub fn failed_run<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Option<(&'a Job, Cause)> {
-    // A Job that has only just started would hide the failure of the one before it.
+    // Only look at finished Jobs. A Job that has just started would hide the failure of the
+    // previous Job.
     let job = *jobs.iter().rfind(|job| is_finished(job))?;
-    let cause = failed_job(job, &format!("Its last finished Job, {},", name_of(job)))?;
+    let cause = failed_job(job, &format!("The last finished Job, {},", name_of(job)))?;
     // The history limit may have removed a later Job that has succeeded.
     let succeeded = cron_job.status.as_ref().and_then(|it| it.last_successful_time.as_ref());
     let is_superseded = cause.since_ms > 0 && unix_ms(succeeded) > Some(cause.since_ms);
@@ -72,7 +108,7 @@ pub fn missed_run(
     let namespace = namespace_of(cron_job);
     let spec = &cron_job.spec;
     let missed = |summary: String| {
-        let mut cause = Cause::of(Reason::ScheduleMissed, summary);
+        let mut cause = Cause::of(SCHEDULE_MISSED, summary);
         cause.since_ms = due.at_ms;
         cause
     };
@@ -83,9 +119,12 @@ pub fn missed_run(
         let age = age(job.metadata.creation_timestamp.as_ref(), now_ms);
         let summary =
             format!("The run of {} is blocked by Job {name}, which is {age} old.", due.text);
-        return Some(missed(summary).detail("Its `concurrencyPolicy` is Forbid.").remedy(format!(
-            "Wait, or run `kubectl delete job -n {namespace} {name}`; `activeDeadlineSeconds` limits a Job's time."
-        )));
+        return Some(
+            missed(summary).detail("The CronJob's `concurrencyPolicy` is Forbid.").remedy(format!(
+                "Wait for that Job, or run `kubectl delete job -n {namespace} {name}`. To limit \
+                 how long a Job may run, set `activeDeadlineSeconds`."
+            )),
+        );
     }
     if now_ms.saturating_sub(due.at_ms) < TOLERANCE_MS {
         return None;
@@ -94,7 +133,8 @@ pub fn missed_run(
     let cause = missed(format!("The run of {} was not started.", due.text))
         .detail(warning.map_or("", |it| it.message.or_empty()));
     if is_exclusive && jobs.is_none() {
-        let detail = "Its `concurrencyPolicy` is Forbid, so a running Job may block it, but its Jobs cannot be listed.";
+        let detail = "The CronJob's `concurrencyPolicy` is Forbid, so a running Job may block the \
+                      run. Its Jobs cannot be listed to find out.";
         let remedy = format!(
             "Ask for the right to list Jobs in namespace {namespace}, or see `status.active`."
         );

@@ -1,4 +1,4 @@
-//! One problem of one object.
+//! A [`Finding`] describes one problem of one object.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// How long a finding must last before it is sent, unless its check chooses another time.
-const DEFAULT_HOLD_S: u64 = 60;
+use crate::{Reason, ReasonName};
 
-/// A group of related checks. It is text, so that a client can show those of a newer replica.
+/// The name of a health check, such as `nodes`. It is text instead of an enum, so that a client can
+/// show the checks of a newer replica.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Check(Cow<'static, str>);
@@ -17,11 +17,12 @@ pub struct Check(Cow<'static, str>);
 impl Check {
     pub const ADDRESSES: Self = Self::new("addresses");
     pub const BACKUPS: Self = Self::new("backups");
-    /// The cluster's own certificates. Those of sites belong to [`Self::HTTPS`].
+    /// The cluster's own certificates. The certificates of sites belong to [`Self::HTTPS`].
     pub const CERTIFICATES: Self = Self::new("certificates");
     pub const DISK: Self = Self::new("disk");
     pub const HTTPS: Self = Self::new("https");
-    /// The images that the cluster keeps. A pod that cannot pull one belongs to its workload.
+    /// The images that the cluster keeps. A pod that cannot pull an image is reported with its
+    /// workload instead.
     pub const IMAGES: Self = Self::new("images");
     pub const JOBS: Self = Self::new("jobs");
     pub const NODES: Self = Self::new("nodes");
@@ -54,12 +55,12 @@ pub enum Severity {
     Error,
 }
 
-/// What a finding is about. Only those who may get the object see the finding.
+/// The object that a finding is about. Only users who may get the object see the finding.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ObjectRef {
-    /// The plural with its API group, such as `deployments.apps`. It is empty for a replica and for
-    /// the cluster, which are no API objects.
+    /// The plural name of the resource with its API group, such as `deployments.apps`. It is empty
+    /// for a replica and for the cluster, because they are not API objects.
     pub resource: String,
     pub kind: String,
     pub namespace: String,
@@ -99,7 +100,7 @@ impl fmt::Display for ObjectRef {
 pub struct Remedy {
     /// What to do, in sentences that stand alone. They quote `command`, if there is one.
     pub text: String,
-    /// A shell command that ends the finding as it stands, without a placeholder.
+    /// A shell command that resolves the finding. It can be run as it is, and has no placeholders.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
@@ -109,8 +110,7 @@ pub struct Remedy {
 pub struct Finding {
     pub check: Check,
     pub object: ObjectRef,
-    /// The kind of cause, as one word in CamelCase, such as `CrashLoop`.
-    pub reason: String,
+    pub reason: ReasonName,
     pub severity: Severity,
     /// When the problem began. A check that does not know leaves it 0, and the leader fills in when
     /// it first saw the finding.
@@ -119,14 +119,20 @@ pub struct Finding {
     /// container's output.
     pub cause: String,
     pub remedy: Remedy,
-    /// How long after `since_unix_ms` the finding is sent, so that what mends itself is not.
+    /// The page of the manual that helps; see [`Reason::page`]. Older replicas send no page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<String>,
+    /// How long after `since_unix_ms` the finding is sent. The delay avoids notifications about
+    /// problems that resolve themselves.
     #[serde(default)]
     pub hold_seconds: u64,
-    /// The object whose finding explains this one, such as the node of a pod. This finding is then
-    /// part of that one's message, and gets none of its own.
+    /// The object whose finding explains this finding, such as the node of a pod. This finding is
+    /// then called an effect. An effect is listed in the notification of its cause, and gets no
+    /// notification of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caused_by: Option<ObjectRef>,
-    /// A pod in the object's namespace whose log shows the cause, and the name of its container.
+    /// The names of a pod and of a container whose log shows the cause. The pod is in the object's
+    /// namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_source: Option<(String, String)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,40 +140,52 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// Creates a finding with the check, severity, hold time and page that `reason` declares.
     pub fn new(
-        check: Check,
+        reason: &Reason,
         object: ObjectRef,
-        severity: Severity,
-        reason: &str,
         cause: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
         Self {
-            check,
+            check: reason.checks[0].clone(),
             object,
-            reason: reason.to_owned(),
-            severity,
+            reason: reason.into(),
+            severity: reason.severity,
             since_unix_ms: 0,
             cause: cause.into(),
             remedy: Remedy { text: remedy.into(), command: None },
-            hold_seconds: DEFAULT_HOLD_S,
+            page: Some(reason.page.to_owned()),
+            hold_seconds: reason.hold.as_secs(),
             caused_by: None,
             log_source: None,
             silenced_until_unix_ms: None,
         }
     }
 
-    /// Identifies the finding for as long as it lasts, such as `workloads:deployment/shop/web`. The
-    /// reason is no part of it, because one fault can show as several in turn. So a check has at
-    /// most one finding for an object.
+    /// Identifies the finding for as long as it lasts, such as `workloads:deployment/shop/web`.
+    ///
+    /// The id does not include the reason, because one fault can show several reasons in turn. A
+    /// check must therefore have at most one finding for each object.
     pub fn id(&self) -> String {
         format!("{}:{}", self.check.as_str(), self.object)
+    }
+
+    /// For a reason that several checks raise.
+    pub fn with_check(self, check: Check) -> Self {
+        Self { check, ..self }
+    }
+
+    /// Overrides the declared severity. The reason's `severity_note` must say when this happens.
+    pub fn with_severity(self, severity: Severity) -> Self {
+        Self { severity, ..self }
     }
 
     pub fn with_since(self, since_unix_ms: u64) -> Self {
         Self { since_unix_ms, ..self }
     }
 
+    /// Overrides the declared hold time. The reason's `hold_note` must say when this happens.
     pub fn with_hold(self, hold: Duration) -> Self {
         Self { hold_seconds: hold.as_secs(), ..self }
     }
@@ -175,5 +193,36 @@ impl Finding {
     pub fn with_command(mut self, command: impl Into<String>) -> Self {
         self.remedy.command = Some(command.into());
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::node::CORDONED;
+
+    #[test]
+    fn declaration_fills_in_the_finding() {
+        let finding = Finding::new(CORDONED, ObjectRef::node("a"), "Why.", "What to do.");
+        let expected = json!({
+            "check": "nodes", "reason": "Cordoned", "severity": "warning", "holdSeconds": 1800,
+            "object": {"resource": "nodes", "kind": "Node", "namespace": "", "name": "a"},
+            "sinceUnixMs": 0, "cause": "Why.", "remedy": {"text": "What to do."},
+            "page": "operate/nodes#drain-a-node",
+        });
+        assert_eq!(json!(finding), expected);
+    }
+
+    #[test]
+    fn finding_of_another_release_keeps_its_unknown_reason_and_needs_no_page() {
+        let sent = json!({
+            "check": "moon", "reason": "Eclipse", "severity": "error", "holdSeconds": 5,
+            "object": ObjectRef::cluster(), "sinceUnixMs": 1, "cause": "", "remedy": {"text": ""},
+        });
+        let finding: Finding = serde_json::from_value(sent.clone()).unwrap();
+        assert_eq!(finding.reason.to_string(), "Eclipse");
+        assert_eq!(json!(finding), sent);
     }
 }

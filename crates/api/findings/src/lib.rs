@@ -1,10 +1,11 @@
-//! What is wrong with a cluster: the findings that the leader keeps, and that commands, the
-//! dashboard, metrics and notifications show.
+//! Findings describe what is wrong with a cluster. The leader keeps a list of them, which commands,
+//! the dashboard, metrics and notifications show.
 //!
 //! The types are the body of `GET /findings`, so fields may be added but not renamed or removed.
 //!
-//! The public modules hold the reasoning that the leader's checks share with `kontiki explain`.
-//! Each goes from an object, and the related objects that its caller has read, to [`Cause`]s.
+//! The modules for kinds of objects hold the reasoning that the leader's checks share with `kontiki
+//! explain`. They take an object and the related objects that the caller has read, and return
+//! [`Cause`]s. Each of these modules declares the [`Reason`]s of its causes.
 //!
 //! Not here: the store, I/O, a clock.
 
@@ -17,10 +18,28 @@ pub mod cron_job;
 mod finding;
 pub mod node;
 pub mod pod;
+mod reason;
 mod report;
 pub mod service;
+pub mod testing;
 pub mod workload;
 
-pub use cause::{Cause, LogSource, Lookup, Reason};
+pub use cause::{Cause, LogSource, Lookup};
 pub use finding::{Check, Finding, ObjectRef, Remedy, Severity};
-pub use report::{Coverage, Omission, Report};
+pub use reason::{Reason, ReasonName};
+pub use report::{Coverage, NOT_CHECKED, Omission, Report};
+
+/// The reasons that this crate declares.
+pub fn declared_reasons() -> Vec<&'static Reason> {
+    [
+        node::REASONS,
+        container::REASONS,
+        pod::REASONS,
+        claim::REASONS,
+        workload::REASONS,
+        autoscaler::REASONS,
+        cron_job::REASONS,
+        report::REASONS,
+    ]
+    .concat()
+}

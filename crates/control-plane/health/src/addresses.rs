@@ -1,6 +1,6 @@
-//! The checks of the addresses at which Services, Ingresses and Gateways are reached: whether each
-//! object has got one, and whether exactly one node holds it. `records` reads what the allocator
-//! and the nodes report.
+//! The check `addresses`, for the addresses at which Services, Ingresses and Gateways are reached.
+//! It verifies that each object has an address, and that exactly one node holds that address. The
+//! module `records` reads what the allocator and the nodes report.
 
 mod records;
 #[cfg(test)]
@@ -11,20 +11,57 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kontiki_findings::addresses::Refusal;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_queries::cluster_settings;
 
 use self::records::{NodeRecord, Pool};
 use crate::Input;
 
+/// The hold time is short, because an address moves within seconds and the allocator answers at
+/// once.
+const HOLD: Duration = Duration::from_secs(30);
+
+reasons! {
+    list: REASONS;
+
+    NO_ADDRESS {
+        name: "NoAddress",
+        checks: [ADDRESSES],
+        severity: Error,
+        severity_note: "warning if the object has another address",
+        hold: HOLD,
+        page: "guides/load-balancer#if-the-service-stays-pending",
+        meaning: "A Service, a Gateway or the Ingresses get no address. Either the pool is used \
+                  up, or the requested address or port is not available.",
+    }
+
+    ADDRESS_UNREACHABLE {
+        name: "AddressUnreachable",
+        checks: [ADDRESSES],
+        severity: Error,
+        hold: HOLD,
+        page: "operate/address-pool#if-an-address-does-not-answer",
+        meaning: "No node holds an address of the pool. Or several nodes hold it and do not hear \
+                  each other, as happens in a provider's network.",
+    }
+
+    NO_DEFAULT_ROUTE {
+        name: "NoDefaultRoute",
+        checks: [ADDRESSES],
+        severity: Warning,
+        hold: HOLD,
+        page: "reference/load-balancing#which-nodes-hold-an-address",
+        meaning: "A node lost its default route while it held addresses of the pool. It leaves \
+                  these addresses to a node that has a default route.",
+    }
+}
+
 /// How long a node that has become ready may take to hold addresses and to report that.
 const STARTUP_MS: u64 = 30_000;
-/// An address moves within seconds, and the allocator answers at once.
-const HOLD: Duration = Duration::from_secs(30);
 /// The most nodes that a sentence names.
 const MAX_NAMES: usize = 3;
-const POOL_GUIDE: &str = "docs/operate/address-pool.md";
-const PROVIDER_GUIDE: &str = "docs/operate/rented-machines.md";
+const POOL_GUIDE: &str = "`kontiki help operate/address-pool`";
+const PROVIDER_GUIDE: &str = "`kontiki help operate/rented-machines`";
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     let pool = Pool::read(input.snapshot);
@@ -36,7 +73,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         nodes.iter().filter_map(lost_route).for_each(|finding| found.add(finding, None));
     }
     for refusal in &pool.refusals {
-        // One namespace's old or silenced finding must not hide the same mistake in another.
+        // Group refusals only within a namespace. Otherwise an old or silenced finding in one
+        // namespace would hide the same mistake in another.
         let shared_cause = format!("{}: {}", refusal.object.namespace, refusal.cause);
         found.add(no_address(refusal), Some(&shared_cause));
     }
@@ -49,11 +87,12 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     report.findings.extend(found.by_object.into_values());
 }
 
-/// The findings so far, of which the first one for each object counts.
+/// Collects the findings of this check. Only the first finding for each object is kept.
 #[derive(Default)]
 struct Found {
     by_object: BTreeMap<ObjectRef, Finding>,
-    /// The first object that each cause has hit, whose message includes the others.
+    /// For each shared cause, the first object that it affects. The findings of later objects
+    /// become effects of that object's finding.
     first_by_cause: BTreeMap<String, ObjectRef>,
 }
 
@@ -62,12 +101,14 @@ impl Found {
         if self.by_object.contains_key(&finding.object) {
             return;
         }
-        if let Some(cause) = shared_cause.filter(|_| finding.caused_by.is_none()) {
+        if let Some(cause) = shared_cause
+            && finding.caused_by.is_none()
+        {
             let first = self.first_by_cause.entry(cause.to_owned());
             let first = first.or_insert_with(|| finding.object.clone());
             finding.caused_by = (*first != finding.object).then(|| first.clone());
         }
-        self.by_object.insert(finding.object.clone(), finding.with_hold(HOLD));
+        self.by_object.insert(finding.object.clone(), finding);
     }
 }
 
@@ -75,17 +116,17 @@ fn no_address(Refusal { object, cause, is_served }: &Refusal) -> Finding {
     let (severity, effect) = if *is_served {
         (Severity::Warning, "lacks an address that it needs")
     } else {
-        (Severity::Error, "has no address")
+        (NO_ADDRESS.severity, "has no address")
     };
     let cause = format!("{} {effect}: {cause}.", subject(object));
     let remedy = format!(
         "Add addresses to the setting address-pool, or change the address or port that the object \
-         asks for; see {POOL_GUIDE}."
+         asks for. See {POOL_GUIDE}."
     );
-    Finding::new(Check::ADDRESSES, object.clone(), severity, "NoAddress", cause, remedy)
+    Finding::new(NO_ADDRESS, object.clone(), cause, remedy).with_severity(severity)
 }
 
-/// Returns what could not be checked.
+/// Checks that one node holds each address of the pool. Returns what could not be checked.
 fn check_holders(
     input: &Input<'_>,
     pool: &Pool,
@@ -102,7 +143,7 @@ fn check_holders(
     let silent = Vec::from_iter(nodes.iter().filter(|it| it.may_hold_unreported(input.now_ms)));
     let has_live_node = nodes.iter().any(NodeRecord::is_live);
     let mut has_doubts = false;
-    // Floating IPs have no election, and a check of their own.
+    // Nodes do not elect a holder for a floating IP. The module `floating_ips` checks those.
     let floating_ips = &cluster_settings(input.snapshot).floating_ips;
     for (address, user) in pool.users.iter().filter(|(it, _)| !floating_ips.contains(it)) {
         let claimants = claimants.remove(address).unwrap_or_default();
@@ -114,8 +155,12 @@ fn check_holders(
         } else if holders.is_empty() && user.needs_holder(input.snapshot) {
             has_doubts = !silent.is_empty();
             if !has_doubts {
-                let suspects = lost.into_iter().chain(nodes.iter().take_while(|_| !has_live_node));
-                let mut suspects = suspects.map(|it| ObjectRef::node(it.name()));
+                // The last holder explains the fault. If all nodes are down, any node does.
+                let mut suspects = lost;
+                if !has_live_node {
+                    suspects.extend(nodes);
+                }
+                let mut suspects = suspects.into_iter().map(|it| ObjectRef::node(it.name()));
                 let caused_by =
                     suspects.find(|node| earlier.findings.iter().any(|it| it.object == *node));
                 let finding = Finding { caused_by, ..not_held(*address, &user.object) };
@@ -125,7 +170,8 @@ fn check_holders(
     }
     has_doubts.then(|| {
         format!(
-            "whether each address has a holder: no report yet from {} (just started, or older agents)",
+            "it is unknown whether each address has a holder, because there is no report yet from \
+             {} (just started, or older agents)",
             names(&silent)
         )
     })
@@ -133,21 +179,19 @@ fn check_holders(
 
 fn unreachable(address: IpAddr, user: &ObjectRef, why: &str, remedy: String) -> Finding {
     let cause = format!("{} cannot be reached at {address}: {why}.", subject(user));
-    let check = Check::ADDRESSES;
-    let severity = Severity::Error;
-    Finding::new(check, user.clone(), severity, "AddressUnreachable", cause, remedy)
+    Finding::new(ADDRESS_UNREACHABLE, user.clone(), cause, remedy)
 }
 
 fn held_by_several(address: IpAddr, user: &ObjectRef, holders: &[&NodeRecord]) -> Finding {
     let why = format!(
-        "{} each hold the address and none hears another, so the network probably does not let \
+        "{} each hold the address, and do not hear each other. The network probably does not let \
          addresses move between machines",
         names(holders)
     );
     let remedy = format!(
         "In a provider's network, remove the setting address-pool and use the provider's load \
-         balancer or floating IP; see {PROVIDER_GUIDE}. In your own, let the nodes' link carry ARP \
-         and broadcasts of the EtherType 0x88b5."
+         balancer or floating IP. See {PROVIDER_GUIDE}. In your own network, let the link between \
+         the nodes carry ARP and broadcasts of the EtherType 0x88b5."
     );
     unreachable(address, user, &why, remedy)
 }
@@ -155,29 +199,30 @@ fn held_by_several(address: IpAddr, user: &ObjectRef, holders: &[&NodeRecord]) -
 fn not_held(address: IpAddr, user: &ObjectRef) -> Finding {
     let remedy = format!(
         "Check that the address is unused and in the subnet of a node that may hold it. `kubectl \
-         get events -A --field-selector reason=AddressNotHeld` shows what the nodes have found; \
-         see {POOL_GUIDE}, or {PROVIDER_GUIDE} in a provider's network."
+         get events -A --field-selector reason=AddressNotHeld` shows what the nodes have found. \
+         See {POOL_GUIDE}, or {PROVIDER_GUIDE} in a provider's network."
     );
     unreachable(address, user, "no node holds the address", remedy)
 }
 
 fn lost_route(node: &NodeRecord) -> Option<Finding> {
+    if !node.is_live() {
+        return None;
+    }
     let name = node.name();
-    let addresses = node.addresses().filter(|_| node.is_live())?;
+    let addresses = node.addresses()?;
     let cause = match addresses.route_lost.intersection(&addresses.held).next() {
         Some(address) => format!(
-            "Node {name} has lost its default route, and no better node can take {address}, so \
-             clients behind a router get no answers there."
+            "Node {name} has lost its default route, and no better node can take {address}. \
+             Clients behind a router get no answers from that address."
         ),
         None => format!(
             "Node {name} has lost its default route, and has left {} to another node.",
             addresses.route_lost.first()?
         ),
     };
-    let remedy = format!("Restore the default route of {name}'s machine.");
-    let object = ObjectRef::node(name);
-    let reason = "NoDefaultRoute";
-    Some(Finding::new(Check::ADDRESSES, object, Severity::Warning, reason, cause, remedy))
+    let remedy = format!("Restore the default route on the machine of node {name}.");
+    Some(Finding::new(NO_DEFAULT_ROUTE, ObjectRef::node(name), cause, remedy))
 }
 
 /// Names an object at the start of a sentence. The cluster stands for all Ingresses.

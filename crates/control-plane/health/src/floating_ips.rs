@@ -1,26 +1,53 @@
-//! The check of floating IPs: each one in use needs a ready holder, and nodes' hooks must work.
+//! Checks floating IPs, as a part of the check `addresses`. Each floating IP in use needs a ready
+//! node that holds it, and the hooks that move it to a node must work.
 //!
-//! All floating IPs share one finding. A fault at the provider fails the hooks of all nodes in
-//! turn, and is still only one cause.
+//! All floating IPs share one finding. A fault at the provider makes the hooks of all nodes fail in
+//! turn, and should still cause only one notification.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION;
 use kontiki_base::resources::NODES;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_queries::{POOL_ADDRESSES_FIELD, cluster_settings, pool_addresses_key};
 use kontiki_state::Object;
 use serde::Deserialize;
 
 use crate::Input;
 
+reasons! {
+    list: REASONS;
+
+    NO_FLOATING_IP_HOLDER {
+        name: "NoFloatingIPHolder",
+        checks: [ADDRESSES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/rented-machines#move-a-floating-ip",
+        meaning: "A floating IP is in use, but no ready node with a `floating-ip-hook` can hold \
+                  it.",
+    }
+
+    FLOATING_IP_HOOK_FAILING {
+        name: "FloatingIPHookFailing",
+        checks: [ADDRESSES],
+        severity: Warning,
+        severity_note: "error if it fails on the holder",
+        hold: Duration::from_mins(1),
+        page: "operate/rented-machines#how-the-hook-is-run",
+        meaning: "The hook of a node keeps failing, or has not succeeded since it failed. One \
+                  finding names all such nodes.",
+    }
+}
+
 /// The most nodes that a finding names.
 const MAX_NAMED_NODES: usize = 5;
-const DOCS: &str = "docs/operate/rented-machines.md#move-a-floating-ip";
+const DOCS: &str = "`kontiki help operate/rented-machines#move-a-floating-ip`";
 
 /// The part of the allocator's record that names the holder of each floating IP in use.
 #[derive(Default, Deserialize)]
@@ -36,7 +63,7 @@ struct HookNode {
     error: Option<String>,
 }
 
-/// By name.
+/// The nodes that have a hook, by name.
 type HookNodes = BTreeMap<String, Arc<Option<HookNode>>>;
 
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
@@ -69,7 +96,8 @@ fn record(config_map: &Object) -> Arc<Record> {
     record
 }
 
-/// `None` for a node without a hook, and for an undecodable one, which is never chosen either.
+/// Returns `None` for a node without a hook. The same goes for a Node that cannot be decoded,
+/// because such a node is never chosen as the holder.
 fn hook_node(node: &Object) -> Arc<Option<HookNode>> {
     let read = |object: &Object| {
         let node: Node = kontiki_base::json::from_slice(&object.json()).ok()?;
@@ -85,10 +113,10 @@ fn hook_node(node: &Object) -> Arc<Option<HookNode>> {
 }
 
 fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Finding> {
-    let finding = |severity, reason: &str, cause: String, remedy: &str| {
+    let finding = |reason, cause: String, remedy: &str| {
         let object = ObjectRef::new("", "FloatingIP", "", "");
         let remedy = format!("{remedy} See {DOCS}.");
-        Finding::new(Check::ADDRESSES, object, severity, reason, cause, remedy)
+        Finding::new(reason, object, cause, remedy)
     };
     let node = |name: &str| Option::as_ref(nodes.get(name)?);
     let holders = || record.floating_ips.iter().map(|(address, name)| (address, name.as_deref()));
@@ -96,10 +124,10 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
     if let Some((address, last)) = holders().find(|(_, name)| !is_ready(*name)) {
         let cause = format!("No ready node with a hook can hold the floating IP {address}.");
         let remedy = "Set floating-ip-hook in the agent's config on at least two nodes that are \
-                      not excluded from load balancing, and restart these agents.";
+                      not excluded from load balancing. Then restart these agents.";
         let has_finding = |node: &ObjectRef| earlier.iter().any(|it| it.object == *node);
         let caused_by = last.map(ObjectRef::node).filter(has_finding);
-        let found = finding(Severity::Error, "NoFloatingIPHolder", cause, remedy);
+        let found = finding(NO_FLOATING_IP_HOLDER, cause, remedy);
         return Some(Finding { caused_by, ..found });
     }
     let error = |name: &str| node(name)?.error.as_deref();
@@ -113,12 +141,15 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
         Some((address, _)) => {
             (Severity::Error, format!("No node's hook can route the floating IP {address}."))
         }
-        None => (Severity::Warning, "Not every node can take over a floating IP.".to_owned()),
+        None => (
+            FLOATING_IP_HOOK_FAILING.severity,
+            "Not every node can take over a floating IP.".to_owned(),
+        ),
     };
-    let remedy = "Read the hook's output in the agent's log on each of these nodes, repair the \
-                  hook or its credentials, and restart the agent.";
+    let remedy = "On each of these nodes, read the hook's output in the agent's log. Repair the \
+                  hook or its credentials, and then restart the agent.";
     let cause = format!("{effect} {}", failures.join(" "));
-    Some(finding(severity, "FloatingIPHookFailing", cause, remedy))
+    Some(finding(FLOATING_IP_HOOK_FAILING, cause, remedy).with_severity(severity))
 }
 
 #[cfg(test)]
@@ -151,7 +182,7 @@ mod tests {
         assert_eq!(found(Some("n1"), [working, ["Unknown", "True"]], &[]), None);
         let warning = found(Some("n1"), [working, ["True", "Unknown"]], &[]).unwrap();
         assert_eq!(
-            (warning.severity, &*warning.reason),
+            (warning.severity, warning.reason.as_str()),
             (Severity::Warning, "FloatingIPHookFailing")
         );
         assert!(warning.cause.ends_with("IP. On node n2, the hook failed."), "{warning:?}");
@@ -163,10 +194,20 @@ mod tests {
     fn address_without_a_ready_holder_is_blamed_on_its_dead_node() {
         let dead = ["Unknown", "True"];
         let node = ObjectRef::node("n1");
-        let earlier = [Finding::new(Check::NODES, node.clone(), Severity::Error, "Down", "", "")];
+        let earlier = [kontiki_findings::testing::finding(
+            Check::NODES,
+            node.clone(),
+            Severity::Error,
+            "Down",
+            "",
+            "",
+        )];
         for (holder, caused_by) in [(None, None), (Some("n1"), Some(node))] {
             let finding = found(holder, [dead, dead], &earlier).unwrap();
-            assert_eq!((&*finding.reason, finding.caused_by), ("NoFloatingIPHolder", caused_by));
+            assert_eq!(
+                (finding.reason.as_str(), finding.caused_by),
+                ("NoFloatingIPHolder", caused_by)
+            );
         }
     }
 }

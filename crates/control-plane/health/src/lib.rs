@@ -1,6 +1,9 @@
 //! The checks of a cluster's health, as pure functions from its objects and from [`Facts`] to
 //! findings.
 //!
+//! Each module declares the reasons of its findings with [`kontiki_findings::reasons!`]. To add a
+//! finding, add its reason there, raise it, and regenerate the reference (see `reference.rs`).
+//!
 //! Not here: I/O, a clock, what was found in earlier rounds.
 
 mod add_ons;
@@ -10,13 +13,15 @@ pub mod facts;
 mod floating_ips;
 mod hold;
 mod nodes;
+#[cfg(test)]
+mod reference;
 mod sites;
 mod storage;
 #[cfg(test)]
 mod testing;
 mod workloads;
 
-use kontiki_findings::Report;
+use kontiki_findings::{Reason, Report};
 use kontiki_state::Snapshot;
 
 pub use self::facts::Facts;
@@ -28,8 +33,8 @@ pub struct Input<'a> {
     pub now_ms: u64,
 }
 
-/// Runs all checks. Causes come before their effects, so that a check can attribute its findings to
-/// those that are already in the report.
+/// Runs all checks. The order matters: a check can only name a finding as the cause of its own
+/// findings if that finding is already in the report.
 pub fn check(input: &Input<'_>) -> Report {
     let mut report = Report { checked_unix_ms: input.now_ms, ..Report::default() };
     nodes::check(input, &mut report);
@@ -41,4 +46,28 @@ pub fn check(input: &Input<'_>) -> Report {
     sites::check(input, &mut report);
     add_ons::check(input, &mut report);
     report
+}
+
+/// The reasons that this crate declares.
+pub fn declared_reasons() -> Vec<&'static Reason> {
+    [
+        nodes::REASONS,
+        control_plane::REASONS,
+        control_plane::settings::REASONS,
+        add_ons::REASONS,
+        storage::disks::REASONS,
+        storage::volumes::REASONS,
+        storage::standbys::REASONS,
+        storage::backups::REASONS,
+        storage::volume_backups::REASONS,
+        storage::images::REASONS,
+        workloads::controllers::REASONS,
+        addresses::REASONS,
+        floating_ips::REASONS,
+        sites::routes::REASONS,
+        sites::endpoints::REASONS,
+        sites::proxies::REASONS,
+        sites::https::REASONS,
+    ]
+    .concat()
 }

@@ -1,17 +1,18 @@
 //! The checks of disks, volumes, images and backups.
 
-mod backups;
-mod disks;
-mod images;
-mod standbys;
+pub(crate) mod backups;
+pub(crate) mod disks;
+pub(crate) mod images;
+pub(crate) mod standbys;
 #[cfg(test)]
 mod tests;
-mod volume_backups;
-mod volumes;
+pub(crate) mod volume_backups;
+pub(crate) mod volumes;
 
 use std::borrow::Cow;
 
 use kontiki_findings::{ObjectRef, Report};
+use kontiki_volume_copies::inventory::LocalVolume;
 
 pub(crate) use self::backups::BACKUP_TO;
 use crate::Input;
@@ -26,13 +27,19 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     images::check(input.facts, &machines, report);
 }
 
+/// Returns the claim that a volume is bound to, as `namespace/name`.
+fn bound_claim(volume: &LocalVolume) -> Option<&str> {
+    if volume.is_bound { volume.claim.as_deref() } else { None }
+}
+
 /// `claim` is `namespace/name`.
 fn claim_ref(claim: &str) -> ObjectRef {
     let (namespace, name) = claim.split_once('/').unwrap_or(("", claim));
     ObjectRef::new("persistentvolumeclaims", "PersistentVolumeClaim", namespace, name)
 }
 
-/// Quotes a name for the shell. One with a NUL byte names nothing.
+/// Quotes a name for the shell. A name with a NUL byte cannot be quoted or exist, and becomes an
+/// empty word.
 fn quote(name: &str) -> Cow<'_, str> {
     shlex::try_quote(name).unwrap_or(Cow::Borrowed("''"))
 }

@@ -5,8 +5,8 @@
 //!               └──────────┴─▶ the record, from which the next leader continues
 //! ```
 //!
-//! `tracker` decides, without I/O or a clock. `notifier` runs it, and reaches the replica through
-//! [`Host`].
+//! `tracker` decides which messages to send, without I/O or a clock. `notifier` runs the tracker,
+//! and reaches the replica through [`Host`].
 //!
 //! Not here: the checks, the store.
 
@@ -25,6 +25,8 @@ mod testing;
 mod tracker;
 mod transport;
 
+use kontiki_findings::Reason;
+
 pub use self::config::Config;
 pub use self::destination::{Destination, Heartbeat, InvalidUrl};
 pub use self::message::{LOG_LINES, Message};
@@ -32,3 +34,8 @@ pub use self::notifier::{Host, Notifier, Reports, send_tests};
 pub use self::silence::{MAX_SILENCE, Silence, Silences, Target};
 pub use self::tracker::Record;
 pub use self::transport::{DeliveryError, Network, Transport};
+
+/// The reasons that this crate declares.
+pub fn declared_reasons() -> Vec<&'static Reason> {
+    [notifier::REASONS, tracker::REASONS, message::REASONS].concat()
+}

@@ -1,9 +1,9 @@
-//! Runs the tracker for one term of a leader: feeds it reports, stores its record, delivers its
-//! messages, and calls the heartbeat URL.
+//! Runs the tracker during one term of a leader. It passes reports to the tracker, stores the
+//! tracker's record, delivers the messages, and calls the heartbeat URL.
 //!
 //! A message is marked as delivered after the destination has accepted it, and sending never waits
-//! for the store. So if the leader dies before that mark is committed, the next one repeats the
-//! message.
+//! for the store. If the leader dies before that mark is committed, the next leader sends the
+//! message again.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, reasons};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -24,6 +24,30 @@ use crate::message::Status;
 use crate::protocol::{TestResult, TestResults};
 use crate::tracker::Tracker;
 use crate::{Config, DeliveryError, Destination, Message, Record, Transport};
+
+reasons! {
+    list: REASONS;
+
+    DELIVERY_FAILED {
+        name: "DeliveryFailed",
+        checks: [NOTIFICATIONS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        hold_note: "at once after a refusal",
+        page: "operate/notifications#choose-a-destination",
+        meaning: "A destination of `notify.to` does not accept messages.",
+    }
+
+    HEARTBEAT_FAILED {
+        name: "HeartbeatFailed",
+        checks: [NOTIFICATIONS],
+        severity: Warning,
+        hold: Duration::from_mins(5),
+        hold_note: "at once after a refusal",
+        page: "operate/notifications#notice-a-dead-cluster",
+        meaning: "The URL of `notify.heartbeat` cannot be called.",
+    }
+}
 
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const MAX_RETRY: Duration = Duration::from_secs(60);
@@ -56,7 +80,7 @@ pub trait Host: Sync {
 
 pub struct Notifier {
     tracker: Mutex<Tracker>,
-    /// The version of the tracker, to wake those who wait for it to change.
+    /// The tracker's version. Tasks subscribe to it to wake up when the tracker changes.
     version: watch::Sender<u64>,
     saved_version: Mutex<u64>,
     /// When the last report arrived.
@@ -85,21 +109,21 @@ impl Notifier {
     /// Adds the check of the notifications themselves to a report.
     pub fn check(&self, config: &Config, report: &mut Report) {
         let names: Vec<&str> = config.destinations.iter().map(|it| it.name.as_str()).collect();
-        let mut summary = match names[..] {
-            [] => {
-                "nobody is told of findings; set notify.to (docs/operate/notifications.md)".into()
-            }
-            _ => format!("sent to {}", names.join(", ")),
+        let heartbeat = if config.heartbeat.is_some() { " (the heartbeat is on)" } else { "" };
+        let summary = match names[..] {
+            [] => format!(
+                "nobody is told of findings, because notify.to is not set{heartbeat}. See \
+                 `kontiki help operate/notifications`."
+            ),
+            _ => format!("sent to {}{heartbeat}", names.join(", ")),
         };
-        if config.heartbeat.is_some() {
-            summary += "; with a heartbeat";
-        }
         report.add_check(Check::NOTIFICATIONS, summary);
         let failures = self.failures.lock();
         report.findings.extend(failures.iter().map(|(name, failure)| failure.finding(name)));
     }
 
-    /// Runs until it is dropped, or until the reports end. Call it again if the config changes.
+    /// Runs until the future is dropped, or until the reports end. Call it again if the config
+    /// changes.
     pub async fn run(
         &self,
         config: &Config,
@@ -169,7 +193,8 @@ impl Notifier {
         let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
         let mut n_refusals = 0;
         let mut repeat_at = Instant::now();
-        // The logs that were sent, because a repeat replaces the text of its alert.
+        // Remember the log that was sent with each alert. A repeat replaces the alert's text, so it
+        // must include the log again.
         let mut logs = HashMap::new();
         loop {
             versions.mark_unchanged();
@@ -212,7 +237,8 @@ impl Notifier {
         }
     }
 
-    /// The messages of all open findings, with their logs. Forgets the logs of the others.
+    /// Returns the messages of all open findings with their logs. Removes the logs of all other
+    /// findings from `logs`.
     fn repeats(&self, logs: &mut HashMap<String, Option<String>>) -> Vec<Message> {
         let mut messages = self.tracker.lock().open_messages();
         let mut earlier = std::mem::take(logs);
@@ -242,8 +268,11 @@ impl Notifier {
         }
     }
 
-    /// The heartbeat stops whenever a finding could not reach anybody, so that its service calls
-    /// for help instead. One working destination is enough, because it hears of the others.
+    /// Calls the heartbeat URL periodically.
+    ///
+    /// The calls stop whenever a finding could not reach anybody, so that the heartbeat service
+    /// raises the alarm instead. One working destination is enough, because it is notified about
+    /// the failing destinations.
     async fn beat(&self, config: &Config, host: &impl Host, transport: &impl Transport) {
         let Some(heartbeat) = &config.heartbeat else {
             return;
@@ -271,21 +300,21 @@ impl Notifier {
 impl Failure {
     fn finding(&self, name: &str) -> Finding {
         let error = &self.error;
-        let (reason, hold_min, cause, remedy) = if name == HEARTBEAT {
+        let (reason, cause, remedy) = if name == HEARTBEAT {
             let cause = format!("The URL of notify.heartbeat cannot be called: {error}.");
-            ("HeartbeatFailed", 5, cause, "Check that service, and the setting notify.heartbeat.")
+            (HEARTBEAT_FAILED, cause, "Check that service, and the setting notify.heartbeat.")
         } else {
             let cause = format!("The destination {name} of notify.to gets no messages: {error}.");
             let remedy = "Check that server, and its URL in the setting notify.to. \
                           `kontiki notify test` tries each destination.";
-            ("DeliveryFailed", 1, cause, remedy)
+            (DELIVERY_FAILED, cause, remedy)
         };
-        // A refusal, such as that of a revoked URL, does not mend itself.
-        let hold_min = if matches!(error, DeliveryError::Refused(_)) { 0 } else { hold_min };
+        // Send a refusal at once. It does not go away by itself, for example if the URL was
+        // revoked.
+        let is_refused = matches!(error, DeliveryError::Refused(_));
+        let hold = if is_refused { Duration::ZERO } else { reason.hold };
         let object = ObjectRef::new("", "Destination", "", name);
-        Finding::new(Check::NOTIFICATIONS, object, Severity::Warning, reason, cause, remedy)
-            .with_since(self.since_ms)
-            .with_hold(Duration::from_secs(60 * hold_min))
+        Finding::new(reason, object, cause, remedy).with_since(self.since_ms).with_hold(hold)
     }
 }
 

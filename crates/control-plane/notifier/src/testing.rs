@@ -9,15 +9,29 @@ pub(crate) fn workload(namespace: &str, name: &str, since_ms: u64) -> Finding {
     let object = ObjectRef::new("deployments.apps", "Deployment", namespace, name);
     let cause = "It crashes.";
     let remedy = "Read its log.";
-    Finding::new(Check::WORKLOADS, object, Severity::Error, "CrashLoop", cause, remedy)
-        .with_since(since_ms)
+    kontiki_findings::testing::finding(
+        Check::WORKLOADS,
+        object,
+        Severity::Error,
+        "CrashLoop",
+        cause,
+        remedy,
+    )
+    .with_since(since_ms)
 }
 
 /// An error of a node, which is held for a minute.
 pub(crate) fn node(name: &str, since_ms: u64) -> Finding {
     let object = ObjectRef::node(name);
-    Finding::new(Check::NODES, object, Severity::Error, "NodeNotReady", "It is down.", "Start it.")
-        .with_since(since_ms)
+    kontiki_findings::testing::finding(
+        Check::NODES,
+        object,
+        Severity::Error,
+        "NodeNotReady",
+        "It is down.",
+        "Start it.",
+    )
+    .with_since(since_ms)
 }
 
 pub(crate) fn effect_of(cause: &Finding, effect: Finding) -> Finding {
@@ -32,7 +46,8 @@ pub(crate) fn report(findings: &[Finding]) -> Report {
     report
 }
 
-/// A message of more than 4 KiB, whose users' text tries to be more than text.
+/// A message of more than 4 KiB. Its texts contain markup, mail headers and control characters,
+/// which no format may interpret.
 pub(crate) fn hostile_message(now_ms: u64) -> Message {
     let mut finding = workload("shop", "wéb\r\nBcc: x@y.test =?utf-8?q?a=0Ab?=", now_ms);
     let markup = "<!channel> @channel <https://x.test|here> &lt; ````` \x1b[2J\r\n.\r\nQUIT\r\n";

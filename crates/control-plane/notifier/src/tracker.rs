@@ -1,4 +1,9 @@
-//! Decides which messages the findings give, as a state machine without I/O or a clock.
+//! Decides which messages to send for the findings of each report. This is a state machine without
+//! I/O or a clock.
+//!
+//! A finding is *open* from its first message until it is resolved. It is identified by its check
+//! and its object, so a change of its reason or text gives no new message. In a *storm*, more
+//! findings are due than the rate limits allow, and a single message sums up the rest.
 //!
 //! ```text
 //!          lasts for its hold, has no cause,
@@ -15,7 +20,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Finding, ObjectRef, ReasonName, Report, Severity, reasons};
 use serde::{Deserialize, Serialize};
 
 use crate::causes;
@@ -23,7 +28,22 @@ use crate::message::{Message, clip};
 use crate::outbox::Outbox;
 use crate::rate::{Limiter, OpenCounts};
 
-/// How long a finding must stay away to be over. Each flap doubles it.
+reasons! {
+    list: REASONS;
+
+    TOO_MANY_FINDINGS {
+        name: "TooManyFindings",
+        checks: [NOTIFICATIONS],
+        severity: Warning,
+        severity_note: "error if it covers an error",
+        hold: Duration::ZERO,
+        page: "operate/notifications#limits",
+        meaning: "This is only a message. It sums up the findings beyond the limits of \
+                  notifications.",
+    }
+}
+
+/// How long a finding must stay away to count as resolved. Each flap doubles this time.
 const QUIET_MS: u64 = 30_000;
 const MAX_FLAPS: u32 = 3;
 /// A finding that returns with the same reason within this time has flapped.
@@ -32,14 +52,14 @@ const FLAP_TTL_MS: u64 = 10 * 60_000;
 const RECOVERY_MS: u64 = 3 * 60_000;
 /// The least time between two summaries of one storm.
 const SUMMARY_PERIOD_MS: u64 = 15 * 60_000;
-/// How many ids of effects, and of summarized findings, the record has. The next leader may
-/// summarize the others again.
+/// How many ids of effects the stored record holds, and how many ids of summarized findings. The
+/// next leader may summarize the remaining findings again.
 const MAX_STORED_IDS: usize = 1000;
 /// A larger record is stored without the effects in its messages, and with short texts.
 const MAX_RECORD_BYTES: usize = 512 * 1024;
 const SHORT_TEXT_BYTES: usize = 200;
 
-/// What a leader needs to know of its predecessor's messages.
+/// The tracker's stored state. It tells a new leader which messages the previous leader has sent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
@@ -52,7 +72,7 @@ pub struct Record {
     outbox: Outbox,
     /// The findings that a summary has covered, by id.
     summarized: BTreeMap<String, Severity>,
-    /// The findings that a cause explains, or did until recently.
+    /// The ids of the findings that are effects of another finding, or recently were.
     effects: BTreeSet<String>,
 }
 
@@ -65,7 +85,7 @@ impl Record {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Open {
-    /// The last message, whatever has become of its finding's reason and text since.
+    /// The last message that was sent. It keeps the reason and the text from that time.
     message: Message,
     /// See [`Outbox::push`].
     episode: u64,
@@ -74,16 +94,18 @@ struct Open {
 struct Flaps {
     count: u32,
     last_ms: u64,
-    reason: String,
+    /// The reason with which the finding last ended.
+    reason: Option<ReasonName>,
 }
 
 #[derive(Default)]
 pub(crate) struct Tracker {
-    /// Its `effects` are only filled in for storing it.
+    /// `record.effects` stays empty here. [`Self::record`] fills it in from `explained_ms`.
     record: Record,
     /// When each effect last had a cause.
     explained_ms: HashMap<String, u64>,
-    /// Since when the findings that are open, summarized or effects have been absent.
+    /// For each open finding, summarized finding and effect that is missing from the reports: since
+    /// when it has been missing.
     absent_ms: HashMap<String, u64>,
     flaps: HashMap<String, Flaps>,
     limiter: Limiter,
@@ -120,7 +142,8 @@ impl Tracker {
         record
     }
 
-    /// A new destination is told of all open findings, so that it gets no end without a start.
+    /// Changes the destinations. A new destination is told of all open findings, so that it never
+    /// gets the end of a finding without its start.
     pub(crate) fn set_destinations(&mut self, keys: BTreeSet<String>) {
         let Record { cluster_id, destinations, open, outbox, .. } = &mut self.record;
         if *destinations == keys {
@@ -128,7 +151,8 @@ impl Tracker {
         }
         self.version += 1;
         if keys.is_disjoint(destinations) {
-            // Nobody is left who has heard anything, so the findings are judged anew.
+            // None of the new destinations has received a message, so start again from an empty
+            // record.
             let cluster_id = std::mem::take(cluster_id);
             self.record = Record { cluster_id, destinations: keys, ..Record::default() };
             self.limiter = Limiter::default();
@@ -136,8 +160,10 @@ impl Tracker {
         }
         destinations.difference(&keys).for_each(|removed| outbox.forget(removed));
         let added: BTreeSet<String> = keys.difference(destinations).cloned().collect();
-        for open in open.values().filter(|_| !added.is_empty()) {
-            outbox.push(open.message.clone(), Some(open.episode), &added);
+        if !added.is_empty() {
+            for open in open.values() {
+                outbox.push(open.message.clone(), Some(open.episode), &added);
+            }
         }
         *destinations = keys;
     }
@@ -155,7 +181,7 @@ impl Tracker {
         self.record.open.values().map(|it| it.message.clone()).collect()
     }
 
-    /// Takes in one round of checks.
+    /// Processes the report of one round of checks, and queues the messages that are due.
     pub(crate) fn observe(&mut self, report: &Report, now_ms: u64) {
         if self.record.destinations.is_empty() {
             return;
@@ -189,7 +215,11 @@ impl Tracker {
                     continue;
                 }
                 counts.add(namespace);
-                if self.flaps.get(&ids[idx]).is_some_and(|it| it.reason == finding.reason) {
+                if self
+                    .flaps
+                    .get(&ids[idx])
+                    .is_some_and(|it| it.reason.as_ref() == Some(&finding.reason))
+                {
                     self.count_flap(&ids[idx], now_ms);
                 } else {
                     self.flaps.remove(&ids[idx]);
@@ -201,7 +231,7 @@ impl Tracker {
         self.summarize(&excess, now_ms);
     }
 
-    /// Whether a finding that no other explains needs a message now.
+    /// Whether a root cause needs a message now.
     fn is_due(&self, id: &str, finding: &Finding, now_ms: u64) -> bool {
         let sent = self.record.open.get(id).map(|it| it.message.finding.severity);
         let hold_ms = finding.hold_seconds.saturating_mul(1000);
@@ -252,7 +282,7 @@ impl Tracker {
     }
 
     fn flaps_of(&mut self, id: &str, now_ms: u64) -> &mut Flaps {
-        let none = Flaps { count: 0, last_ms: now_ms, reason: String::new() };
+        let none = Flaps { count: 0, last_ms: now_ms, reason: None };
         let flaps = self.flaps.entry(id.to_owned()).or_insert(none);
         flaps.last_ms = now_ms;
         flaps
@@ -267,14 +297,15 @@ impl Tracker {
         self.explained_ms.remove(id);
         self.version += u64::from(self.record.summarized.remove(id).is_some());
         if let Some(Open { message, episode }) = self.record.open.remove(id) {
-            self.flaps_of(id, ended_ms).reason.clone_from(&message.finding.reason);
+            self.flaps_of(id, ended_ms).reason = Some(message.finding.reason.clone());
             let Record { outbox, destinations, .. } = &mut self.record;
             outbox.push(message.resolved(ended_ms), Some(episode), destinations);
             self.version += 1;
         }
     }
 
-    /// Covers the findings beyond the limits with one message, and ends it when they have all gone.
+    /// Sends one summary for the findings that exceed the rate limits. Resolves the summary when
+    /// all of these findings have ended.
     fn summarize(&mut self, excess: &[&Finding], now_ms: u64) {
         let id = storm_id();
         let last = self.record.open.get(&id).map(|it| &it.message);
@@ -290,8 +321,8 @@ impl Tracker {
             return;
         }
         let cause = format!(
-            "There are too many findings for a message each. {} more are due, and get no other \
-             message than this one.",
+            "There are too many findings to send a message for each. This is the only message for \
+             {} more findings.",
             excess.len()
         );
         let severity = last_severity.map_or(severity, |it| it.max(severity));
@@ -304,18 +335,15 @@ impl Tracker {
 
 fn storm(severity: Severity, cause: String) -> Finding {
     let remedy = "Run `kontiki doctor` to see them all.";
-    let check = Check::NOTIFICATIONS;
-    let object = ObjectRef::cluster();
-    Finding::new(check, object, severity, "TooManyFindings", cause, remedy)
-        .with_hold(Duration::ZERO)
+    Finding::new(TOO_MANY_FINDINGS, ObjectRef::cluster(), cause, remedy).with_severity(severity)
 }
 
 pub(crate) fn storm_id() -> String {
     storm(Severity::Warning, String::new()).id()
 }
 
-/// Lets the namespaces take turns, beginning with those that have the fewest open findings. Within
-/// a namespace, errors come first.
+/// Orders the due findings so that the namespaces take turns, beginning with the namespaces that
+/// have the fewest open findings. Within a namespace, errors come first.
 fn in_fair_order(mut due: Vec<usize>, findings: &[Finding], counts: &OpenCounts) -> Vec<usize> {
     due.sort_by_key(|idx| Reverse(findings[*idx].severity));
     let mut turns = HashMap::new();

@@ -1,5 +1,5 @@
-//! The checks of the cluster. The leader makes them; if it does not answer, this checks the
-//! replicas' quorum and disks instead.
+//! The checks of the cluster. Normally the leader makes them, and `doctor` shows its findings. If
+//! no leader answers, `doctor` checks the quorum and the disks of the replicas itself.
 
 use anyhow::anyhow;
 use kontiki_client::config::ClientConfig;
@@ -43,10 +43,12 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
     let quorum = Quorum::of(members).to_string();
     let quorum = quorum.trim_start_matches("replicas ");
     if quorum_style(members) == Style::Bad {
-        let remedy = "start the replicas that are down; if they are lost for good, see `kontiki member recover --help`";
+        let remedy = "start the replicas that are down. If they are lost for good, see `kontiki \
+                      member recover --help`.";
         report.error(CHECK, quorum, remedy);
     } else if status.leader_id == 0 {
-        let remedy = "if this lasts, check that the replicas reach each other's peer ports (`kontiki member list`)";
+        let remedy = "if this lasts, check that the replicas reach each other's peer ports \
+                      (`kontiki member list`)";
         report.error(CHECK, format!("{quorum}, but there is no leader"), remedy);
     } else if members.iter().all(|it| !it.away) {
         report.ok(CHECK, quorum);
@@ -56,11 +58,12 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
         let name = &member.name;
         let peer = &member.peer_endpoint;
         let remedy = format!(
-            "start it; if it is lost for good, run `kontiki member remove {id}` and add a new one"
+            "start the replica. If it is lost for good, run `kontiki member remove {id}` and add \
+             a new replica."
         );
         report.error(CHECK, format!("{name} does not answer at {peer}"), remedy);
     }
-    // Replicas with full disks do not lead.
+    // A full disk may be the reason why there is no leader, because such a replica does not lead.
     let disks = members.iter().filter_map(|it| Some((*free.get(&it.id)?, &it.name)));
     if let Some((bytes, name)) = disks.min() {
         machine::disk_space(report, &format!("on {name}"), bytes);

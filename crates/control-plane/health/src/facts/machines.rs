@@ -1,4 +1,5 @@
-//! Which replica and node share a machine, and which finding explains that one does not answer.
+//! Matches replicas with the nodes on the same machine, and finds the finding that explains why a
+//! machine does not answer. Checks use this to report a dead machine only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,23 +9,23 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::version::runs_stock_kubelet;
 use kontiki_base::resources::NODES;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::node::NODE_NOT_READY;
+use kontiki_findings::{Check, Finding, NOT_CHECKED, ObjectRef, Report};
 use kontiki_state::{Object, Snapshot};
 
 use super::{Facts, NodeStorage, Replica};
 use crate::Input;
 
-/// The reason of the finding about a node that is not ready.
-const NODE_NOT_READY: &str = "NodeNotReady";
-/// The hold of what is neither urgent nor expected to last, such as a step of a procedure.
+/// The hold time for a state that is not urgent and should end soon, such as a step of an upgrade.
 pub(crate) const LONG_HOLD: Duration = Duration::from_secs(3600);
-/// The hold of advice, for which somebody who sets up a cluster needs no message.
+/// The hold time for advice. It is long, so that nobody is notified while setting up a cluster.
 pub(crate) const ADVICE_HOLD: Duration = Duration::from_secs(24 * 3600);
 
-/// The projection of a Node.
+/// The fields of a Node that these checks need. They are cached with the stored object.
 #[derive(Default)]
 pub(crate) struct NodeView {
-    /// A node that is not ready still answers, unless its condition is `Unknown`.
+    /// Whether the node can be asked. A node that is not ready still answers, unless its `Ready`
+    /// condition is `Unknown`.
     is_connected: bool,
     pub(crate) runs_kubelet: bool,
     pub(crate) runs_docker: bool,
@@ -35,7 +36,7 @@ impl NodeView {
     fn of(node: &Object) -> Arc<Self> {
         let decode =
             |it: &Object| kontiki_base::json::from_slice(&it.json_without_managed_fields());
-        // The check of nodes reports one that cannot be decoded.
+        // If the Node cannot be decoded, the check `nodes` reports that.
         node.project(|it| decode(it).map(Self::new)).unwrap_or_default()
     }
 
@@ -77,10 +78,10 @@ pub(crate) struct Machines<'a> {
 }
 
 impl<'a> Machines<'a> {
-    /// `report` has the findings about nodes.
+    /// `report` must already contain the findings of the check `nodes`.
     pub(crate) fn new(input: &Input<'a>, report: &Report) -> Self {
         let nodes = input.snapshot.list(NODES, None, None);
-        let not_ready = report.findings.iter().filter(|it| it.reason == NODE_NOT_READY);
+        let not_ready = report.findings.iter().filter(|it| it.reason.is(NODE_NOT_READY));
         let not_ready = not_ready.filter(|it| it.check == Check::NODES);
         Self {
             facts: input.facts,
@@ -91,7 +92,8 @@ impl<'a> Machines<'a> {
 
     pub(crate) fn storage(&self, node: &str) -> Storage<'a> {
         let is_connected = self.nodes.get(node).is_some_and(|it| it.is_connected);
-        match self.facts.nodes.get(node).filter(|_| is_connected) {
+        let answer = if is_connected { self.facts.nodes.get(node) } else { None };
+        match answer {
             Some(Ok(storage)) => Storage::Listed(storage),
             _ if self.not_ready.contains(node) => Storage::Down,
             Some(Err(silence)) => Storage::Unchecked(&silence.error),
@@ -104,7 +106,8 @@ impl<'a> Machines<'a> {
         matches!(self.storage(node), Storage::Down)
     }
 
-    /// The node on a replica's machine: the one with its name, or else with its address.
+    /// Returns the node on a replica's machine. That is the node with the replica's name, or else
+    /// the node with the replica's address.
     pub(crate) fn node_of(&self, replica: &Replica) -> Option<&str> {
         let endpoint = &replica.peer_endpoint;
         let host = match endpoint.parse::<SocketAddr>() {
@@ -119,7 +122,7 @@ impl<'a> Machines<'a> {
         Some(name)
     }
 
-    /// The node that is down together with a replica that does not answer.
+    /// Returns the node on a replica's machine, if that node is down.
     pub(crate) fn dead_node_of(&self, replica: &Replica) -> Option<&str> {
         self.node_of(replica).filter(|name| self.is_down(name))
     }
@@ -130,7 +133,8 @@ impl<'a> Machines<'a> {
         node.map_or_else(|| ObjectRef::replica(&replica.name), ObjectRef::node)
     }
 
-    /// The effects that stand for the replicas that are down in a check of all replicas.
+    /// Returns a `NotChecked` finding for each replica that is down. `subject` says what `check`
+    /// could not look at.
     pub(crate) fn unchecked_replicas(&self, check: &Check, subject: &str) -> Vec<Finding> {
         let down = self.facts.replicas.iter().filter(|it| it.answer.is_err());
         down.map(|it| not_checked(check, ObjectRef::replica(&it.name), subject, self.cause_of(it)))
@@ -138,22 +142,25 @@ impl<'a> Machines<'a> {
     }
 }
 
-/// Says that a machine that is known to be down was not checked. An entry in
-/// `Coverage::unchecked` would also keep the findings about other machines from ending.
+/// Returns a finding which says that a machine was not checked because it is down.
+///
+/// An entry in `Coverage::unchecked` would say the same, but it would also keep the findings about
+/// other machines from ending.
 pub(crate) fn not_checked(
     check: &Check,
     machine: ObjectRef,
     subject: &str,
     cause: ObjectRef,
 ) -> Finding {
-    let text = format!("The {subject} of {} cannot be checked while it is down.", machine.name);
+    let text =
+        format!("The {subject} of {} cannot be checked while the machine is down.", machine.name);
     let remedy = format!("See the finding about {cause}.");
-    let finding =
-        Finding::new(check.clone(), machine, Severity::Warning, "NotChecked", text, remedy);
-    Finding { caused_by: Some(cause), ..finding.with_hold(LONG_HOLD) }
+    let finding = Finding::new(NOT_CHECKED, machine, text, remedy).with_check(check.clone());
+    Finding { caused_by: Some(cause), ..finding }
 }
 
-/// One entry of `Coverage::unchecked` for any number of machines, each with its reason.
+/// Summarizes unchecked machines as one entry of `Coverage::unchecked`. Each pair has the name of a
+/// machine and the reason why it was not checked.
 pub(crate) fn summarize_unchecked(machines: &[(&str, &str)]) -> Option<String> {
     let (name, reason) = machines.first()?;
     Some(format!("{} not checked; {name}: {reason}", counted(machines.len(), "machine")))

@@ -13,7 +13,7 @@ use kontiki_base::resources::{
     ResourceId, SERVICES, STATEFUL_SETS,
 };
 use kontiki_findings::service::{self, EXITED_REMEDY, NO_SELECTOR_REMEDY, TARGET_PORT_REMEDY};
-use kontiki_findings::{Check, ObjectRef, Remedy, Report, Severity};
+use kontiki_findings::{Check, ObjectRef, Remedy, Report, Severity, reasons};
 use kontiki_queries::select;
 use kontiki_routes::{Backend, Port};
 use kontiki_state::{Key, Object, Snapshot};
@@ -22,12 +22,34 @@ use serde::Deserialize;
 use super::faults::{Fault, reference};
 use crate::workloads::owner_of;
 
-const NO_ENDPOINTS: &str = "NoEndpoints";
+reasons! {
+    list: REASONS;
+
+    NO_ENDPOINTS {
+        name: "NoEndpoints",
+        checks: [ROUTES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "guides/explain#follow-a-request",
+        meaning: "A backend or a LoadBalancer Service has no ready endpoints. If its workload has \
+                  a finding, this is part of that message. Pods that are only starting, or that \
+                  `compose stop` has stopped, are not reported.",
+    }
+
+    /// The hold is long, because people often restart a workload by scaling it down and up again.
+    SCALED_TO_ZERO {
+        name: "ScaledToZero",
+        checks: [ROUTES],
+        severity: Warning,
+        hold: Duration::from_mins(15),
+        page: "operate/notifications#silence-a-finding",
+        meaning: "The workload behind a backend or a LoadBalancer Service has no replicas.",
+    }
+}
+
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The number of a Service's pods that are searched for a cause.
 const MAX_EXAMINED_PODS: usize = 16;
-/// Scaling a workload down and up again is a common way to restart it.
-const SCALED_TO_ZERO_HOLD: Duration = Duration::from_secs(15 * 60);
 const WORKLOADS: [(&ResourceId, &str); 5] = [
     (DEPLOYMENTS, "Deployment"),
     (STATEFUL_SETS, "StatefulSet"),
@@ -36,14 +58,16 @@ const WORKLOADS: [(&ResourceId, &str); 5] = [
     (REPLICATION_CONTROLLERS, "ReplicationController"),
 ];
 
-/// Checks each Service once in a round.
+/// Checks the endpoints of Services. It caches the results, so that each Service is checked only
+/// once in a round.
 pub(super) struct Endpoints<'a> {
     snapshot: &'a Snapshot,
     /// The workloads, pods and nodes that have a finding.
     failing: HashSet<ObjectRef>,
-    /// By Service and port. `None` stands for all ports.
+    /// The results so far, by Service and port. The port `None` stands for all ports.
     checked: HashMap<(Key, Option<Port>), Option<Fault>>,
-    /// By namespace, for those with a Service that lacks endpoints.
+    /// An index of the workloads in each namespace. It is only built for a namespace in which a
+    /// Service lacks endpoints.
     workloads: HashMap<Arc<str>, WorkloadsByLabel>,
 }
 
@@ -64,7 +88,8 @@ impl<'a> Endpoints<'a> {
         self.of_port(key, Some(backend.port.clone()))
     }
 
-    /// Charts often declare ports that no pod serves, so one port with endpoints is enough.
+    /// Checks a whole Service. One port with endpoints is enough, because Helm charts often declare
+    /// ports that no pod serves.
     pub fn of_service(&mut self, key: &Key) -> Option<Fault> {
         self.of_port(key.clone(), None)
     }
@@ -111,7 +136,8 @@ impl<'a> Endpoints<'a> {
         }
     }
 
-    /// `None` if the pods are only starting. If that lasts, their workload gets a finding.
+    /// Explains why a Service with the selector `labels` has no endpoints. Returns `None` if its
+    /// pods are only starting, because their workload gets a finding if that takes too long.
     fn explain(
         &mut self,
         key: &Key,
@@ -132,7 +158,8 @@ impl<'a> Endpoints<'a> {
         let name = &key.name;
         if let Some(failing) = suspects.find(|it| self.failing.contains(it)) {
             let cause = format!("Service {name} has no ready endpoints, because {failing} fails.");
-            let fault = Fault::new(NO_ENDPOINTS, cause, format!("See the finding of {failing}."));
+            let fault =
+                Fault::new(NO_ENDPOINTS, cause, format!("See the finding about {failing}."));
             return Some(Fault { caused_by: Some(failing), ..fault });
         }
         if pods.first().is_some_and(|pod| !pod.header.deleting) {
@@ -153,7 +180,7 @@ impl<'a> Endpoints<'a> {
         Some(Fault::new(NO_ENDPOINTS, cause, remedy))
     }
 
-    /// The workloads whose templates have all of some labels.
+    /// Returns the workloads whose pod templates have all of `labels`.
     fn workloads_with(
         &mut self,
         namespace: &Arc<str>,
@@ -182,8 +209,7 @@ fn scaled_to_zero(service: &str, workload: &ObjectRef) -> Fault {
     let text = format!("If that is intended, silence this finding. Otherwise run `{command}`.");
     Fault {
         remedy: Remedy { text, command: Some(command) },
-        hold: Some(SCALED_TO_ZERO_HOLD),
-        ..Fault::new("ScaledToZero", cause, "").warning()
+        ..Fault::new(SCALED_TO_ZERO, cause, "")
     }
 }
 
@@ -211,7 +237,10 @@ impl ReadyPorts {
     fn new(slice: &Object) -> serde_json::Result<Self> {
         let Slice { ports, endpoints } = json::from_slice(&slice.bytes())?;
         let is_ready = endpoints.iter().flatten().any(|it| it.conditions.ready != Some(false));
-        let ports = ports.into_iter().flatten().filter(|_| is_ready);
+        if !is_ready {
+            return Ok(Self(Vec::new()));
+        }
+        let ports = ports.into_iter().flatten();
         Ok(Self(ports.map(|port| port.name.unwrap_or_default()).collect()))
     }
 }

@@ -1,11 +1,10 @@
-//! Turns the faults of objects into one finding for each object, and one cause for each shared
-//! fault.
+//! Turns the faults of Ingresses, Gateways, routes and Services into findings. Each object gets at
+//! most one finding. If several objects share a fault, one finding becomes the cause of the others.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::time::Duration;
 
-use kontiki_findings::{Check, Finding, ObjectRef, Remedy, Severity};
+use kontiki_findings::{Finding, ObjectRef, Reason, Remedy, Severity};
 use kontiki_routes::{Host, certificate};
 use kontiki_state::{Object, Revision};
 
@@ -16,31 +15,33 @@ const MAX_NAMED: usize = 3;
 #[derive(Clone)]
 pub(super) struct Fault {
     pub severity: Severity,
-    pub reason: &'static str,
+    pub reason: &'static Reason,
     pub cause: String,
     pub remedy: Remedy,
-    /// `None` for the default.
-    pub hold: Option<Duration>,
     pub caused_by: Option<ObjectRef>,
-    /// Identifies what is broken, if other objects can depend on it too.
+    /// A key for what is broken, such as a Secret, if other objects can depend on it too. Faults
+    /// with the same key give only one notification.
     pub shared: Option<String>,
 }
 
 impl Fault {
-    pub fn new(reason: &'static str, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn new(
+        reason: &'static Reason,
+        cause: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
         Self {
-            severity: Severity::Error,
+            severity: reason.severity,
             reason,
             cause: cause.into(),
             remedy: Remedy { text: remedy.into(), command: None },
-            hold: None,
             caused_by: None,
             shared: None,
         }
     }
 
-    pub fn warning(self) -> Self {
-        Self { severity: Severity::Warning, ..self }
+    pub fn into_error(self) -> Self {
+        Self { severity: Severity::Error, ..self }
     }
 
     pub fn shared(self, key: impl Into<String>) -> Self {
@@ -53,25 +54,23 @@ pub(super) fn reference(object: &Object, kind: &str) -> ObjectRef {
 }
 
 /// The findings of one check.
+#[derive(Default)]
 pub(super) struct Findings {
-    check: Check,
     entries: Vec<Entry>,
 }
 
 struct Entry {
     finding: Finding,
     shared: Option<String>,
-    /// Among the objects with a shared fault, the lowest is reported: a site before a Service, and
-    /// then the oldest, so that a new object does not take over an open finding.
+    /// Among the objects that share a fault, the object with the lowest rank is reported as the
+    /// cause. A site ranks before a Service. Then the oldest object comes first, so that a new
+    /// object does not take over a finding that was already sent.
     rank: (bool, Revision),
 }
 
 impl Findings {
-    pub fn new(check: Check) -> Self {
-        Self { check, entries: Vec::new() }
-    }
-
-    /// Adds a finding for an object's gravest fault. Of equal ones, that is the first.
+    /// Adds a finding for the most severe of an object's faults. Among equally severe faults, the
+    /// first is chosen.
     pub fn add<'a>(
         &mut self,
         object: &Object,
@@ -97,13 +96,10 @@ impl Findings {
         let hosts = hosts.unwrap_or_default();
         let causes = causes.join(". Also: ");
         let cause = format!("{kind} {namespace}/{name}{hosts}: {causes}.");
-        let check = self.check.clone();
-        let subject = reference(object, kind);
-        let mut finding = Finding::new(check, subject, first.severity, first.reason, cause, "");
-        (finding.remedy, finding.caused_by) = (first.remedy, first.caused_by);
-        if let Some(hold) = first.hold {
-            finding = finding.with_hold(hold);
-        }
+        let mut finding = Finding::new(first.reason, reference(object, kind), cause, "");
+        finding.severity = first.severity;
+        finding.remedy = first.remedy;
+        finding.caused_by = first.caused_by;
         let rank = (kind == "Service", object.created);
         self.entries.push(Entry { finding, shared: first.shared, rank });
     }
@@ -118,7 +114,9 @@ impl Findings {
         self.entries.sort_by_key(|it| (Reverse(it.finding.severity), it.rank));
         let mut reported = HashMap::<String, ObjectRef>::new();
         let attribute = |Entry { mut finding, shared, .. }| {
-            if let Some(key) = shared.filter(|_| finding.caused_by.is_none()) {
+            if let Some(key) = shared
+                && finding.caused_by.is_none()
+            {
                 let first = reported.entry(key).or_insert_with(|| finding.object.clone());
                 finding.caused_by = (*first != finding.object).then(|| first.clone());
             }

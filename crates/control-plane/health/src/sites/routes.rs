@@ -1,9 +1,10 @@
 //! The check `routes`: whether Ingresses, Gateways, routes and load balancers lead to ready pods.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
 
 use kontiki_base::resources::SERVICES;
-use kontiki_findings::{Check, ObjectRef, Report};
+use kontiki_findings::{Check, ObjectRef, Report, reasons};
 use kontiki_queries::{
     HostIndex, SnapshotResolver, is_load_balancer, parent_object_key, reserved_hosts,
 };
@@ -15,15 +16,47 @@ use super::endpoints::Endpoints;
 use super::faults::{Fault, Findings};
 use super::objects::{IngressView, RouteView, Sites};
 
-const NOT_ACCEPTED: &str = "RouteNotAccepted";
-const BACKEND_MISSING: &str = "BackendMissing";
+reasons! {
+    list: REASONS;
+
+    BACKEND_MISSING {
+        name: "BackendMissing",
+        checks: [ROUTES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "guides/explain#follow-a-request",
+        meaning: "An Ingress or a route names a Service or a port that does not exist, or that it \
+                  may not use.",
+    }
+
+    ROUTE_NOT_ACCEPTED {
+        name: "RouteNotAccepted",
+        checks: [ROUTES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "reference/ingress#warnings-and-events",
+        meaning: "An Ingress, a Gateway, a listener or a route is not served. Its class or Gateway \
+                  is missing or refuses it, its host is reserved, or it is closed or too large.",
+    }
+
+    HOST_CONFLICT {
+        name: "HostConflict",
+        checks: [ROUTES],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "operate/team-namespace#reserve-its-hosts",
+        meaning: "Several namespaces use a host that is not reserved.",
+    }
+}
+
 const BACKEND_REMEDY: &str = "Create the Service, or correct the name and the port of the backend.";
 
 struct Checker<'a> {
     snapshot: &'a Snapshot,
     gateways: &'a Gateways,
     endpoints: Endpoints<'a>,
-    /// The hosts that several namespaces name. Only their objects are searched for conflicts.
+    /// The hosts that appear in several namespaces. Only objects with such a host are searched for
+    /// conflicts.
     contested: HashSet<String>,
     host_index: HostIndex,
 }
@@ -36,7 +69,7 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
         contested: contested_hosts(snapshot, sites),
         host_index: HostIndex::default(),
     };
-    let mut findings = Findings::new(Check::ROUTES);
+    let mut findings = Findings::default();
     let mut n_checked = sites.ingresses.len();
     for (object, parent) in sites.parents(snapshot) {
         let hosts = BTreeSet::from_iter(parent.listeners.iter().map(ListenerState::host));
@@ -83,7 +116,8 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
 impl Checker<'_> {
     fn ingress(&mut self, object: &Object, view: &IngressView) -> Vec<Fault> {
         let translation = view.translation(self.snapshot, object);
-        // A rule for all hosts is meant to leave out the reserved ones.
+        // Only exact hosts can violate a reservation. A wildcard rule is expected to leave out the
+        // reserved hosts.
         let exact = view.hosts.iter().filter(|host| host.is_exact()).cloned().collect();
         let reserved = reserved_hosts(self.snapshot).problems(&exact, &object.key.namespace);
         let problems = translation.problems.iter().cloned().chain(reserved);
@@ -96,7 +130,8 @@ impl Checker<'_> {
         faults
     }
 
-    /// A route's status is up to date within moments, and much cheaper than its evaluation.
+    /// Returns the faults of a route. They are read from the route's status, which is up to date
+    /// within moments and much cheaper than evaluating the route.
     fn route(
         &mut self,
         object: &Object,
@@ -108,7 +143,7 @@ impl Checker<'_> {
             if self.snapshot.get(&parent_object_key(parent)).is_none() {
                 let cause = format!("{} {} does not exist", parent.kind.name(), parent.name);
                 let remedy = "Compare the route's `parentRefs` with `kubectl get gateways -A`.";
-                faults.push(Fault::new(NOT_ACCEPTED, &cause, remedy).shared(cause));
+                faults.push(Fault::new(ROUTE_NOT_ACCEPTED, &cause, remedy).shared(cause));
             }
         }
         let own = Vec::from_iter(view.status.parents.iter().filter(|it| it.is_own()));
@@ -116,13 +151,13 @@ impl Checker<'_> {
             if let Some(rejection) = status.rejection() {
                 let name = &status.parent_ref.name;
                 let message = &rejection.message;
-                let cause = format!("Gateway {name} does not accept it: {message}");
+                let cause = format!("Gateway {name} does not accept the route: {message}");
                 let remedy = "Correct the route's `parentRefs` and `hostnames`, or the listeners' \
                               `hostname` and `allowedRoutes`.";
                 let parent = status.parent_ref.key(&object.key.namespace);
                 let caused_by = parent.as_ref().map(parent_reference);
                 let caused_by = caused_by.filter(|it| failing_parents.contains(it));
-                faults.push(Fault { caused_by, ..Fault::new(NOT_ACCEPTED, cause, remedy) });
+                faults.push(Fault { caused_by, ..Fault::new(ROUTE_NOT_ACCEPTED, cause, remedy) });
             }
         }
         if own.iter().all(|it| it.rejection().is_some()) {
@@ -130,8 +165,9 @@ impl Checker<'_> {
         }
         match own.iter().find_map(|it| it.unresolved_reference()) {
             Some(condition) if condition.is_backend_missing() => {
-                // The text of the Ingresses' fault makes it one cause with theirs. A backend in
-                // another namespace may lack a grant, and then must not be looked at.
+                // Prefer the text that an Ingress gets for this backend, so that both findings are
+                // grouped under one cause. Skip backends in other namespaces, because the route may
+                // lack the ReferenceGrant to learn about them.
                 let mut near =
                     view.backends.iter().filter(|it| *it.namespace == *object.key.namespace);
                 let missing = near.find_map(|backend| self.missing_backend(backend));
@@ -164,7 +200,7 @@ impl Checker<'_> {
         let cause = conflicts.into_iter().next()?.problem.message;
         let remedy = "Remove the host from one of the objects, or list the namespaces that may \
                       share it in the setting reserved-hosts.";
-        Some(Fault::new("HostConflict", cause, remedy).warning().shared(format!("host {host}")))
+        Some(Fault::new(HOST_CONFLICT, cause, remedy).shared(format!("host {host}")))
     }
 }
 
@@ -172,9 +208,11 @@ fn backend_missing(cause: &str) -> Fault {
     Fault::new(BACKEND_MISSING, cause, BACKEND_REMEDY).shared(cause)
 }
 
-/// The faults of a Gateway or a ListenerSet. Its address and its certificates have other checks.
+/// Returns the faults of a Gateway or a ListenerSet. Other checks cover its address and its
+/// certificates.
 fn of_parent(object: &Object, parent: &Parent) -> Vec<Fault> {
-    // A wildcard that leaves out a reserved host is a problem too, but the listener is served.
+    // A wildcard listener that leaves out a reserved host also has the problem `HostReserved`. That
+    // listener is still served, so the problem only counts if a listener is refused.
     let has_refusal = parent.listeners.iter().any(|it| it.refusal().is_some());
     let problems = parent.problems().into_iter();
     let problems = problems.filter(|it| it.kind != ProblemKind::HostReserved || has_refusal);
@@ -183,13 +221,13 @@ fn of_parent(object: &Object, parent: &Parent) -> Vec<Fault> {
         faults.extend(listener.unresolved_refs.as_ref().map(|unresolved| {
             let cause = format!("listener {}: {}", listener.spec.name, unresolved.message);
             let remedy = "Correct the reference, or allow it with a ReferenceGrant.";
-            Fault::new(NOT_ACCEPTED, cause, remedy)
+            Fault::new(ROUTE_NOT_ACCEPTED, cause, remedy)
         }));
     }
     faults
 }
 
-/// The fault for a problem that keeps requests from an object or from one of its hosts.
+/// Returns a fault if the problem keeps requests from reaching the object or one of its hosts.
 fn refusal(object: &Object, problem: Problem) -> Option<Fault> {
     use ProblemKind::{Closed, HostReserved, NotServed, TooLarge};
     let key = &object.key;
@@ -197,8 +235,9 @@ fn refusal(object: &Object, problem: Problem) -> Option<Fault> {
         let resource = key.resource.as_str();
         let namespace = &key.namespace;
         let name = &key.name;
-        let remedy = format!("Correct it with `kubectl edit -n {namespace} {resource}/{name}`.");
-        Fault::new(NOT_ACCEPTED, problem.message, remedy)
+        let remedy =
+            format!("Correct the object with `kubectl edit -n {namespace} {resource}/{name}`.");
+        Fault::new(ROUTE_NOT_ACCEPTED, problem.message, remedy)
     })
 }
 

@@ -1,23 +1,74 @@
-//! The check of the scheduled snapshots, and of the destination that they share with the backups
-//! of volumes.
+//! The check `backups`. It covers the scheduled snapshots, and the destination that they share with
+//! the backups of volumes.
 
 use std::time::Duration;
 
 use kontiki_apimachinery::time::human_since;
 use kontiki_client::settings::ReplicaState;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Reason, Report, reasons};
 
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, LONG_HOLD, Machines};
 use crate::facts::{BackupFailure, Backups, ClaimBackups, Facts, Replica, VolumeBackups};
 
+reasons! {
+    list: REASONS;
+
+    BACKUP_FAILED {
+        name: "BackupFailed",
+        checks: [BACKUPS],
+        severity: Error,
+        hold: Duration::ZERO,
+        page: "operate/backups#schedule-backups",
+        meaning: "A snapshot has failed, or the destination has failed for a volume.",
+    }
+
+    BACKUP_OVERDUE {
+        name: "BackupOverdue",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: OVERDUE_HOLD,
+        page: "operate/backups#schedule-backups",
+        meaning: "No snapshot has been completed for two intervals.",
+    }
+
+    BACKUPS_PAUSED {
+        name: "BackupsPaused",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        hold_note: "1 h after a restore",
+        page: "operate/restore#after-the-restore",
+        meaning: "`backup.to` is set but not in effect.",
+    }
+
+    NO_BACKUPS {
+        name: "NoBackups",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        hold_note: "15 min if the cluster had backups before",
+        page: "operate/backups#schedule-backups",
+        meaning: "A cluster of servers has no scheduled backups.",
+    }
+
+    BACKUP_NOT_ENCRYPTED {
+        name: "BackupNotEncrypted",
+        checks: [BACKUPS],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        page: "operate/backups#create-a-key",
+        meaning: "The last snapshot is not encrypted.",
+    }
+}
+
 pub(crate) const BACKUP_TO: &str = "backup.to";
 const OVERDUE_INTERVALS: u64 = 2;
-/// Longer than it takes another replica to take over from one that died during a backup, and than
-/// a restart delays a backup with a short interval.
+/// How long a backup may be overdue before we notify. This must cover two harmless delays: a
+/// takeover after a replica dies during a backup, and a restart when the backup interval is short.
 const OVERDUE_HOLD: Duration = Duration::from_secs(900);
 const CHECK_SETTINGS: &str =
-    "Check the keys of backups in `kontiki config list`, and their destination.";
+    "Check the destination of the backups, and their settings in `kontiki config list`.";
 
 pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Report) {
     let facts = input.facts;
@@ -41,11 +92,12 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
                     OVERDUE_HOLD,
                 )
             }
-            None => ("The cluster has no scheduled backups.".to_owned(), ADVICE_HOLD),
+            None => ("The cluster has no scheduled backups.".to_owned(), NO_BACKUPS.hold),
         };
-        let remedy = "Set backup.to with `kontiki config set` (docs/operate/backups.md).";
-        let finding = finding(Severity::Warning, "NoBackups", &cause, remedy);
-        return report.findings.push(finding.with_hold(hold));
+        let remedy = "Set backup.to with `kontiki config set`. See `kontiki help operate/backups`.";
+        let finding = finding(NO_BACKUPS, &cause, remedy);
+        report.findings.push(finding.with_hold(hold));
+        return;
     }
     let overdue = || {
         let overdue_ms = backups.interval_s.saturating_mul(OVERDUE_INTERVALS * 1000);
@@ -54,30 +106,34 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
             Some(last) => format!("The cluster has taken no backup for {}.", age(last.unix_ms)),
             None => "No backup has been completed yet.".to_owned(),
         };
-        let finding = finding(Severity::Warning, "BackupOverdue", &cause, CHECK_SETTINGS);
-        // Only a replica that is down may have a `[backup]` table.
+        let finding = finding(BACKUP_OVERDUE, &cause, CHECK_SETTINGS);
+        if facts.replicas.iter().any(|it| takes_backups(it) == Some(true)) {
+            return Some(finding);
+        }
+        // No replica that answers takes backups, so the replica that does must be down.
         let down = facts.replicas.iter().find(|it| it.answer.is_err());
-        let down =
-            down.filter(|_| !facts.replicas.iter().any(|it| takes_backups(it) == Some(true)));
         let caused_by = down.map(|replica| machines.cause_of(replica));
-        Some(Finding { caused_by, ..finding.with_hold(OVERDUE_HOLD) })
+        Some(Finding { caused_by, ..finding })
     };
     report.findings.extend(failed(backups, age).or_else(|| paused(backups)).or_else(overdue));
-    // It has its own object, so that it does not hide the end of a failure.
+    // This finding is about the setting instead of the cluster. With the same id as a failed
+    // backup, it would keep that finding from being resolved.
     if backups.last.as_ref().is_some_and(|last| !last.is_encrypted) {
-        let cause = "The last backup is not encrypted, and contains the cluster's private keys and all Secrets.";
-        let remedy = "Set backup.recipients (docs/operate/backups.md).";
-        let finding = finding(Severity::Warning, "BackupNotEncrypted", cause, remedy);
+        let cause = "The last backup is not encrypted, and contains the cluster's private keys \
+                     and all Secrets.";
+        let remedy = "Set backup.recipients with `kontiki config set`. See \
+                      `kontiki help operate/backups`.";
         let object = ObjectRef::new("", "Setting", "", "backup.recipients");
-        report.findings.push(Finding { object, ..finding.with_hold(ADVICE_HOLD) });
+        report.findings.push(Finding::new(BACKUP_NOT_ENCRYPTED, object, cause, remedy));
     }
 }
 
-fn finding(severity: Severity, reason: &str, cause: &str, remedy: &str) -> Finding {
-    Finding::new(Check::BACKUPS, ObjectRef::cluster(), severity, reason, cause, remedy)
+fn finding(reason: &Reason, cause: &str, remedy: &str) -> Finding {
+    Finding::new(reason, ObjectRef::cluster(), cause, remedy)
 }
 
-/// `None` if the replica has not reported its settings.
+/// Whether a replica is configured to take backups. Returns `None` if the replica has not reported
+/// its settings.
 fn takes_backups(replica: &Replica) -> Option<bool> {
     let settings = replica.answer.as_ref().ok()?.settings.as_ref()?;
     let has_destination =
@@ -85,7 +141,8 @@ fn takes_backups(replica: &Replica) -> Option<bool> {
     (settings.state == ReplicaState::Reported).then_some(has_destination)
 }
 
-/// Whether no replica is set up to take backups. The record of an earlier schedule remains then.
+/// Whether no replica is configured to take backups. The stored record cannot tell, because it
+/// remains after backups are turned off.
 pub(super) fn is_off(facts: &Facts) -> bool {
     let was_ever_on = facts.backups.interval_s > 0;
     facts.backups.problem.is_none()
@@ -94,15 +151,18 @@ pub(super) fn is_off(facts: &Facts) -> bool {
 
 /// Whether the backup of a claim has failed because of the destination.
 pub(super) fn fails_at_destination(claim: &ClaimBackups, backups: &Backups) -> bool {
-    let Some(error) = claim.error.as_ref().filter(|_| !claim.is_interrupted) else {
+    if claim.is_interrupted {
+        return false;
+    }
+    let Some(error) = &claim.error else {
         return false;
     };
     let destination = backups.destination.as_deref().map(|it| it.trim_end_matches('/'));
     backups.failure.is_some() || destination.is_some_and(|it| error.contains(it))
 }
 
-/// A broken destination is one finding, from the first backup of any kind that fails until the last
-/// one has succeeded again.
+/// Returns one finding for a broken destination. The finding begins when the first snapshot or
+/// volume backup fails, and ends when all of them have succeeded again.
 fn failed(backups: &Backups, age: impl Fn(u64) -> String) -> Option<Finding> {
     let cause = match (&backups.failure, &backups.volumes) {
         (Some(BackupFailure { unix_ms, replica, message }), _) => {
@@ -116,16 +176,18 @@ fn failed(backups: &Backups, age: impl Fn(u64) -> String) -> Option<Finding> {
         }
         _ => return None,
     };
-    Some(finding(Severity::Error, "BackupFailed", &cause, CHECK_SETTINGS).with_hold(Duration::ZERO))
+    Some(finding(BACKUP_FAILED, &cause, CHECK_SETTINGS))
 }
 
 fn paused(backups: &Backups) -> Option<Finding> {
     let cause = format!("The setting {BACKUP_TO} is not in effect: {}.", backups.problem.as_ref()?);
-    let paused = |remedy: &str| finding(Severity::Warning, "BackupsPaused", &cause, remedy);
+    let paused = |remedy: &str| finding(BACKUPS_PAUSED, &cause, remedy);
     let Some(command) = &backups.resume_command else {
-        return Some(paused("Correct it, and check with `kontiki config list`."));
+        return Some(paused(
+            "Correct the setting, and check the result with `kontiki config list`.",
+        ));
     };
     let remedy = format!("If the old cluster is gone for good, run `{command}`.");
-    // Whoever has restored the cluster is still at work.
+    // Wait longer after a restore, because the operator is still working on the cluster.
     Some(paused(&remedy).with_command(command).with_hold(LONG_HOLD))
 }

@@ -1,9 +1,11 @@
 //! The check of the disks of replicas and nodes. Each machine has at most one finding.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kontiki_apimachinery::time::human_since;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::node::DISK_PRESSURE;
+use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_io::output::size;
 use kontiki_volume_copies::inventory::DiskSpace;
 
@@ -11,11 +13,29 @@ use super::quote;
 use crate::facts::machines::{Machines, Storage, counted, not_checked, summarize_unchecked};
 use crate::facts::{Facts, Growth};
 
-/// A replica that has stopped accepting writes for lack of space does so again above this.
+reasons! {
+    list: REASONS;
+
+    DISK_FILLING {
+        name: "DiskFilling",
+        checks: [DISK],
+        severity: Warning,
+        severity_note: "error below 256 MiB on a replica, or below a node's eviction threshold",
+        hold: Duration::from_mins(1),
+        page: "operate/out-of-space#a-disk-fills-up",
+        meaning: "A replica has less than 2 GiB free, or a node is within a quarter of its \
+                  eviction threshold, or within 256 MiB of it. Or the disk will reach the level of \
+                  an error soon: within an hour at the steady rate of the last 5 minutes, or \
+                  within a day at the steady rate of the last 150 minutes.",
+    }
+}
+
+/// A replica that refuses writes for lack of space accepts them again above this level.
 const REPLICA_ERROR_BYTES: u64 = 256 << 20;
 const REPLICA_WARNING_BYTES: u64 = 2 << 30;
-/// A node gets a warning a quarter above its eviction threshold, and at least this much above it.
-/// With the default threshold, that is below the level at which unused images are removed.
+/// A node gets a warning when its free space is within a quarter of its eviction threshold, or
+/// within this many bytes. With the default threshold, unused images are removed before that
+/// happens.
 const MIN_NODE_HEADROOM_BYTES: u64 = 256 << 20;
 
 /// The severity and the description of a lack of space.
@@ -23,7 +43,7 @@ type Shortage = (Severity, String);
 
 pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report) {
     // All processes of a local cluster use the disk of its first replica.
-    let first = facts.replicas.first().filter(|_| facts.is_local);
+    let first = if facts.is_local { facts.replicas.first() } else { None };
     let shared = first.map(|it| ObjectRef::replica(&it.name));
     let mut shortages = BTreeMap::<ObjectRef, Shortage>::new();
     let mut add = |machine: ObjectRef, shortage: Shortage| {
@@ -54,7 +74,10 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     for name in agents.clone().map(|(name, _)| &**name) {
         match machines.storage(name) {
             Storage::Listed(it) if it.disks.is_empty() && it.listing.directories.is_some() => {
-                unchecked.push((name, "its agent is too old; upgrade it with `kontiki upgrade`"));
+                unchecked.push((
+                    name,
+                    "the node's agent is too old. Upgrade it with `kontiki upgrade`.",
+                ));
             }
             Storage::Listed(storage) => {
                 for (disk, growth) in &storage.disks {
@@ -68,9 +91,9 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
             Storage::Unchecked(reason) => unchecked.push((name, reason)),
         }
     }
-    // The condition lasts five minutes longer than its cause. So does this finding, which explains
-    // it.
-    let is_pressure = |it: &&mut Finding| it.check == Check::NODES && it.reason == "DiskPressure";
+    // A node keeps the condition `DiskPressure` for five minutes after space has been freed. Keep
+    // the finding about the disk for as long, because it is the cause of the node's finding.
+    let is_pressure = |it: &&mut Finding| it.check == Check::NODES && it.reason.is(DISK_PRESSURE);
     for pressure in report.findings.iter_mut().filter(is_pressure) {
         let node = &pressure.object;
         let cause = format!("The node {} has reported DiskPressure.", node.name);
@@ -89,7 +112,7 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     }
     for (machine, (severity, cause)) in shortages {
         let remedy = remedy(&machine, machines);
-        let finding = Finding::new(Check::DISK, machine, severity, "DiskFilling", cause, remedy);
+        let finding = Finding::new(DISK_FILLING, machine, cause, remedy).with_severity(severity);
         report.findings.push(finding);
     }
 }
@@ -121,12 +144,13 @@ fn node_shortage(name: &str, disk: &DiskSpace, growth: Growth) -> Option<Shortag
     ))
 }
 
-/// The text continues a sentence about the disk.
+/// `error` and `warning` are the free bytes below which each severity applies. The returned text
+/// continues the sentence "The disk ...".
 fn space_shortage(free_bytes: u64, [error, warning]: [u64; 2], growth: Growth) -> Option<Shortage> {
     let severity = if free_bytes < error { Severity::Error } else { Severity::Warning };
-    let forecast = growth.uses_up(free_bytes.saturating_sub(error));
+    let forecast = if free_bytes >= error { growth.uses_up(free_bytes - error) } else { None };
     let free = size(free_bytes);
-    let state = match forecast.filter(|_| free_bytes >= error) {
+    let state = match forecast {
         Some((rate, left)) => {
             let left = human_since(0, left.as_secs() * 1000);
             format!("has {free} free and loses {} an hour, so it runs out in {left}", size(rate))
@@ -138,17 +162,20 @@ fn space_shortage(free_bytes: u64, [error, warning]: [u64; 2], growth: Growth) -
 }
 
 fn remedy(machine: &ObjectRef, machines: &Machines<'_>) -> String {
-    let Some(node) = machines.nodes.get(machine.name.as_str()).filter(|_| machine.kind == "Node")
-    else {
-        return "Free space on the file system of the replica's data directory (docs/operate/out-of-space.md).".to_owned();
+    let node =
+        if machine.kind == "Node" { machines.nodes.get(machine.name.as_str()) } else { None };
+    let Some(node) = node else {
+        return "Free space on the file system of the replica's data directory. See \
+                `kontiki help operate/out-of-space`."
+            .to_owned();
     };
     if node.runs_kubelet {
         return "Free space on that machine.".to_owned();
     }
     let name = quote(&machine.name);
     let mut remedy = format!(
-        "Free space there. `kontiki volume list --node {name}` shows the sizes of its volumes, and \
-         `kontiki image prune --node {name}` removes unused images."
+        "Free space on that machine. `kontiki volume list --node {name}` shows the sizes of the \
+         node's volumes, and `kontiki image prune --node {name}` removes unused images."
     );
     if node.runs_docker {
         remedy.push_str(" On the machine, `docker system df` shows what else Docker keeps.");

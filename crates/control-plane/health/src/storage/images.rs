@@ -4,15 +4,55 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_cluster_images::ClusterImage;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Report, reasons};
 
 use super::backups::is_off;
 use crate::facts::machines::{Machines, counted};
 use crate::facts::{Facts, UnavailableImage};
 
-/// Longer than a reboot of the only holder.
-const LOST_HOLD: Duration = Duration::from_secs(300);
-/// Longer than it takes to copy, restore or back up large images.
+reasons! {
+    list: REASONS;
+
+    /// The hold covers a reboot of the only node that has the image.
+    IMAGE_LOST {
+        name: "ImageLost",
+        checks: [IMAGES],
+        severity: Error,
+        hold: Duration::from_mins(5),
+        page: "reference/images#the-clusters-images",
+        meaning: "A workload or one of its revisions names an image that is neither on a node that \
+                  is up nor in the backups.",
+    }
+
+    IMAGE_NOT_RESTORED {
+        name: "ImageNotRestored",
+        checks: [IMAGES],
+        severity: Warning,
+        hold: TRANSFER_HOLD,
+        page: "reference/backups#backups-of-images",
+        meaning: "A workload or one of its revisions names an image that is only in the backups.",
+    }
+
+    IMAGE_ON_ONE_MACHINE {
+        name: "ImageOnOneMachine",
+        checks: [IMAGES],
+        severity: Warning,
+        hold: TRANSFER_HOLD,
+        page: "reference/images#the-clusters-images",
+        meaning: "An image has no second copy, although another machine could run it.",
+    }
+
+    IMAGE_BACKUP_FAILED {
+        name: "ImageBackupFailed",
+        checks: [IMAGES],
+        severity: Error,
+        hold: Duration::from_mins(5),
+        page: "reference/backups#backups-of-images",
+        meaning: "The backup of an image fails, while snapshots succeed.",
+    }
+}
+
+/// A hold time that is longer than it takes to copy, restore or back up large images.
 const TRANSFER_HOLD: Duration = Duration::from_secs(1800);
 
 pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report) {
@@ -21,7 +61,7 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
         return;
     }
     report.add_check(Check::IMAGES, counted(images.n_images, "image"));
-    // Each namespace gets one finding, about its gravest problem.
+    // Each namespace gets one finding, about its most severe problem.
     let mut findings = BTreeMap::new();
     let (backed_up, lost): (Vec<_>, Vec<_>) =
         images.unavailable.iter().partition(|it| it.is_backed_up);
@@ -38,14 +78,18 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     // The check of backups reports a destination that is off, paused or broken.
     let has_other_cause =
         is_off(facts) || facts.backups.problem.is_some() || facts.backups.failure.is_some();
-    if let Some((image, error)) = images.backup_failures.first().filter(|_| !has_other_cause) {
+    if let Some((image, error)) = images.backup_failures.first()
+        && !has_other_cause
+    {
         let subject = subject(image, images.backup_failures.len());
         let cause = format!("The backup of {subject} failed: {error}");
         let remedy = "Correct the cause. The cluster tries again every minute.";
-        let object = ObjectRef::cluster();
-        let reason = "ImageBackupFailed";
-        let finding = Finding::new(Check::IMAGES, object, Severity::Error, reason, cause, remedy);
-        report.findings.push(finding.with_hold(LOST_HOLD));
+        report.findings.push(Finding::new(
+            IMAGE_BACKUP_FAILED,
+            ObjectRef::cluster(),
+            cause,
+            remedy,
+        ));
     }
 }
 
@@ -79,18 +123,17 @@ fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'
         let cause = format!("Only the backups have {subject}.");
         let remedy = match &facts.backups.resume_command {
             Some(command) => format!("Give the cluster access to its backups with `{command}`."),
-            None => "The cluster restores it by itself, if a node is ready and the backups can be \
-                     read. The leader's log says why it fails."
+            None => "The cluster restores the image by itself if a node is ready and the backups \
+                     can be read. If the restore fails, the leader's log says why."
                 .to_owned(),
         };
-        Finding::new(Check::IMAGES, object, Severity::Warning, "ImageNotRestored", cause, remedy)
-            .with_hold(TRANSFER_HOLD)
+        Finding::new(IMAGE_NOT_RESTORED, object, cause, remedy)
     } else {
         let cause = format!("Neither the backups nor a node that is up has {subject}.");
-        let remedy = "Bring back a node that has it, or upload it again with `kontiki compose up \
-                      --build`. If only an old revision names it, delete that.";
-        Finding::new(Check::IMAGES, object, Severity::Error, "ImageLost", cause, remedy)
-            .with_hold(LOST_HOLD)
+        let remedy = "Bring back a node that has the image, or upload the image again with \
+                      `kontiki compose up --build`. If only an old revision names the image, \
+                      delete that revision.";
+        Finding::new(IMAGE_LOST, object, cause, remedy)
     };
     let is_explained = group.iter().all(|it| !it.holders.is_empty());
     let down = holders.iter().find(|node| is_explained && machines.is_down(node));
@@ -99,11 +142,10 @@ fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'
 
 fn single_copy(group: &[&ClusterImage]) -> Finding {
     let cause = format!("Only one machine has {}.", subject(group[0], group.len()));
-    let remedy = "Make sure that a node of another machine is ready and has free disk space. The \
+    let remedy = "Make sure that a node on another machine is ready and has free disk space. The \
                   leader's log says why a copy fails.";
     let object = namespace_of(group[0]);
-    Finding::new(Check::IMAGES, object, Severity::Warning, "ImageOnOneMachine", cause, remedy)
-        .with_hold(TRANSFER_HOLD)
+    Finding::new(IMAGE_ON_ONE_MACHINE, object, cause, remedy)
 }
 
 #[cfg(test)]

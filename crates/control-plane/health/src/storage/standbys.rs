@@ -5,64 +5,105 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kontiki_apimachinery::time::human_since;
 use kontiki_base::resources::PERSISTENT_VOLUME_CLAIMS;
-use kontiki_findings::{Check, Finding, ObjectRef, Severity};
+use kontiki_findings::{Finding, ObjectRef, reasons};
 use kontiki_volume_copies::inventory::{Directory, LocalVolume};
 use kontiki_volume_copies::standby::{Policy, Switch, SwitchCause};
 
-use super::{claim_ref, quote};
+use super::{bound_claim, claim_ref, quote};
 use crate::Input;
 use crate::facts::machines::{Machines, Storage};
 
-/// A reboot of the standby's machine, its replacement or a first copy should give no message.
+reasons! {
+    list: REASONS;
+
+    STANDBY_BEHIND {
+        name: "StandbyBehind",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: HOLD,
+        page: "reference/standby-volumes#the-standby",
+        meaning: "A standby copy is older than its claim allows, or is missing in a cluster of \
+                  several nodes.",
+    }
+
+    STANDBY_PROMOTED {
+        name: "StandbyPromoted",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: Duration::ZERO,
+        page: "reference/standby-volumes#automatic-promotion",
+        meaning: "A standby was promoted automatically in the last ten minutes, and the promotion \
+                  has lost writes.",
+    }
+
+    PROMOTION_UNAVAILABLE {
+        name: "PromotionUnavailable",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: HOLD,
+        page: "reference/standby-volumes#automatic-promotion",
+        meaning: "A claim asks for automatic promotion, but the promotion would not happen.",
+    }
+
+    STANDBY_MISCONFIGURED {
+        name: "StandbyMisconfigured",
+        checks: [STANDBYS],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "reference/standby-volumes#claims",
+        meaning: "The annotations of a claim for its standby are invalid, or its volume is a plain \
+                  directory.",
+    }
+}
+
+/// The hold time covers a reboot of the standby's machine, the replacement of a standby, and the
+/// first copy of a volume.
 const HOLD: Duration = Duration::from_secs(600);
 /// How long an automatic promotion is reported.
 const PROMOTION_NOTICE_MS: u64 = 600_000;
 
-/// `standby` is the entry of the volume's standby copy.
+/// Checks one volume. `standby` is the directory of the volume's standby copy, if it has one.
 pub(super) fn check(
     input: &Input<'_>,
     machines: &Machines<'_>,
     volume: &LocalVolume,
     standby: Option<&Directory>,
 ) -> Option<Finding> {
-    let claim = volume.claim.as_deref().filter(|_| volume.is_bound)?;
+    let claim = bound_claim(volume)?;
     let object = claim_ref(claim);
     let stored = input.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &object.namespace, &object.name)?;
-    let warning = |reason, cause: String, remedy: &str| {
-        Finding::new(
-            Check::STANDBYS,
-            object.clone(),
-            Severity::Warning,
-            reason,
-            cause,
-            remedy.to_owned(),
-        )
-    };
+    let warning =
+        |reason, cause: String, remedy: &str| Finding::new(reason, object.clone(), cause, remedy);
     let policy = match Policy::of(&*stored.typed::<PersistentVolumeClaim>().ok()?) {
         Ok(policy) => policy,
         Err(error) => {
             let cause = format!("The claim {claim} gets the default settings, because {error}.");
-            return Some(warning("StandbyMisconfigured", cause, "Correct the annotation."));
+            return Some(warning(STANDBY_MISCONFIGURED, cause, "Correct the annotation."));
         }
     };
     let Some(record) = &volume.record else {
         let cause = format!(
-            "The claim {claim} has settings for a standby copy, but a plain directory as its volume."
+            "The claim {claim} has settings for a standby copy, but its volume is a plain \
+             directory."
         );
-        let remedy =
-            format!("Run `kontiki volume convert {}`, which restarts its pods.", quote(claim));
+        let remedy = format!(
+            "Run `kontiki volume convert {}`, which restarts the pods that use the claim.",
+            quote(claim)
+        );
         return (policy != Policy::default())
-            .then(|| warning("StandbyMisconfigured", cause, &remedy));
+            .then(|| warning(STANDBY_MISCONFIGURED, cause, &remedy));
     };
     let promotion = record.last_switch.as_ref().filter(|it| it.cause == SwitchCause::Failure);
     if let Some(Switch { from_node, .. }) =
         promotion.filter(|it| input.now_ms < it.unix_ms.saturating_add(PROMOTION_NOTICE_MS))
     {
         let cause = format!(
-            "The standby of {claim} has been promoted, because {from_node} was down. It lacks the last writes, which remain on {from_node}."
+            "The standby of {claim} has been promoted, because {from_node} was down. The promoted \
+             copy lacks the last writes, which remain on {from_node}."
         );
-        let remedy = "The claim's event StandbyPromoted says how many seconds are lost. `kontiki volume list` shows the old copy once its node is back.";
-        return Some(warning("StandbyPromoted", cause, remedy).with_hold(Duration::ZERO));
+        let remedy = "The claim's event StandbyPromoted says how many seconds of writes are lost. \
+                      `kontiki volume list` shows the old copy once its node is back.";
+        return Some(warning(STANDBY_PROMOTED, cause, remedy));
     }
     let storage = standby.map(|it| machines.storage(&it.node));
     let state = match (standby.and_then(|it| it.age_seconds), &storage) {
@@ -72,22 +113,23 @@ pub(super) fn check(
         (None, Some(Storage::Down)) => Some("is on a node that is down".to_owned()),
         // The check's summary names the nodes that could not be asked.
         (None, Some(Storage::Unchecked(_))) => None,
-        // With a single node, the class is only used for its size and its snapshots.
+        // A single node cannot have a standby. The storage class is then only used for its size
+        // limit and its snapshots.
         (None, None) => (machines.nodes.len() > 1).then(|| "is missing".to_owned()),
     };
     if let Some(state) = state {
         let problem = record.copy_problem.as_ref().map_or_else(String::new, |it| format!(": {it}"));
         let cause = format!("The standby copy of {claim} {state}{problem}.");
-        let remedy = "A second node needs btrfs-progs, room for the whole volume, and a disk and a link that keep up with its writes (docs/reference/standby-volumes.md).";
-        let down = standby.filter(|_| matches!(storage, Some(Storage::Down)));
+        let remedy = "A second node needs btrfs-progs, room for the whole volume, and a disk and \
+                      a link that keep up with the volume's writes. See \
+                      `kontiki help reference/standby-volumes`.";
+        let down = if matches!(storage, Some(Storage::Down)) { standby } else { None };
         let caused_by = down.map(|it| ObjectRef::node(&it.node));
-        return Some(Finding {
-            caused_by,
-            ..warning("StandbyBehind", cause, remedy).with_hold(HOLD)
-        });
+        return Some(Finding { caused_by, ..warning(STANDBY_BEHIND, cause, remedy) });
     }
     let problem = record.promotion_problem.as_ref()?;
     let cause = format!("The standby of {claim} would not be promoted automatically: {problem}.");
-    let remedy = "Until that is corrected, `kontiki retire` promotes it after a failure (docs/reference/standby-volumes.md).";
-    Some(warning("PromotionUnavailable", cause, remedy).with_hold(HOLD))
+    let remedy = "Until that is corrected, `kontiki retire` promotes the standby after a failure. \
+                  See `kontiki help reference/standby-volumes`.";
+    Some(warning(PROMOTION_UNAVAILABLE, cause, remedy))
 }

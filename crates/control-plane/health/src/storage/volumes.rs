@@ -1,5 +1,5 @@
-//! The check of local volumes: directories without a volume, volumes without their directory or
-//! their node, and claims that outgrow their size.
+//! The check `volumes`, for local volumes. It finds directories without a volume, volumes that have
+//! lost their directory or their node, and claims that outgrow their size.
 //!
 //! A remedy only offers to delete a directory if a newer copy has just been seen in use.
 
@@ -10,21 +10,73 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::DIRECTORY_STATE;
 use kontiki_base::resources::PERSISTENT_VOLUMES;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, Finding, ObjectRef, Reason, Report, reasons};
 use kontiki_io::output::size;
 use kontiki_state::Object;
 use kontiki_volume_copies::Location;
 use kontiki_volume_copies::inventory::{Directory, LocalVolume, Status, compare};
 
-use super::{claim_ref, quote, standbys};
+use super::{bound_claim, claim_ref, quote, standbys};
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, Machines, Storage, counted, summarize_unchecked};
 
+reasons! {
+    list: REASONS;
+
+    VOLUME_FILLING {
+        name: "VolumeFilling",
+        checks: [VOLUMES],
+        severity: Warning,
+        hold: Duration::from_mins(1),
+        page: "guides/volumes#when-a-claim-exceeds-its-size",
+        meaning: "A local volume holds 90% of its claim's size, or more.",
+    }
+
+    VOLUME_MISSING {
+        name: "VolumeMissing",
+        checks: [VOLUMES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/recover-volumes#a-missing-directory",
+        meaning: "The directory of a volume is gone.",
+    }
+
+    VOLUME_OUTDATED {
+        name: "VolumeOutdated",
+        checks: [VOLUMES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        page: "operate/recover-volumes#an-outdated-copy",
+        meaning: "A volume refers to a copy that has been superseded.",
+    }
+
+    /// The checks of pods use the same name for another problem: a mount that fails.
+    VOLUME_UNAVAILABLE {
+        name: "VolumeUnavailable",
+        checks: [VOLUMES],
+        severity: Error,
+        hold: Duration::from_mins(1),
+        hold_note: "with its cause if the node is down; 5 min if the Node is deleted",
+        page: "operate/retire#claims",
+        meaning: "The node of a claim is down or deleted.",
+    }
+
+    /// The hold is long, because a move or a restore leaves the old copy for the user to delete.
+    ORPHANED_DIRECTORY {
+        name: "OrphanedDirectory",
+        checks: [VOLUMES],
+        severity: Warning,
+        hold: ADVICE_HOLD,
+        page: "operate/recover-volumes#an-orphaned-directory",
+        meaning: "No volume refers to a directory.",
+    }
+}
+
 const NEARLY_FULL_PERCENT: u64 = 90;
-/// A node that is deleted may register again.
+/// The hold time for a volume whose Node is deleted. The node may register again.
 const DELETED_NODE_HOLD: Duration = Duration::from_secs(300);
 
-/// The projection of a PersistentVolume; `None` unless it is a local one.
+/// The cached form of a PersistentVolume. It holds `None` unless the volume is local.
 struct VolumeView(Option<LocalVolume>);
 
 fn view(volume: &Object) -> Option<Arc<VolumeView>> {
@@ -71,7 +123,8 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
                 findings.extend(check_size(directory, volume));
                 findings.extend(standbys::check(input, machines, volume, standby));
             }
-            // The finding about the waiting claim names this directory.
+            // A claim needs this directory, so it is no orphan. The finding `VolumeOutdated` names
+            // it.
             None if awaited.contains(&directory.location()) => {}
             None => findings.push(orphan(directory, &directories)),
         }
@@ -84,27 +137,22 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
     // While a claim's volume is replaced, two volumes can name the claim.
     let mut ids = BTreeSet::new();
     for mut finding in findings.into_iter().filter(|it| ids.insert(it.id())) {
-        // In a large cluster, the node is asked once more before the finding is sent.
+        // In a large cluster, nodes are asked in turn. Extend the hold time, so that the node is
+        // asked once more before the finding is sent.
         finding.hold_seconds += input.facts.node_cycle_ms / 1000;
         report.findings.push(finding);
     }
 }
 
-fn about(
-    volume: &LocalVolume,
-    severity: Severity,
-    reason: &str,
-    cause: String,
-    remedy: String,
-) -> Finding {
-    let object = match volume.claim.as_deref().filter(|_| volume.is_bound) {
+fn about(volume: &LocalVolume, reason: &Reason, cause: String, remedy: String) -> Finding {
+    let object = match bound_claim(volume) {
         Some(claim) => claim_ref(claim),
         None => ObjectRef::new("persistentvolumes", "PersistentVolume", "", &volume.name),
     };
-    Finding::new(Check::VOLUMES, object, severity, reason, cause, remedy)
+    Finding::new(reason, object, cause, remedy)
 }
 
-/// `revision` is that of the volume's last change.
+/// `revision` is the store's revision at the volume's last change.
 fn check_volume(
     directory: &Directory,
     volume: &LocalVolume,
@@ -115,14 +163,15 @@ fn check_volume(
     let location = &volume.location;
     let node = directory.node.as_str();
     let claim = directory.claim.as_deref().unwrap_or("unknown");
-    let error = |reason, cause, remedy| about(volume, Severity::Error, reason, cause, remedy);
+    let error = |reason, cause, remedy| about(volume, reason, cause, remedy);
     let unavailable = |state: &str| {
         let cause = format!("The volume of {claim} is on the node {node}, which {state}.");
         let remedy = format!(
-            "Bring the node back. If it is lost for good, `kontiki retire {}` restores its claims from their standby copies or backups.",
+            "Bring the node back. If the node is lost for good, `kontiki retire {}` restores the \
+             node's claims from their standby copies or backups.",
             quote(node)
         );
-        error("VolumeUnavailable", cause, remedy)
+        error(VOLUME_UNAVAILABLE, cause, remedy)
     };
     match (directory.status, &directory.superseded_by, machines.storage(node)) {
         (Status::Superseded, Some(current), _) => {
@@ -130,31 +179,38 @@ fn check_volume(
             let [name, node] = [&current.name, &current.node].map(|it| quote(it));
             let command = Location::new(&node, &name).adopt_command(&claim_arg);
             let cause = format!(
-                "The volume of {claim} refers to {location}, an outdated copy that pods cannot mount."
+                "The volume of {claim} refers to {location}, an outdated copy that pods cannot \
+                 mount."
             );
             let remedy = format!(
-                "`{command}` gives the claim its current copy. If that is lost, `kontiki volume restore {claim_arg} --replace` uses the last backup."
+                "`{command}` gives the claim its current copy. If that copy is lost, `kontiki \
+                 volume restore {claim_arg} --replace` uses the last backup."
             );
-            Some(error("VolumeOutdated", cause, remedy).with_command(command))
+            Some(error(VOLUME_OUTDATED, cause, remedy).with_command(command))
         }
-        // The directory of a volume that has changed may be newer than the listing.
+        // Only trust a listing that is newer than the volume. Otherwise the directory may have been
+        // created since.
         (Status::Missing, _, Storage::Listed(storage)) if revision <= storage.revision => {
             let cause = format!(
                 "The directory of the volume {name} is missing on {node} (claim: {claim})."
             );
             let remedy = format!(
-                "Mount its disk, or run `kontiki volume restore {}`. To start empty, run `kubectl annotate pv {name} {DIRECTORY_STATE}-`.",
+                "Mount the disk that holds the directory, or run `kontiki volume restore {}`. To \
+                 start with an empty volume, run `kubectl annotate pv {name} {DIRECTORY_STATE}-`.",
                 quote(claim)
             );
             let remedy = match volume.record.as_ref().and_then(|it| it.standby.as_ref()) {
                 Some(copy) => {
                     let command = Location::new(&quote(&copy.node), &quote(&copy.name))
                         .adopt_command(&quote(claim));
-                    format!("Mount its disk, or promote its standby copy with `{command}`.")
+                    format!(
+                        "Mount the disk that holds the directory, or promote the standby copy \
+                         with `{command}`."
+                    )
                 }
                 None => remedy,
             };
-            Some(error("VolumeMissing", cause, remedy))
+            Some(error(VOLUME_MISSING, cause, remedy))
         }
         (Status::Unknown, _, Storage::Down) if volume.is_bound => {
             Some(Finding { caused_by: Some(ObjectRef::node(node)), ..unavailable("is down") })
@@ -168,15 +224,16 @@ fn check_volume(
 
 fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
     let (used, limit) = directory.used_bytes.zip(directory.size_bytes)?;
-    let claim = volume.claim.as_deref().filter(|_| volume.is_bound)?;
+    let claim = bound_claim(volume)?;
     if used.saturating_mul(100) < limit.saturating_mul(NEARLY_FULL_PERCENT) {
         return None;
     }
     let node = &directory.node;
     let consequence = match volume.record {
-        Some(_) => "That includes its snapshots. Writes fail when it is full.",
+        Some(_) => "That includes its snapshots. Writes fail when the volume is full.",
         None => {
-            "The pods of a claim that exceeds its size are stopped when the node's disk is low."
+            "If a claim exceeds its size, its pods are stopped when the node runs low on disk \
+             space."
         }
     };
     let cause = format!(
@@ -194,8 +251,8 @@ fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
         quote(&name),
         quote(&namespace)
     );
-    let remedy = format!("Delete files, or raise its storage request: `{command}`.");
-    Some(about(volume, Severity::Warning, "VolumeFilling", cause, remedy).with_command(command))
+    let remedy = format!("Delete files, or raise the claim's storage request: `{command}`.");
+    Some(about(volume, VOLUME_FILLING, cause, remedy).with_command(command))
 }
 
 /// `all` is sorted by node and name.
@@ -215,20 +272,21 @@ fn orphan(orphan: &Directory, all: &[Directory]) -> Finding {
     let node = quote(&orphan.node);
     let remedy = match successor.filter(is_newer) {
         Some(successor) => format!(
-            "The claim now uses {}. If that has all the data you need, `kontiki volume delete {name} --node {node}` deletes the old copy.",
+            "The claim now uses {}. If that copy has all the data you need, `kontiki volume \
+             delete {name} --node {node}` deletes the old copy.",
             successor.location()
         ),
         None => format!(
-            "It may have the newest files. `kontiki volume list` shows when each copy was modified, and `kontiki volume adopt {name} --node {node}` gives it to a claim."
+            "This directory may have the newest files. `kontiki volume list` shows when each copy \
+             was modified, and `kontiki volume adopt {name} --node {node}` gives the directory to \
+             a claim."
         ),
     };
     let location = orphan.location();
     let claim = orphan.claim.as_deref().unwrap_or("unknown");
     let cause = format!("No volume refers to the directory {location} (last claim: {claim}).");
     let object = ObjectRef::new("", "Directory", "", &format!("{}/{}", orphan.node, orphan.name));
-    // A move or a restore leaves the old copy for its user to delete.
-    Finding::new(Check::VOLUMES, object, Severity::Warning, "OrphanedDirectory", cause, remedy)
-        .with_hold(ADVICE_HOLD)
+    Finding::new(ORPHANED_DIRECTORY, object, cause, remedy)
 }
 
 #[cfg(test)]

@@ -6,8 +6,10 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kontiki_apimachinery::accessors::{name_of, unix_ms};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::resources::JOBS;
-use kontiki_findings::cron_job::{self, Due, is_finished};
-use kontiki_findings::{Cause, Check, Finding, Reason, Severity};
+use kontiki_findings::container::{CONTAINER_FAILED, CRASH_LOOP, NOT_READY, OUT_OF_MEMORY};
+use kontiki_findings::cron_job::{self, Due, JOB_FAILED, is_finished};
+use kontiki_findings::pod::{STARTING, UNSCHEDULABLE};
+use kontiki_findings::{Cause, Check, Finding, Severity};
 use kontiki_state::Object;
 
 use super::Result;
@@ -18,25 +20,26 @@ use super::round::Round;
 use super::summary::{NextRun, Summary, decode};
 use super::trouble::{SLOW_HOLD_MS, Trouble};
 
-/// Of a CronJob's Jobs, only this many of the newest are read.
+/// Only this many of the newest Jobs of a CronJob are read.
 const MAX_JOBS: usize = 20;
-/// A run that waits for the previous one is sent after its period, or at most after this time.
+/// A run that waits for the previous Job is sent when the next run is due, but after this time at
+/// the latest.
 const MAX_BLOCKED_MS: u64 = 3_600_000;
 
 pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<Finding>> {
     let job = decode::<Job>(object)?;
     let namespace = &*object.key.namespace;
     let name = &*object.key.name;
-    let trouble = match cron_job::failed_job(&job, "It").filter(|_| !object.header.deleting) {
-        Some(cause) => {
+    let trouble = match cron_job::failed_job(&job, "The Job") {
+        Some(cause) if !object.header.deleting => {
             let delete = ["kubectl", "delete", "job", "-n", namespace, name];
             let cause = cause.remedy_command(
                 &delete,
                 " once you have fixed the cause, and create the Job again.",
             );
-            Some(with_failed_pod(round, object, cause)?)
+            with_failed_pod(round, object, cause)?
         }
-        None => Trouble::worst(pod_troubles(round, object, &job)?),
+        _ => Trouble::worst(pod_troubles(round, object, &job)?),
     };
     Ok(trouble.map(|it| finding(round, object, "Job", it)))
 }
@@ -56,7 +59,8 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
     for (object, job) in objects.iter().zip(&jobs) {
         troubles.extend(pod_troubles(round, object, job)?);
     }
-    // Without the mark, the CronJob would be examined for as long as it keeps a failed Job.
+    // Mark finished Jobs as healthy. Otherwise the CronJob would be examined in every round for as
+    // long as its history has a failed Job.
     if failed.is_none() {
         let finished = objects.iter().zip(&jobs).filter(|(_, job)| is_finished(job));
         finished.map(|(object, _)| object).chain(&old).for_each(|it| it.mark_healthy());
@@ -67,12 +71,14 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
             let namespace = &object.key.namespace;
             let name = &object.key.name;
             let cause = cause.remedy(format!(
-                "Fix the cause. Then wait for the next run, or start one with `kubectl create job -n {namespace} --from cronjob/{name} NAME`."
+                "Fix the cause. Then wait for the next run, or start one with `kubectl create job \
+                 -n {namespace} --from cronjob/{name} NAME`."
             ));
-            Some(with_failed_pod(round, job, cause)?)
+            with_failed_pod(round, job, cause)?
         }
         _ => {
-            // A Job whose pod cannot start explains the runs that it blocks.
+            // If the pod of a Job cannot start, report that instead of the runs that this Job
+            // blocks.
             let stuck = Trouble::worst(troubles);
             if stuck.as_ref().is_some_and(|it| it.caused_by.is_some() || it.hold_ms < SLOW_HOLD_MS)
             {
@@ -86,14 +92,15 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
 }
 
 fn finding(round: &Round<'_>, object: &Object, kind: &str, trouble: Trouble) -> Finding {
-    let has_failed = trouble.cause.reason == Reason::JobFailed;
+    let has_failed = trouble.reason == JOB_FAILED;
     let severity = if has_failed { Severity::Error } else { Severity::Warning };
     let lead = format!("{kind} {}/{}:", object.key.namespace, object.key.name);
-    trouble.into_finding(Check::JOBS, object, severity, &lead, round)
+    trouble.into_finding(Check::JOBS, object, &lead, round).with_severity(severity)
 }
 
-/// Adds to the failure of a Job what its last failed pod shows, if that still exists.
-fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<Trouble> {
+/// Adds the cause that a Job's last failed pod shows to the failure of the Job, if that pod still
+/// exists.
+fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<Option<Trouble>> {
     let pods = Pods::new(round, pods_of(round.snapshot, job));
     let found = pods.failed.last().map(|pod| pods.trouble(round, pod)).transpose()?.flatten();
     let Some(Trouble { cause: of_pod, pod: Some(pod), .. }) = found else {
@@ -101,31 +108,28 @@ fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<
     };
     cause = cause.detail(format!("Pod {pod}: {}", of_pod.text()));
     cause.log_source = of_pod.log_source;
-    Ok(Trouble { pod: Some(pod), ..Trouble::new(cause) })
+    Ok(Trouble::new(cause).map(|trouble| Trouble { pod: Some(pod), ..trouble }))
 }
 
-/// What keeps the pods of a Job from running, or from going away.
+/// Returns what keeps the pods of a Job from running or from terminating.
 fn pod_troubles(round: &Round<'_>, object: &Object, job: &Job) -> Result<Vec<Trouble>> {
     let summary = Summary::of(object)?;
     let pods = Pods::new(round, pods_of(round.snapshot, object));
     let mut troubles = pods.troubles(round)?;
     for trouble in &mut troubles {
-        let is_expected = match trouble.cause.reason {
+        let is_expected = if trouble.reason == STARTING {
+            pods.has_running_suspects()
+        } else if trouble.reason == UNSCHEDULABLE {
+            // Pods wait for their turn in a cluster that is too small to run them all at once.
+            trouble.hold_ms = SLOW_HOLD_MS;
+            !pods.healthy.is_empty()
+        } else {
             // The Job's own limits decide when retries and slow runs have become a failure.
-            Reason::CrashLoop
-            | Reason::OutOfMemory
-            | Reason::ContainerFailed
-            | Reason::NotReady => true,
-            Reason::Starting => pods.has_running_suspects(),
-            // Pods wait for their turn in a cluster that is too small to run all at once.
-            Reason::Unschedulable => {
-                trouble.hold_ms = SLOW_HOLD_MS;
-                !pods.healthy.is_empty()
-            }
-            _ => false,
+            [CRASH_LOOP, OUT_OF_MEMORY, CONTAINER_FAILED, NOT_READY].contains(&trouble.reason)
         };
         if is_expected {
-            (trouble.hold_ms, trouble.not_before_ms) = (SLOW_HOLD_MS, u64::MAX);
+            trouble.hold_ms = SLOW_HOLD_MS;
+            trouble.not_before_ms = u64::MAX;
         }
     }
     let is_idle = summary.status.active.unwrap_or(0) == 0 && summary.spec.suspend != Some(true);
@@ -142,21 +146,23 @@ fn schedule_trouble(
     jobs: &[&Job],
 ) -> Result<Option<Trouble>> {
     Ok(match &*NextRun::of(object)? {
-        NextRun::Never(cause) => Some(Trouble::new(cause.clone())),
+        NextRun::Never(cause) => Trouble::new(cause.clone()),
         NextRun::At { due, period_ms } if due.at_ms < round.now_ms => {
             let events = round.events(object);
             let cause = cron_job::missed_run(cron_job, due, Some(jobs), &events, round.now_ms);
-            cause.map(|cause| Trouble {
+            cause.and_then(Trouble::new).map(|trouble| Trouble {
                 not_before_ms: blocked_until_ms(cron_job, jobs, due, *period_ms),
-                ..Trouble::new(cause)
+                ..trouble
             })
         }
         NextRun::At { .. } | NextRun::Suspended => None,
     })
 }
 
-/// Until when a run may wait for the previous one: until the run after it is due, because it is
-/// only late before that, and for twice as long as earlier runs took. 0 if it waits for none.
+/// Returns the time until which a run may wait for the previous Job, or 0 if no Job blocks it. This
+/// is the later of two times:
+/// - when the following run is due, because until then the run is only late, and
+/// - when the running Job has taken twice as long as the longest Job in the history.
 fn blocked_until_ms(cron_job: &CronJob, jobs: &[&Job], due: &Due, period_ms: u64) -> u64 {
     let is_exclusive = cron_job.spec.concurrency_policy.or_empty() == "Forbid";
     let Some(running) = jobs.iter().find(|job| is_exclusive && !is_finished(job)) else {
