@@ -45,6 +45,7 @@ use crate::containers::log_links::{self, LogLinks};
 use crate::error::Error;
 use crate::http_api::HttpApi;
 use crate::kept_logs::KeptLogs;
+use crate::kubelet_port::KubeletPortDeps;
 use crate::machine::{LocalMachine, Machine};
 use crate::metrics::{self, InstrumentedRuntime};
 use crate::network::{self, NetworkManager};
@@ -324,7 +325,12 @@ impl Components {
         if !is_hollow(config) {
             tasks.extend(self.manage_machine(config, pods));
             tasks.extend(self.watch_machine(config, pods));
-            tasks.extend(floating_ips::start(config, self));
+            tasks.extend(floating_ips::start(
+                config,
+                Arc::clone(&self.cache),
+                Arc::clone(&self.traffic),
+                self.status.floating_ip_hook.clone(),
+            ));
         }
         let sweep = self.workers.kept_logs.clone().map(KeptLogs::sweep_periodically);
         tasks.extend(sweep.map(|it| AbortOnDropHandle::new(spawn(TaskKind::Housekeeping, it))));
@@ -456,6 +462,12 @@ impl Components {
             api_client: Arc::clone(&self.api_client),
             reachability: self.status.reachability.clone(),
         }
+    }
+
+    pub fn kubelet_port_deps(&self) -> KubeletPortDeps {
+        let Self { api_client, status, events, .. } = self;
+        let http_api = &self.streams.http_api;
+        wire! { KubeletPortDeps: http_api, api_client, status, events }
     }
 
     pub fn session_deps(&self) -> SessionDeps {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kontiki_agent_core::cache::parse;
+use kontiki_agent_core::cache::{ObjectCache, parse};
 use kontiki_apimachinery::cluster_settings::NAME;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
@@ -32,8 +32,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::components::Components;
 use crate::config::AgentConfig;
+use crate::traffic::Traffic;
 
 /// How often the node looks which addresses it has been given.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
@@ -80,14 +80,18 @@ enum Progress {
     Failing(String),
 }
 
-/// Starts the task, if the node has a hook.
-pub fn start(config: &AgentConfig, agent: &Components) -> Option<AbortOnDropHandle<()>> {
+/// Starts the task that runs the hook, if the config has a `floating-ip-hook`. The task publishes
+/// the health of the hook in `state`.
+pub fn start(
+    config: &AgentConfig,
+    cache: Arc<ObjectCache>,
+    traffic: Arc<Traffic>,
+    state: watch::Sender<Option<HookState>>,
+) -> Option<AbortOnDropHandle<()>> {
     let program = config.floating_ip_hook.clone()?;
     let node = config.node_name.clone();
     let run: RunHook =
         Arc::new(move |address| Box::pin(hook::run(program.clone(), address, node.clone())));
-    let cache = Arc::clone(&agent.cache);
-    let traffic = Arc::clone(&agent.traffic);
     let node = config.node_name.clone();
     let mut known = (None, BTreeSet::new());
     let given = move || {
@@ -99,7 +103,6 @@ pub fn start(config: &AgentConfig, agent: &Components) -> Option<AbortOnDropHand
         }
         known.1.clone()
     };
-    let state = agent.status.floating_ip_hook.clone();
     state.send_replace(Some(HookState::Ready));
     Some(AbortOnDropHandle::new(spawn(TaskKind::Network, follow(given, run, state))))
 }

@@ -28,6 +28,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kontiki_agent_core::api_client::ApiClient;
+use kontiki_agent_core::events::EventRecorder;
 use kontiki_base::limits::HANDSHAKE_TIMEOUT;
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
@@ -40,9 +42,9 @@ use tokio_util::task::AbortOnDropHandle;
 use self::access::{AccessControl, Credential, Decision, Reviewer};
 use self::sockets::Sockets;
 use self::tls::Tls;
-use crate::components::Components;
 use crate::config::AgentConfig;
 use crate::http_api::{HttpApi, HttpResponse, is_below, text};
+use crate::node_status::StatusReporter;
 
 /// Interval at which the sockets follow the node's addresses, and the certificate is checked.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -71,20 +73,27 @@ const SERVED_PATHS: [&str; 7] = [
     "/containerLogs",
 ];
 
+/// The components that the kubelet port uses.
+pub struct KubeletPortDeps {
+    pub http_api: Arc<HttpApi>,
+    pub api_client: Arc<ApiClient>,
+    pub status: Arc<StatusReporter>,
+    pub events: Arc<EventRecorder>,
+}
+
 /// Opens the port, unless it is turned off, and serves it until the result is dropped.
-pub async fn start(config: &AgentConfig, agent: &Components) -> Option<AbortOnDropHandle<()>> {
+pub async fn start(config: &AgentConfig, deps: KubeletPortDeps) -> Option<AbortOnDropHandle<()>> {
+    let KubeletPortDeps { http_api, api_client, status, events } = deps;
     if config.kubelet_port == Some(0) {
         return None;
     }
     let server = Arc::new(Server {
-        api: Arc::clone(&agent.streams.http_api),
+        api: http_api,
         tls: Tls::new(config.node_name.clone(), config.tls.clone()),
-        access: AccessControl::new(config.node_name.clone(), Arc::clone(&agent.api_client)),
+        access: AccessControl::new(config.node_name.clone(), api_client),
         connections: Arc::default(),
     });
     let mut sockets = Sockets::new(config.kubelet_port, &config.data_dir);
-    let status = Arc::clone(&agent.status);
-    let events = Arc::clone(&agent.events);
     let external = config.external_addresses.clone();
     // The first status of the node already names the port.
     let _ = sockets.follow(status.node.ip().into(), &external).await;

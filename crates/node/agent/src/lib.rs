@@ -101,7 +101,7 @@ impl Agent {
             node_info(&config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
         let agent = Components::from_config(&config, node);
         agent.enable_monitoring(&config);
-        let _kubelet_port = kubelet_port::start(&config, &agent).await;
+        let _kubelet_port = kubelet_port::start(&config, agent.kubelet_port_deps()).await;
         let supervisor = agent.traffic.start(&config, &agent.node.cluster_id).await?;
         agent.network.pod_network.prepare().await;
         let pods = PodManager::new(Arc::clone(&agent.workers));

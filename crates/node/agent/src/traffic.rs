@@ -27,11 +27,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+pub use self::addresses::Silence;
 pub use self::default_certificate::CertificateCondition;
 pub use self::source::AssignedState;
 use crate::config::AgentConfig;
 use crate::error::Error;
-use crate::reachability::neighbours::Silence;
 
 /// How long the agent's start waits for the first status, so that the node's condition does not
 /// change with each restart.

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use self::liveness::{Answer, Liveness};
 use super::member;
 use crate::network::NetworkManager;
-use crate::traffic::Traffic;
+use crate::traffic::{Silence, Traffic};
 
 const PERIOD: Duration = Duration::from_millis(500);
 /// The number of nodes that each node watches, however large the cluster is.
@@ -47,14 +47,6 @@ const SWEEP_ROUNDS: [u32; 2] = [1, 10];
 /// The port at which a silent neighbour is tried by TCP. A refusal is an answer too, so any would
 /// do, but firewalls between nodes tend to admit the kubelet's.
 const TCP_PORT: u16 = 10250;
-
-/// The neighbours that have stopped answering.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Silence {
-    pub nodes: BTreeSet<String>,
-    /// Whether the fault is more likely this node's than theirs.
-    pub is_cut_off: bool,
-}
 
 pub struct NeighbourWatcher {
     pub network: Arc<NetworkManager>,

@@ -17,8 +17,6 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::reachability::neighbours::Silence;
-
 /// The label that excludes a node from load balancing.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 const NOT_HELD: &str = "AddressNotHeld";
@@ -47,6 +45,14 @@ impl Entry {
     fn local_service(&self) -> Option<&Name> {
         self.service.as_ref().filter(|_| self.needs_endpoint)
     }
+}
+
+/// The neighbouring nodes that have stopped answering this node's pings.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Silence {
+    pub nodes: BTreeSet<String>,
+    /// Whether the fault is more likely on this node than on the silent nodes.
+    pub is_cut_off: bool,
 }
 
 /// What the agent knows about the node's ability to serve.
