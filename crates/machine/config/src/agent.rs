@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_apimachinery::names;
 use kontiki_io::files::DEFAULT_DOCKER_HOST;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,8 @@ use crate::{JoinConfig, parse_duration};
 
 /// A node keeps an image at least this long after its last use (kubelet's `imageMinimumGCAge`).
 const IMAGE_MINIMUM_GC_AGE: Duration = Duration::from_secs(120);
+/// The port at which kube-proxy answers health checks.
+const DEFAULT_HEALTH_PORT: u16 = 10256;
 
 /// The configuration of `kontiki agent`, one node.
 #[derive(Debug, Clone, Deserialize, Serialize)]
@@ -148,6 +151,32 @@ pub enum ImageGc {
 }
 
 impl AgentConfig {
+    /// The port for load balancers' health checks, or `None` if `proxy-health-port` turns it off.
+    pub fn health_port(&self) -> Option<u16> {
+        Some(self.proxy_health_port.unwrap_or(DEFAULT_HEALTH_PORT)).filter(|port| *port != 0)
+    }
+
+    /// The directory of static pod manifests: `static-pod-path`, or its default.
+    pub fn static_pod_dir(&self) -> PathBuf {
+        self.static_pod_path.clone().unwrap_or_else(|| self.data_dir.join("static-pods"))
+    }
+
+    /// Checks the keys that the agent uses as they are, without parsing them.
+    pub fn check_plain_keys(&self) -> Result<()> {
+        // The hook does not have to exist. A missing program must not keep the node from running
+        // its pods.
+        if let Some(path) = self.floating_ip_hook.as_deref().filter(|path| path.is_relative()) {
+            bail!(
+                "floating-ip-hook: invalid value {path:?}: expected the absolute path of a program"
+            );
+        }
+        let mut hosts = self.host_gateway_names.iter().flatten();
+        if let Some(name) = hosts.find(|name| !names::dns1123_subdomain(name).is_empty()) {
+            bail!("host-gateway-names: invalid name {name:?}: expected a DNS name in lower case");
+        }
+        Ok(())
+    }
+
     /// Parses and checks `image-maximum-gc-age`. As for a kubelet, `0s` turns it off.
     pub fn max_unused_image_age(&self) -> Result<Option<Duration>> {
         let Some(text) = self.image_maximum_gc_age.as_deref().filter(|text| *text != "0s") else {
@@ -223,6 +252,19 @@ impl Default for AgentConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn invalid_plain_values_are_refused_with_their_key() {
+        let check = |text: &str| toml::from_str::<AgentConfig>(text).unwrap().check_plain_keys();
+        check("floating-ip-hook = '/missing'\nhost-gateway-names = ['host.example']").unwrap();
+        for (text, start) in [
+            ("floating-ip-hook = 'hook'", "floating-ip-hook: invalid value"),
+            ("host-gateway-names = ['Host']", "host-gateway-names: invalid name"),
+        ] {
+            let error = check(text).unwrap_err().to_string();
+            assert!(error.starts_with(start), "{error}");
+        }
+    }
 
     #[test]
     fn maximum_age_of_images_is_checked() {

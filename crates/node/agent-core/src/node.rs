@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
+use kontiki_config::AgentConfig;
 use kontiki_proto::node::Welcome;
 use kontiki_runtime::labels;
 use sha2::{Digest as _, Sha256};
@@ -57,6 +58,8 @@ pub struct NodeAddresses {
 
 /// The facts about this node. Only its addresses change while the agent runs.
 pub struct NodeInfo {
+    /// The config file, with the flags applied. Components read their keys directly from it.
+    pub config: Arc<AgentConfig>,
     pub name: String,
     pub cluster_id: String,
     pub addresses: watch::Sender<NodeAddresses>,
@@ -71,14 +74,6 @@ pub struct NodeInfo {
     pub image_gc: ImageGc,
     /// Pulled images that are unused for this long are removed (kubelet's `imageMaximumGCAge`).
     pub max_unused_image_age: Option<std::time::Duration>,
-    /// DNS names by which pods reach this machine.
-    pub host_gateway_names: Vec<String>,
-    pub unsafe_sysctls: Vec<String>,
-    /// The configured `host-gateway`; see [`Self::host_gateway`].
-    pub host_gateway: Option<IpAddr>,
-    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
-    /// path means none.
-    pub resolv_conf: Option<PathBuf>,
     pub clock: SharedClock,
     pub random: Arc<dyn Random>,
     pub data_dir: PathBuf,
@@ -98,7 +93,7 @@ impl NodeInfo {
 
     /// The address at which pods reach the developer's machine, as with Docker's `host-gateway`.
     pub fn host_gateway(&self) -> IpAddr {
-        self.host_gateway.unwrap_or_else(|| self.ip().into())
+        self.config.host_gateway.unwrap_or_else(|| self.ip().into())
     }
 
     pub fn label_selector(&self) -> Vec<(&'static str, String)> {

@@ -1,13 +1,6 @@
 //! A node's resources, and the thresholds at which the agent reclaims them.
 
-/// When unused images are removed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ImageGc {
-    /// When the disk's usage reaches the kubelet's threshold, and under disk pressure.
-    DiskUsage,
-    DiskPressure,
-    Off,
-}
+pub use kontiki_config::ImageGc;
 
 /// An eviction threshold: a quantity or a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -31,6 +31,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         pods: 110,
     };
     NodeInfo {
+        config: Arc::default(),
         name: "n1".into(),
         cluster_id: "c".into(),
         addresses: tokio::sync::watch::Sender::new(NodeAddresses {
@@ -43,10 +44,6 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         thresholds: Thresholds::default(),
         image_gc: ImageGc::DiskUsage,
         max_unused_image_age: None,
-        host_gateway_names: Vec::new(),
-        unsafe_sysctls: Vec::new(),
-        host_gateway: None,
-        resolv_conf: None,
         clock,
         random: Arc::new(SeededRandom::new(1)),
         machine_id: "n1".into(),

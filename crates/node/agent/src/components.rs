@@ -30,16 +30,17 @@ use kontiki_agent_volumes::tokens::TokenManager;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_config::ImageGc;
 use kontiki_internal_proto::node::NeighbourReport;
 use kontiki_network::PodNetwork;
 use kontiki_network::hollow::Hollow;
 use kontiki_network::linux::Linux;
+use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::Runtime;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster_id::ClusterIdStore;
-use crate::config::{AgentConfig, NetworkConfig};
 use crate::containers::files::ContainerFiles;
 use crate::containers::log_links::{self, LogLinks};
 use crate::error::Error;
@@ -60,6 +61,7 @@ use crate::reachability::neighbours::NeighbourWatcher;
 use crate::reachability::{NetworkProbe, Reachability};
 use crate::sandbox_check::{self, SandboxCheck, SandboxCheckDeps};
 use crate::session::SessionDeps;
+use crate::setup::Setup;
 use crate::simulated::Simulated;
 use crate::start_gates::StartGates;
 use crate::streams::StreamServer;
@@ -141,26 +143,21 @@ impl Implementations {
 }
 
 impl Components {
-    pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
-        let pod_network: Arc<dyn PodNetwork> = match &config.network {
-            NetworkConfig::Linux { backend, mtu, plugins, localhost, lan_access } => {
-                let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone())
-                    .with_backend(*backend)
-                    .with_lan_access(*lan_access)
-                    .with_data_dir(&node.data_dir);
-                Arc::new(if *localhost { network.with_localhost() } else { network })
-            }
-            NetworkConfig::Hollow => Arc::new(Hollow::with(hollow_host::pods(node.ip()))),
+    pub fn from_setup(setup: &Setup, node: NodeInfo) -> Self {
+        let pod_network: Arc<dyn PodNetwork> = if setup.is_hollow() {
+            Arc::new(Hollow::with(hollow_host::pods(node.ip())))
+        } else {
+            Arc::new(linux_network(setup, &node))
         };
-        let mut runtime = Arc::clone(&config.runtime);
-        let kind = if is_hollow(config) {
+        let mut runtime = Arc::clone(&setup.runtime);
+        let kind = if setup.is_hollow() {
             NodeKind::Hollow
         } else {
             runtime = Arc::new(InstrumentedRuntime(runtime));
-            let cgroups = cgroups::Host::detect(config.reserved_pids);
+            let cgroups = cgroups::Host::detect(setup.parsed.reserved_pids);
             NodeKind::Real { log_dir: log_links::ROOT.into(), cgroups }
         };
-        let credential_sources = config.credential_sources.clone();
+        let credential_sources = setup.credential_sources.clone();
         Self::new(node, runtime, pod_network, credential_sources, csi::ROOT.into(), kind)
     }
 
@@ -255,7 +252,7 @@ impl Components {
         let kubelet_port = watch::Sender::new(0);
         let http_api = Arc::new(wire! {
             HttpApi: node, runtime, images, cache, pressure, sampler, exit_counts, machine, csi, data_dir, kept_logs, traffic, network, kubelet_port;
-            backups: chosen.backups, standby: chosen.standby, config: Default::default()
+            backups: chosen.backups, standby: chosen.standby, setup: Default::default()
         });
         let streams = Arc::new(
             wire! { StreamServer: node, runtime, cache, pod_network, http_api, start_gates },
@@ -296,17 +293,17 @@ impl Components {
 
     /// Creates the kubelet's metrics, and lets the monitoring endpoints describe the configuration.
     /// Hollow nodes do without both, because they share a process and its metrics.
-    pub fn enable_monitoring(&self, config: &AgentConfig) {
-        if !is_hollow(config) {
+    pub fn enable_monitoring(&self, setup: &Setup) {
+        if !setup.is_hollow() {
             metrics::initialize();
-            self.streams.http_api.config.get_or_init(|| Box::new(config.clone()));
+            self.streams.http_api.setup.get_or_init(|| Box::new(setup.clone()));
         }
     }
 
     /// Starts the agent's background tasks, which run until the result is dropped.
     pub fn start_tasks(
         &self,
-        config: &AgentConfig,
+        setup: &Setup,
         pods: &Arc<PodManager>,
         network_changed: &Arc<Notify>,
     ) -> Vec<AbortOnDropHandle<()>> {
@@ -322,11 +319,11 @@ impl Components {
                 registries::follow(Arc::clone(&self.images)),
             )),
         ];
-        if !is_hollow(config) {
-            tasks.extend(self.manage_machine(config, pods));
-            tasks.extend(self.watch_machine(config, pods));
+        if !setup.is_hollow() {
+            tasks.extend(self.manage_machine(setup, pods));
+            tasks.extend(self.watch_machine(setup, pods));
             tasks.extend(floating_ips::start(
-                config,
+                &setup.config,
                 Arc::clone(&self.cache),
                 Arc::clone(&self.traffic),
                 self.status.floating_ip_hook.clone(),
@@ -339,19 +336,15 @@ impl Components {
 
     /// Starts the tasks for eviction, kubelet plugins, static pods, image archives, standby volumes
     /// and cgroups.
-    fn manage_machine(
-        &self,
-        config: &AgentConfig,
-        pods: &Arc<PodManager>,
-    ) -> [AbortOnDropHandle<()>; 7] {
+    fn manage_machine(&self, setup: &Setup, pods: &Arc<PodManager>) -> [AbortOnDropHandle<()>; 7] {
         let static_pods = static_pods::watch(
             Arc::clone(&self.node),
             Arc::clone(&self.cache),
             Arc::clone(&self.api_client),
             Arc::clone(pods),
-            config.static_pods.clone(),
+            setup.pod_kind,
         );
-        let warnings = config.runtime_warnings.clone();
+        let warnings = setup.runtime_warnings.clone();
         let images = Arc::clone(&self.images);
         let archives = runtime_warnings::restart_on_warning(warnings, move || {
             archives::watch(Arc::clone(&images))
@@ -373,13 +366,9 @@ impl Components {
 
     /// Starts the tasks that check the runtime, follow the machine's addresses, probe the pod
     /// network and record usage.
-    fn watch_machine(
-        &self,
-        config: &AgentConfig,
-        pods: &Arc<PodManager>,
-    ) -> [AbortOnDropHandle<()>; 5] {
+    fn watch_machine(&self, setup: &Setup, pods: &Arc<PodManager>) -> [AbortOnDropHandle<()>; 5] {
         let addresses = node_address::follow(
-            config.clone(),
+            Arc::clone(&setup.config),
             Arc::clone(&self.network),
             Arc::clone(&self.events),
             Arc::clone(pods),
@@ -398,7 +387,7 @@ impl Components {
         );
         self.status.reachability.send_replace(Some(Reachability::healthy()));
         let warnings =
-            runtime_warnings::record(config.runtime_warnings.clone(), Arc::clone(&self.events));
+            runtime_warnings::record(setup.runtime_warnings.clone(), Arc::clone(&self.events));
         [
             sandbox_check::start(self.sandbox_check_deps()),
             AbortOnDropHandle::new(spawn(TaskKind::Agent, warnings)),
@@ -412,17 +401,18 @@ impl Components {
     /// and the task.
     pub fn watch_neighbours(
         &self,
-        config: &AgentConfig,
+        setup: &Setup,
         network_changed: Arc<Notify>,
     ) -> (watch::Receiver<NeighbourReport>, Option<AbortOnDropHandle<()>>) {
         let (report, reports) = watch::channel(NeighbourReport::default());
-        let NetworkConfig::Linux { plugins, .. } = &config.network else {
+        if setup.is_hollow() {
             return (reports, None);
-        };
+        }
         let watcher = NeighbourWatcher {
             network: Arc::clone(&self.network),
             api_client: Arc::clone(&self.api_client),
-            has_plugins: plugins.is_some(),
+            // `linux_network` configures CNI on every real node.
+            has_plugins: true,
             report,
             traffic: Arc::clone(&self.traffic),
             on_endpoints_changed: Box::new(move || network_changed.notify_one()),
@@ -475,55 +465,59 @@ impl Components {
     }
 }
 
-fn is_hollow(config: &AgentConfig) -> bool {
-    config.network == NetworkConfig::Hollow
+/// The pod network of a real node, which uses the machine's bridge, routes and nftables.
+fn linux_network(setup: &Setup, node: &NodeInfo) -> Linux {
+    let config = &setup.config;
+    let cni = Cni::new(&config.data_dir, config.cni_config_dir.as_deref(), &config.cni_bin_dir);
+    let network = Linux::new(&node.cluster_id, &node.name, config.mtu, Some(cni))
+        .with_backend(setup.parsed.backend)
+        .with_lan_access(config.lan_access)
+        .with_data_dir(&node.data_dir);
+    if config.localhost_ports { network.with_localhost() } else { network }
 }
 
-pub fn cluster_id_store(config: &AgentConfig) -> ClusterIdStore {
-    if is_hollow(config) {
-        ClusterIdStore::Fixed(config.host.as_ref().map(|host| host.cluster_id().to_owned()))
+pub fn cluster_id_store(setup: &Setup) -> ClusterIdStore {
+    if setup.is_hollow() {
+        ClusterIdStore::Fixed(setup.hollow_host.as_ref().map(|host| host.cluster_id().to_owned()))
     } else {
-        ClusterIdStore::Directory(config.data_dir.clone())
+        ClusterIdStore::Directory(setup.config.data_dir.clone())
     }
 }
 
 /// Completes the configuration with the addresses and the capacity of the machine.
 pub async fn node_info(
-    config: &AgentConfig,
+    setup: &Setup,
     cluster_id: String,
     clock: SharedClock,
     random: Arc<dyn Random>,
 ) -> Result<NodeInfo, Error> {
-    let is_hollow = is_hollow(config);
-    let capacity = config.capacity.unwrap_or_else(|| machine::capacity(&config.data_dir));
+    let is_hollow = setup.is_hollow();
+    let capacity = setup.capacity.unwrap_or_else(|| machine::capacity(&setup.config.data_dir));
     Ok(NodeInfo {
-        name: config.node_name.clone(),
+        config: Arc::clone(&setup.config),
+        name: setup.config.node_name.clone(),
         cluster_id,
-        addresses: watch::Sender::new(node_address::initial(config).await?),
-        external_addresses: config.external_addresses.clone(),
+        addresses: watch::Sender::new(node_address::initial(&setup.config).await?),
+        external_addresses: setup.parsed.external_addresses.clone(),
         capacity,
-        allocatable: allocatable(capacity, config, is_hollow),
-        thresholds: config.thresholds,
-        image_gc: config.image_gc,
-        max_unused_image_age: config.max_unused_image_age,
-        host_gateway_names: config.host_gateway_names.clone(),
-        unsafe_sysctls: config.unsafe_sysctls.clone(),
-        host_gateway: config.host_gateway,
-        resolv_conf: config.resolv_conf.clone(),
+        allocatable: allocatable(capacity, setup),
+        thresholds: setup.parsed.thresholds,
+        image_gc: setup.config.image_gc.unwrap_or(ImageGc::DiskUsage),
+        max_unused_image_age: setup.parsed.max_unused_image_age,
         clock,
         random,
-        data_dir: config.data_dir.clone(),
-        machine_id: if is_hollow { config.node_name.clone() } else { machine::machine_id() },
+        data_dir: setup.config.data_dir.clone(),
+        machine_id: if is_hollow { setup.config.node_name.clone() } else { machine::machine_id() },
         has_apparmor: is_hollow || machine::has_apparmor(),
     })
 }
 
 /// The resources of the node that pods can use: its capacity, minus what is reserved for the
 /// system, minus what must stay free.
-fn allocatable(capacity: Capacity, config: &AgentConfig, hollow: bool) -> Capacity {
-    let least = |part: Threshold, size: u64| if hollow { 0 } else { part.resolve(size) };
-    let reserved = config.reserved;
-    let thresholds = config.thresholds;
+fn allocatable(capacity: Capacity, setup: &Setup) -> Capacity {
+    let least = |part: Threshold, size: u64| if setup.is_hollow() { 0 } else { part.resolve(size) };
+    let reserved = setup.parsed.reserved;
+    let thresholds = setup.parsed.thresholds;
     let memory = capacity.memory_bytes;
     let disk = capacity.ephemeral_storage_bytes;
     Capacity {

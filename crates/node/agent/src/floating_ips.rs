@@ -26,13 +26,13 @@ use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::resources::NODE_SETTINGS;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_config::AgentConfig;
 use kontiki_traffic::parse_settings;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::config::AgentConfig;
 use crate::traffic::Traffic;
 
 /// How often the node looks which addresses it has been given.

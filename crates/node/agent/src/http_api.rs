@@ -39,10 +39,10 @@ use kontiki_runtime::Runtime;
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::config::AgentConfig;
 use crate::kept_logs::KeptLogs;
 use crate::machine::Machine;
 use crate::network::NetworkManager;
+use crate::setup::Setup;
 use crate::traffic::Traffic;
 
 const JSON: &str = "application/json";
@@ -70,7 +70,7 @@ pub struct HttpApi {
     pub network: Arc<NetworkManager>,
     pub kubelet_port: watch::Sender<u16>,
     /// Unset on a hollow node.
-    pub config: OnceLock<Box<AgentConfig>>,
+    pub setup: OnceLock<Box<Setup>>,
 }
 
 impl HttpApi {

@@ -42,9 +42,9 @@ use tokio_util::task::AbortOnDropHandle;
 use self::access::{AccessControl, Credential, Decision, Reviewer};
 use self::sockets::Sockets;
 use self::tls::Tls;
-use crate::config::AgentConfig;
 use crate::http_api::{HttpApi, HttpResponse, is_below, text};
 use crate::node_status::StatusReporter;
+use crate::setup::Setup;
 
 /// Interval at which the sockets follow the node's addresses, and the certificate is checked.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -82,19 +82,19 @@ pub struct KubeletPortDeps {
 }
 
 /// Opens the port, unless it is turned off, and serves it until the result is dropped.
-pub async fn start(config: &AgentConfig, deps: KubeletPortDeps) -> Option<AbortOnDropHandle<()>> {
+pub async fn start(setup: &Setup, deps: KubeletPortDeps) -> Option<AbortOnDropHandle<()>> {
     let KubeletPortDeps { http_api, api_client, status, events } = deps;
-    if config.kubelet_port == Some(0) {
+    if setup.config.kubelet_port == Some(0) {
         return None;
     }
     let server = Arc::new(Server {
         api: http_api,
-        tls: Tls::new(config.node_name.clone(), config.tls.clone()),
-        access: AccessControl::new(config.node_name.clone(), api_client),
+        tls: Tls::new(setup.config.node_name.clone(), setup.tls.clone()),
+        access: AccessControl::new(setup.config.node_name.clone(), api_client),
         connections: Arc::default(),
     });
-    let mut sockets = Sockets::new(config.kubelet_port, &config.data_dir);
-    let external = config.external_addresses.clone();
+    let mut sockets = Sockets::new(setup.config.kubelet_port, &setup.config.data_dir);
+    let external = setup.parsed.external_addresses.clone();
     // The first status of the node already names the port.
     let _ = sockets.follow(status.node.ip().into(), &external).await;
     status.kubelet_port.send_replace(sockets.port());

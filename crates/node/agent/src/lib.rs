@@ -14,7 +14,6 @@
 
 mod cluster_id;
 mod components;
-mod config;
 mod containers;
 mod error;
 mod floating_ips;
@@ -28,12 +27,14 @@ mod metrics;
 mod network;
 mod node_address;
 mod node_status;
+mod parsed_keys;
 mod pods;
 mod reachability;
 mod registration;
 mod runtime_warnings;
 mod sandbox_check;
 mod session;
+mod setup;
 mod simulated;
 mod start_gates;
 mod streams;
@@ -43,21 +44,20 @@ mod traffic;
 
 use std::sync::Arc;
 
-pub use config::{AgentConfig, NetworkConfig, StaticPodConfig};
 pub use error::Error;
 use futures::future::{BoxFuture, LocalBoxFuture};
-pub use kontiki_agent_cgroups::kernel_max_pids;
 pub use kontiki_agent_core::outbox::Outbox;
-pub use kontiki_agent_core::resources::{Capacity, ImageGc, Threshold, Thresholds};
+pub use kontiki_agent_core::resources::Capacity;
 use kontiki_agent_images::registries;
 pub use kontiki_agent_images::{CredentialProvider, CredentialSources, ProviderConfigError};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
+use kontiki_config::AgentConfig;
 use kontiki_runtime::images::cluster_tags::NodeTags;
-pub use node_status::external_addresses;
+pub use parsed_keys::{ParsedKeys, check_network_keys, check_values};
 pub use pods::Grace;
-pub use registration::parse as parse_registration;
 pub use session::assignments::{AssignmentUpdate, Assignments, OutOfSequence};
+pub use setup::Setup;
 use tokio::sync::{Notify, watch};
 
 use crate::components::{Components, cluster_id_store, node_info};
@@ -69,44 +69,44 @@ impl Agent {
     /// Runs until `shutdown` becomes true. Containers and the traffic process keep running
     /// afterwards.
     pub fn run(
-        config: AgentConfig,
+        setup: Setup,
         shutdown: watch::Receiver<bool>,
     ) -> BoxFuture<'static, Result<(), Error>> {
-        Self::run_with_halt(config, shutdown, Box::pin(std::future::pending()))
+        Self::run_with_halt(setup, shutdown, Box::pin(std::future::pending()))
     }
 
     /// Like `run`, but when `halt` completes, it stops all containers gracefully, then the traffic
     /// process, and returns.
     pub fn run_with_halt(
-        config: AgentConfig,
+        setup: Setup,
         shutdown: watch::Receiver<bool>,
         halt: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<(), Error>> {
-        Box::pin(Self::serve(config, shutdown, halt))
+        Box::pin(Self::serve(setup, shutdown, halt))
     }
 
     async fn serve(
-        config: AgentConfig,
+        setup: Setup,
         shutdown: watch::Receiver<bool>,
         mut halt: BoxFuture<'static, ()>,
     ) -> Result<(), Error> {
         let cluster_id = tokio::select! {
-            found = find_cluster_id(&config, shutdown.clone()) => found?,
+            found = find_cluster_id(&setup, shutdown.clone()) => found?,
             () = &mut halt => None,
         };
         let Some(cluster_id) = cluster_id else {
             return Ok(());
         };
         let node =
-            node_info(&config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
-        let agent = Components::from_config(&config, node);
-        agent.enable_monitoring(&config);
-        let _kubelet_port = kubelet_port::start(&config, agent.kubelet_port_deps()).await;
-        let supervisor = agent.traffic.start(&config, &agent.node.cluster_id).await?;
+            node_info(&setup, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
+        let agent = Components::from_setup(&setup, node);
+        agent.enable_monitoring(&setup);
+        let _kubelet_port = kubelet_port::start(&setup, agent.kubelet_port_deps()).await;
+        let supervisor = agent.traffic.start(&setup, &agent.node.cluster_id).await?;
         agent.network.pod_network.prepare().await;
         let pods = PodManager::new(Arc::clone(&agent.workers));
         let network_changed = Arc::new(Notify::new());
-        let _tasks = agent.start_tasks(&config, &pods, &network_changed);
+        let _tasks = agent.start_tasks(&setup, &pods, &network_changed);
         let exit = shutdown::wait(
             shutdown,
             &*agent.machine,
@@ -114,11 +114,11 @@ impl Agent {
             &agent.is_shutting_down,
             &agent.traffic,
             &pods,
-            config.shutdown_grace_s,
+            setup.config.shutdown_grace_period,
         );
-        let (neighbours, _watcher) = agent.watch_neighbours(&config, Arc::clone(&network_changed));
+        let (neighbours, _watcher) = agent.watch_neighbours(&setup, Arc::clone(&network_changed));
         let sessions =
-            session::run(&config, agent.session_deps(), &pods, network_changed, neighbours);
+            session::run(&setup, agent.session_deps(), &pods, network_changed, neighbours);
         let halted = async {
             halt.await;
             tracing::info!("the node is being stopped; stopping its pods");
@@ -135,32 +135,34 @@ impl Agent {
 
     /// Removes all containers, the traffic process, network interfaces, firewall rules and
     /// directories of this node.
-    pub fn cleanup(config: &AgentConfig, grace: Grace) -> LocalBoxFuture<'_, Result<(), Error>> {
-        Box::pin(Self::remove_node(config, grace))
+    pub fn cleanup(setup: &Setup, grace: Grace) -> LocalBoxFuture<'_, Result<(), Error>> {
+        Box::pin(Self::remove_node(setup, grace))
     }
 
     /// Removes the tags of the images that this node holds for its cluster.
-    pub async fn remove_cluster_images(config: &AgentConfig) -> Result<(), Error> {
-        let Some(cluster_id) = cluster_id_store(config).read()? else {
+    pub async fn remove_cluster_images(setup: &Setup) -> Result<(), Error> {
+        let Some(cluster_id) = cluster_id_store(setup).read()? else {
             return Ok(());
         };
-        let tags = NodeTags::new(&cluster_id, &config.node_name);
-        tags.remove_all(&*config.runtime).await.map_err(|error| Error::Cleanup(error.into()))
+        let tags = NodeTags::new(&cluster_id, &setup.config.node_name);
+        tags.remove_all(&*setup.runtime).await.map_err(|error| Error::Cleanup(error.into()))
     }
 
-    async fn remove_node(config: &AgentConfig, grace: Grace) -> Result<(), Error> {
-        let Some(cluster_id) = cluster_id_store(config).read()? else {
+    async fn remove_node(setup: &Setup, grace: Grace) -> Result<(), Error> {
+        let Some(cluster_id) = cluster_id_store(setup).read()? else {
             return Ok(());
         };
         // A cleanup needs no address, and must work after the interface has gone.
-        let config = &AgentConfig { node_interface: None, ..config.clone() };
+        let config = AgentConfig { node_interface: None, ..AgentConfig::clone(&setup.config) };
+        let setup = &Setup { config: Arc::new(config), ..setup.clone() };
         let node =
-            node_info(config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
-        let agent = Components::from_config(config, node);
+            node_info(setup, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
+        let agent = Components::from_setup(setup, node);
         let engine = pods::remove_everything(&agent.workers, grace).await;
         registries::remove(&agent.images).await;
         // The rest is cleaned up even if the engine does not answer.
-        kontiki_traffic::remove(&config.data_dir, &agent.node.cluster_id, &config.node_name).await;
+        kontiki_traffic::remove(&agent.node.data_dir, &agent.node.cluster_id, &agent.node.name)
+            .await;
         let network = agent.network.pod_network.cleanup().await;
         engine.map_err(Error::Cleanup)?;
         network.map_err(|error| Error::Cleanup(error.into()))
@@ -170,14 +172,14 @@ impl Agent {
 /// The stored id of the cluster, or else the id that a server reports. `None` if the agent is
 /// stopped first.
 async fn find_cluster_id(
-    config: &AgentConfig,
+    setup: &Setup,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Option<String>, Error> {
-    let store = cluster_id_store(config);
+    let store = cluster_id_store(setup);
     if let Some(stored) = store.read()? {
         return Ok(Some(stored));
     }
-    let discovered = discover_cluster_id(config, shutdown).await?;
+    let discovered = discover_cluster_id(setup, shutdown).await?;
     if let Some(cluster_id) = &discovered {
         store.write(cluster_id)?;
     }
@@ -186,10 +188,10 @@ async fn find_cluster_id(
 
 /// Asks a server for the id of its cluster. Returns `None` if the agent is stopped first.
 async fn discover_cluster_id(
-    config: &AgentConfig,
+    setup: &Setup,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Option<String>, Error> {
     let node =
-        node_info(config, String::new(), SystemClock::shared(), Arc::new(SystemRandom)).await?;
-    session::fetch_cluster_id(config, &Components::from_config(config, node).status, shutdown).await
+        node_info(setup, String::new(), SystemClock::shared(), Arc::new(SystemRandom)).await?;
+    session::fetch_cluster_id(setup, &Components::from_setup(setup, node).status, shutdown).await
 }

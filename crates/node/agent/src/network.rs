@@ -141,12 +141,13 @@ impl NetworkManager {
         let ipv4 = [network.cluster_cidr, network.service_cidr].map(IpNet::from);
         let ipv6 = network.ipv6.iter().flat_map(|it| [it.cluster_cidr, it.service_cidr]);
         let host = self.node.host_gateway();
+        let host_names = self.node.config.host_gateway_names.iter().flatten();
         let config = DnsConfig {
             listen_ip,
             service_ip: network.dns_ip,
             domain: network.domain.clone(),
             networks: ipv6.map(IpNet::from).chain(ipv4).collect(),
-            hosts: self.node.host_gateway_names.iter().map(|it| (it.clone(), host)).collect(),
+            hosts: host_names.map(|it| (it.clone(), host)).collect(),
         };
         let server = self.traffic.start_dns(config).await;
         let server = server

@@ -7,9 +7,9 @@ use std::time::Duration;
 use kontiki_agent_core::cache::ChangedResources;
 use kontiki_agent_core::events::EventRecorder;
 use kontiki_agent_core::node::NodeAddresses;
+use kontiki_config::AgentConfig;
 use kontiki_network::linux::host::{AddressDetector, has_address};
 
-use crate::config::AgentConfig;
 use crate::error::Error;
 use crate::network::NetworkManager;
 use crate::pods::PodManager;
@@ -24,7 +24,7 @@ const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// its name may be wrong.
 pub async fn initial(config: &AgentConfig) -> Result<NodeAddresses, Error> {
     let mut detector = AddressDetector::new(config.node_interface.clone());
-    if config.node_ip.is_none() || config.node_ipv6.is_none() {
+    if config.node_address.is_none() || config.node_ipv6_address.is_none() {
         poll(&mut detector).await;
     }
     let none = NodeAddresses { ip: NO_ADDRESS, ipv6: None };
@@ -51,7 +51,7 @@ fn log_first_address(ip: Ipv4Addr) {
 
 /// Updates the node's addresses, its network and its pods, until the agent stops.
 pub async fn follow(
-    config: AgentConfig,
+    config: Arc<AgentConfig>,
     network: Arc<NetworkManager>,
     events: Arc<EventRecorder>,
     pods: Arc<PodManager>,
@@ -96,7 +96,7 @@ fn choose_addresses(
     last: NodeAddresses,
 ) -> NodeAddresses {
     NodeAddresses {
-        ip: config.node_ip.or(detector.ipv4()).unwrap_or(last.ip),
-        ipv6: config.node_ipv6.or(detector.ipv6()).or(last.ipv6),
+        ip: config.node_address.or(detector.ipv4()).unwrap_or(last.ip),
+        ipv6: config.node_ipv6_address.or(detector.ipv6()).or(last.ipv6),
     }
 }

@@ -1,7 +1,7 @@
 //! Builds the Node object that the agent registers, and reports changes of its status.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,13 +28,12 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::config::AgentConfig;
-use crate::error::Error;
 use crate::floating_ips::HookState;
 use crate::machine::Machine;
 use crate::network::NetworkManager;
 use crate::reachability::Reachability;
 use crate::sandbox_check::SandboxCheck;
+use crate::setup::Setup;
 use crate::traffic::{AddressCondition, CertificateCondition, IngressCondition, Traffic};
 
 /// Interval between health checks.
@@ -134,11 +133,11 @@ impl StatusReporter {
         self.health(Info::default(), None).await
     }
 
-    pub async fn run(self: Arc<Self>, config: AgentConfig, mut last: Health) {
+    pub async fn run(self: Arc<Self>, setup: Setup, mut last: Health) {
         // The first status was sent before the agent knew that the cluster uses IPv6 too.
         if last.ipv6 != self.network.node_ipv6() {
             last.ipv6 = self.network.node_ipv6();
-            self.report(&config, &last);
+            self.report(&setup, &last);
         }
         let mut shutdown = self.is_shutting_down.subscribe();
         let mut network = self.network.error.subscribe();
@@ -183,18 +182,18 @@ impl StatusReporter {
                 if let Some(reason) = &now.not_ready {
                     tracing::warn!(reason, "node is not ready");
                 }
-                self.report(&config, &now);
+                self.report(&setup, &now);
                 last = now;
             }
         }
     }
 
-    fn report(&self, config: &AgentConfig, health: &Health) {
-        let status = self.status(config, health, self.node.now_ms());
+    fn report(&self, setup: &Setup, health: &Health) {
+        let status = self.status(setup, health, self.node.now_ms());
         self.outbox.put_node(Bytes::from(status.to_string()));
     }
 
-    pub fn object(&self, config: &AgentConfig, health: &Health, now_ms: u64) -> Value {
+    pub fn object(&self, setup: &Setup, health: &Health, now_ms: u64) -> Value {
         let mut labels = serde_json::Map::new();
         for (name, value) in [
             ("kubernetes.io/hostname", self.node.name.as_str()),
@@ -205,7 +204,7 @@ impl StatusReporter {
         ] {
             labels.insert(name.to_owned(), value.into());
         }
-        for (name, value) in &config.labels {
+        for (name, value) in &setup.parsed.labels {
             labels.insert(name.clone(), value.clone().into());
         }
         json!({
@@ -213,11 +212,11 @@ impl StatusReporter {
             "kind": "Node",
             "metadata": { "name": self.node.name, "labels": labels, "annotations": self.network.annotations() },
             "spec": {},
-            "status": self.status(config, health, now_ms),
+            "status": self.status(setup, health, now_ms),
         })
     }
 
-    pub fn status(&self, config: &AgentConfig, health: &Health, now_ms: u64) -> Value {
+    pub fn status(&self, setup: &Setup, health: &Health, now_ms: u64) -> Value {
         let mut addresses = vec![json!({ "type": "InternalIP", "address": health.ip.to_string() })];
         let ipv6 = health.ipv6.map(|ip| ip.to_string());
         addresses.extend(ipv6.map(|ip| json!({ "type": "InternalIP", "address": ip })));
@@ -237,7 +236,7 @@ impl StatusReporter {
                 "containerRuntimeVersion": health.info.version,
                 "kernelVersion": or_default(&health.info.kernel_version, "unknown"),
                 "kubeProxyVersion": "",
-                "kubeletVersion": format!("{VERSION}-kontiki.{}", config.version),
+                "kubeletVersion": format!("{VERSION}-kontiki.{}", setup.version),
                 "machineID": self.node.machine_id,
                 "operatingSystem": "linux",
                 "osImage": or_default(&health.info.os_image, "Linux"),
@@ -255,25 +254,6 @@ impl StatusReporter {
         }
         health.devices.added_to(status)
     }
-}
-
-/// Checks the config key `node-external-addresses`, and removes duplicates, which would make the
-/// Node invalid.
-pub fn external_addresses(configured: &[IpAddr]) -> Result<Vec<IpAddr>, Error> {
-    let mut addresses = Vec::new();
-    for ip in configured.iter().map(IpAddr::to_canonical) {
-        let is_link_local = match ip {
-            IpAddr::V4(ip) => ip.is_link_local(),
-            IpAddr::V6(ip) => ip.is_unicast_link_local(),
-        };
-        if is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() {
-            return Err(Error::InvalidExternalAddress(ip));
-        }
-        if !addresses.contains(&ip) {
-            addresses.push(ip);
-        }
-    }
-    Ok(addresses)
 }
 
 /// The features that the agent has, of those that Kubernetes expects a node to declare.
@@ -450,18 +430,6 @@ mod tests {
         assert_eq!(features(Some(true)), Some(json!({"supplementalGroupsPolicy": true})));
         assert_eq!(features(Some(false)), Some(json!({})));
         assert_eq!(features(None), None);
-    }
-
-    #[test]
-    fn external_addresses_must_be_reachable() {
-        let check = |texts: &[&str]| {
-            external_addresses(&texts.iter().map(|it| it.parse().unwrap()).collect::<Vec<_>>())
-        };
-        let distinct = check(&["203.0.113.1", "::ffff:203.0.113.1", "2001:db8::1"]).unwrap();
-        assert_eq!(distinct.len(), 2);
-        for address in ["127.0.0.1", "0.0.0.0", "169.254.0.1", "fe80::1", "224.0.0.1"] {
-            assert!(check(&[address]).is_err(), "{address}");
-        }
     }
 
     #[tokio::test]

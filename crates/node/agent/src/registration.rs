@@ -8,7 +8,6 @@ use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_internal_proto::node::{Registration, Taint};
 use kontiki_internal_proto::role_label;
 
-use crate::config::AgentConfig;
 use crate::error::Error;
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -43,14 +42,14 @@ pub fn parse(taints: &[String], roles: &[String]) -> Result<Registration, Error>
 }
 
 /// Logs the configured taints and roles that the Node does not have.
-pub fn warn_if_not_applied(config: &AgentConfig, cache: &ObjectCache) {
-    if config.registration == Registration::default() {
+pub fn warn_if_not_applied(registration: &Registration, node_name: &str, cache: &ObjectCache) {
+    if *registration == Registration::default() {
         return;
     }
-    let Some(node) = cache.get::<Node>(OWN_NODE_RESOURCE, "", &config.node_name) else {
+    let Some(node) = cache.get::<Node>(OWN_NODE_RESOURCE, "", node_name) else {
         return;
     };
-    let missing = missing(&config.registration, node);
+    let missing = missing(registration, node);
     if !missing.is_empty() {
         tracing::warn!(
             "the Node lacks {}: `taints` and `roles` only apply when a replica of this release or \

@@ -37,12 +37,12 @@ use tonic::transport::Channel;
 use self::assignments::{AssignmentUpdate, Assignments};
 use self::link::{Link, Server, SessionEnd};
 use self::stall::StallDetector;
-use crate::config::AgentConfig;
 use crate::error::Error;
 use crate::network::{NetworkManager, services};
 use crate::node_status::StatusReporter;
 use crate::pods::PodManager;
 use crate::registration;
+use crate::setup::Setup;
 use crate::streams::StreamServer;
 use crate::traffic::Traffic;
 
@@ -61,7 +61,7 @@ const REPORT_PERIOD: Duration = Duration::from_secs(20);
 
 /// Asks a server for the cluster's id. Returns `None` if the agent is stopped before that succeeds.
 pub async fn fetch_cluster_id(
-    config: &AgentConfig,
+    setup: &Setup,
     status: &StatusReporter,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<Option<String>, Error> {
@@ -72,18 +72,17 @@ pub async fn fetch_cluster_id(
             // This session registers the node, but ends at once. Whoever waits for the node to be
             // ready must find it reachable.
             health.not_ready.get_or_insert_with(|| "the agent is starting".to_owned());
-            let server = Server::connect(config).await?;
+            let server = Server::connect(setup).await?;
             let channel = server.channel.clone();
             let activity = server.activity.clone();
             let welcome = async {
                 let feed = FeedCache::default().request();
                 let mut link =
-                    Link::open(config, channel, activity, status, &health, Vec::new(), feed)
-                        .await?;
+                    Link::open(setup, channel, activity, status, &health, Vec::new(), feed).await?;
                 let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
                 welcome.unwrap_or(Err(SessionEnd::TimedOut))
             };
-            server.while_serving(config, welcome).await
+            server.while_serving(setup, welcome).await
         };
         let outcome = tokio::select! {
             outcome = attempt => outcome,
@@ -103,7 +102,7 @@ pub async fn fetch_cluster_id(
 
 /// Keeps a session open. Returns only on errors that a retry cannot fix.
 pub async fn run(
-    config: &AgentConfig,
+    setup: &Setup,
     deps: SessionDeps,
     pods: &Arc<PodManager>,
     network_changed: Arc<Notify>,
@@ -111,7 +110,7 @@ pub async fn run(
 ) -> Result<(), Error> {
     let mut runner = SessionRunner {
         neighbours,
-        config,
+        setup,
         stall: StallDetector::new(deps.status.assignments_stall.clone()),
         deps,
         pods: Arc::clone(pods),
@@ -123,7 +122,7 @@ pub async fn run(
         backoff: RECONNECT,
     };
     loop {
-        let end = match Server::connect(config).await {
+        let end = match Server::connect(setup).await {
             Ok(server) => {
                 let endpoint = server.endpoint.clone();
                 let channel = server.channel.clone();
@@ -131,7 +130,7 @@ pub async fn run(
                 // future.
                 let session =
                     std::pin::pin!(runner.session(&endpoint, channel, server.activity.clone()));
-                match server.while_serving(config, session).await {
+                match server.while_serving(setup, session).await {
                     Err(SessionEnd::Fatal(error)) => return Err(error),
                     Err(end) => {
                         tracing::warn!(server = endpoint, "session ended: {end}");
@@ -172,7 +171,7 @@ pub struct SessionDeps {
 }
 
 struct SessionRunner<'a> {
-    config: &'a AgentConfig,
+    setup: &'a Setup,
     deps: SessionDeps,
     pods: Arc<PodManager>,
     network_changed: Arc<Notify>,
@@ -204,7 +203,7 @@ impl SessionRunner<'_> {
         let status = &self.deps.status;
         let feed = self.feed.request();
         let mut link =
-            Link::open(self.config, channel, activity, status, &health, running, feed).await?;
+            Link::open(self.setup, channel, activity, status, &health, running, feed).await?;
         let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome())
             .await
             .unwrap_or(Err(SessionEnd::TimedOut))?;
@@ -216,7 +215,7 @@ impl SessionRunner<'_> {
                 server_cluster: welcome.cluster_id,
             }));
         }
-        self.config.replicas.set_members(&welcome.server_endpoints);
+        self.setup.replicas.set_members(&welcome.server_endpoints);
         self.backoff.reset();
         self.heartbeat_period = heartbeat_period(welcome.heartbeat_period_ms);
         deps.network.set_settings(ClusterSettings::from_welcome(&welcome));
@@ -228,7 +227,7 @@ impl SessionRunner<'_> {
         deps.api_client.connected(link.channel());
         let _health = AbortOnDropHandle::new(spawn(
             TaskKind::Agent,
-            Arc::clone(&deps.status).run(self.config.clone(), health),
+            Arc::clone(&deps.status).run(self.setup.clone(), health),
         ));
         self.exchange(link).await
     }
@@ -319,7 +318,7 @@ impl SessionRunner<'_> {
             }
             session_response::Message::OpenTunnel(open) => {
                 let server = open.server_endpoint.clone();
-                let connect = link::tunnel(self.config.clone(), server, link.channel());
+                let connect = link::tunnel(self.setup.clone(), server, link.channel());
                 let serve = Arc::clone(&self.deps.streams).serve(connect, open);
                 drop(spawn(TaskKind::Request, serve));
             }
@@ -340,7 +339,7 @@ impl SessionRunner<'_> {
         let SessionDeps { cache, tokens, .. } = &self.deps;
         if changed.services
             && let Some(digest) = services::authorities(cache)
-            && tokens.set_ca_digest(digest, cache, &self.config.tls)
+            && tokens.set_ca_digest(digest, cache, &self.setup.tls)
         {
             self.pods.assigned(ChangedResources { config: true, ..ChangedResources::default() });
         }
@@ -377,7 +376,8 @@ impl SessionRunner<'_> {
             }
         }));
         if self.tasks.is_empty() {
-            registration::warn_if_not_applied(self.config, &self.deps.cache);
+            let SessionDeps { node, cache, .. } = &self.deps;
+            registration::warn_if_not_applied(&self.setup.parsed.registration, &node.name, cache);
             let slow = Arc::clone(&self.pods).relist_periodically();
             self.tasks.push(AbortOnDropHandle::new(spawn(TaskKind::Agent, slow)));
         }

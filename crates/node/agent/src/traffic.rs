@@ -30,8 +30,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::addresses::Silence;
 pub use self::default_certificate::CertificateCondition;
 pub use self::source::AssignedState;
-use crate::config::AgentConfig;
 use crate::error::Error;
+use crate::setup::Setup;
 
 /// How long the agent's start waits for the first status, so that the node's condition does not
 /// change with each restart.
@@ -80,21 +80,21 @@ impl Traffic {
     /// Adopts or starts the process, and returns the task that supervises it.
     pub async fn start(
         &self,
-        config: &AgentConfig,
+        setup: &Setup,
         cluster_id: &str,
     ) -> Result<Option<AbortOnDropHandle<()>>, Error> {
-        let Some(launcher) = config.traffic.clone() else {
+        let Some(launcher) = setup.traffic.clone() else {
             return Ok(None);
         };
         let options = Options {
-            data_dir: config.data_dir.clone(),
+            data_dir: setup.config.data_dir.clone(),
             cluster_id: cluster_id.to_owned(),
-            node_name: config.node_name.clone(),
-            resolv_conf: config.resolv_conf.clone().unwrap_or_else(resolv_conf::default_path),
-            ingress: config.ingress.clone(),
-            health_port: config.health_port,
+            node_name: setup.config.node_name.clone(),
+            resolv_conf: setup.config.resolv_conf.clone().unwrap_or_else(resolv_conf::default_path),
+            ingress: setup.parsed.ingress.clone(),
+            health_port: setup.config.health_port(),
         };
-        self.state.node.lock().has_hook = config.floating_ip_hook.is_some();
+        self.state.node.lock().has_hook = setup.config.floating_ip_hook.is_some();
         // The previous agent's rules are still in force, so its addresses need not move.
         let cluster = options.cluster_id.clone();
         let node = options.node_name.clone();

@@ -1,6 +1,7 @@
 //! What `kontiki server`, `agent` and `gateway` share with each other and with `kontiki install`:
 //! flags, preflight checks, the guard of the data directory, and the setup of the process.
 
+pub mod agent;
 pub mod data_dir;
 pub mod gateway;
 pub mod mounts;

@@ -248,7 +248,7 @@ pub fn write_etc(
     let gateway = network.node.host_gateway();
     let hosts = etc_files::hosts(pod, options, addresses, gateway, &settings.domain, &host_file);
     std::fs::write(etc.join("hosts"), hosts)?;
-    let configured = network.node.resolv_conf.as_deref();
+    let configured = network.node.config.resolv_conf.as_deref();
     let (resolv, omitted) = etc_files::dns::resolv_conf(pod, options, &settings, configured)?;
     for text in omitted {
         events.warning(pod, None, "DNSConfigForming", &text);

@@ -12,15 +12,15 @@ use kontiki_internal_proto::node::Hello;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::components::{Components, node_info};
-use crate::config::AgentConfig;
 use crate::error::Error;
 use crate::pods::PodManager;
 use crate::session::assignments::AssignmentUpdate;
 use crate::session::link;
+use crate::setup::Setup;
 
 /// Dropping it stops the agent; containers keep running.
 pub struct Unconnected {
-    config: AgentConfig,
+    setup: Setup,
     agent: Components,
     pods: Arc<PodManager>,
     _engine: AbortOnDropHandle<()>,
@@ -29,18 +29,18 @@ pub struct Unconnected {
 impl Unconnected {
     /// Starts an agent, which adopts running containers when their pods are assigned to it.
     pub async fn start(
-        config: AgentConfig,
+        setup: Setup,
         clock: SharedClock,
         random: Arc<dyn Random>,
     ) -> Result<Self, Error> {
-        let host = config.host.as_ref();
+        let host = setup.hollow_host.as_ref();
         let cluster_id = host.map(|host| host.cluster_id().to_owned());
-        let node = node_info(&config, cluster_id.unwrap_or_default(), clock, random).await?;
-        let agent = Components::from_config(&config, node);
+        let node = node_info(&setup, cluster_id.unwrap_or_default(), clock, random).await?;
+        let agent = Components::from_setup(&setup, node);
         let pods = PodManager::new(Arc::clone(&agent.workers));
         let engine = Arc::clone(&pods).forward_engine_events();
         Ok(Self {
-            config,
+            setup,
             agent,
             pods,
             _engine: AbortOnDropHandle::new(spawn(TaskKind::Agent, engine)),
@@ -51,7 +51,7 @@ impl Unconnected {
         let health = self.agent.status.initial_health().await;
         let running = self.pods.running_uids();
         self.agent.outbox.restart();
-        link::hello(&self.config, &self.agent.status, &health, running)
+        link::hello(&self.setup, &self.agent.status, &health, running)
     }
 
     /// Applies an assignment. After a complete one, pods that are not assigned are removed.

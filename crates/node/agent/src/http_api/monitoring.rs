@@ -28,8 +28,7 @@ impl HttpApi {
             self.traffic.metrics(),
         );
         let mut body = METRICS.render();
-        let (version, identity) =
-            self.config.get().map(|it| (it.version.as_str(), &it.tls)).unzip();
+        let (version, identity) = self.setup.get().map(|it| (it.version.as_str(), &it.tls)).unzip();
         body.push_str(&agent::process(&self.node, version, identity));
         body.push_str(&self.exit_counts.render());
         if let Ok(Ok(listed)) = listed {
@@ -104,7 +103,7 @@ impl HttpApi {
             "port": *self.kubelet_port.borrow(),
             "maxPods": self.node.capacity.pods,
             "imageMaximumGCAge": go_duration(self.node.max_unused_image_age.unwrap_or_default()),
-            "allowedUnsafeSysctls": self.node.unsafe_sysctls,
+            "allowedUnsafeSysctls": self.node.config.allowed_unsafe_sysctls,
             "evictionHard": {
                 "memory.available": threshold(self.node.thresholds.memory),
                 "nodefs.available": threshold(self.node.thresholds.disk),
@@ -114,16 +113,15 @@ impl HttpApi {
         let cluster = self.network.settings();
         settings["clusterDomain"] = cluster.domain.into();
         settings["clusterDNS"] = cluster.dns.iter().map(ToString::to_string).collect();
-        if let Some(config) = self.config.get() {
-            settings["shutdownGracePeriod"] = format!("{}s", config.shutdown_grace_s).into();
+        if let Some(setup) = self.setup.get() {
+            settings["shutdownGracePeriod"] =
+                format!("{}s", setup.config.shutdown_grace_period).into();
             settings["systemReserved"] = json!({
-                "cpu": format!("{}m", config.reserved.cpu_milli),
-                "memory": config.reserved.memory_bytes.to_string(),
-                "ephemeral-storage": config.reserved.ephemeral_storage_bytes.to_string(),
+                "cpu": format!("{}m", setup.parsed.reserved.cpu_milli),
+                "memory": setup.parsed.reserved.memory_bytes.to_string(),
+                "ephemeral-storage": setup.parsed.reserved.ephemeral_storage_bytes.to_string(),
             });
-            if let Some(static_pods) = &config.static_pods {
-                settings["staticPodPath"] = static_pods.dir.display().to_string().into();
-            }
+            settings["staticPodPath"] = setup.config.static_pod_dir().display().to_string().into();
         }
         respond(StatusCode::OK, JSON, json!({"kubeletconfig": settings}).to_string())
     }

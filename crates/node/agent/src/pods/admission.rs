@@ -228,7 +228,9 @@ impl PodAdmitter {
         let spec = pod.spec();
         let context = spec.security_context.as_ref();
         for sysctl in context.and_then(|context| context.sysctls.as_ref()).into_iter().flatten() {
-            if let Some(message) = forbidden_sysctl(pod, sysctl, &self.node.unsafe_sysctls) {
+            if let Some(message) =
+                forbidden_sysctl(pod, sysctl, &self.node.config.allowed_unsafe_sysctls)
+            {
                 return Err(Rejection::new("SysctlForbidden", message));
             }
         }

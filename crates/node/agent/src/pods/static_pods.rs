@@ -14,8 +14,8 @@ use std::time::Duration;
 use kontiki_agent_core::api_client::ApiClient;
 use kontiki_agent_core::cache::{ChangedResources, ObjectCache};
 use kontiki_agent_core::node::NodeInfo;
+use kontiki_scheme::kind::Kind;
 
-use crate::config::StaticPodConfig;
 use crate::pods::PodManager;
 
 /// Interval at which the directory is scanned.
@@ -27,14 +27,14 @@ pub async fn watch(
     cache: Arc<ObjectCache>,
     api_client: Arc<ApiClient>,
     pods: Arc<PodManager>,
-    config: Option<StaticPodConfig>,
+    pod_kind: Option<&'static Kind>,
 ) {
-    let Some(config) = config else {
+    let Some(pod_kind) = pod_kind else {
         return;
     };
     let mut logged_errors = BTreeMap::new();
     loop {
-        let found = manifest::read(&node, &config, &mut logged_errors);
+        let found = manifest::read(&node, pod_kind, &mut logged_errors);
         let is_some = !found.is_empty();
         let before = cache.replace_static_pods(found);
         // Also without a change: a pod whose manifest came back while it was terminating can start

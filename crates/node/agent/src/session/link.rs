@@ -20,10 +20,10 @@ use kontiki_proto::node::{Heartbeat, StatusBatch, Welcome};
 use tokio::time::Instant;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::config::AgentConfig;
 use crate::error::Error;
 use crate::hollow_host::SessionSlot;
 use crate::node_status::{Health, StatusReporter};
+use crate::setup::Setup;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait until a server accepts the stream of a session.
@@ -65,7 +65,7 @@ pub struct Link {
 impl Link {
     /// Opens the stream and sends `Hello`, which asks for the feed unless the node has no network.
     pub async fn open(
-        config: &AgentConfig,
+        setup: &Setup,
         channel: Channel,
         activity: SessionActivity,
         status: &StatusReporter,
@@ -73,7 +73,7 @@ impl Link {
         running_pod_uids: Vec<String>,
         feed: FeedRequest,
     ) -> Result<Self, SessionEnd> {
-        let mut hello = hello(config, status, health, running_pod_uids);
+        let mut hello = hello(setup, status, health, running_pod_uids);
         hello.feed = (!hello.without_network).then_some(feed);
         // Boxed, so that the future's memory is freed once the session is open.
         let opening = Box::pin(session::open(channel.clone(), hello));
@@ -138,35 +138,35 @@ impl Link {
 
 /// The first message of a session, with the Node object and the running pods.
 pub fn hello(
-    config: &AgentConfig,
+    setup: &Setup,
     status: &StatusReporter,
     health: &Health,
     running_pod_uids: Vec<String>,
 ) -> Hello {
-    let object = status.object(config, health, status.node.now_ms());
+    let object = status.object(setup, health, status.node.now_ms());
     Hello {
         node_name: status.node.name.clone(),
         boot_id: machine::boot_id(),
         node_json: Bytes::from(object.to_string()),
         running_pod_uids,
-        agent_version: config.version.clone(),
-        serves_ingress: config.ingress.is_some(),
+        agent_version: setup.version.clone(),
+        serves_ingress: setup.parsed.ingress.is_some(),
         without_network: !status.network.pod_network.carries_traffic(),
         feed: None,
-        registration: Some(config.registration.clone()),
+        registration: Some(setup.parsed.registration.clone()),
     }
 }
 
 /// Opens a connection for a tunnel. If that fails, returns `session`, the session's connection.
-pub async fn tunnel(config: AgentConfig, server: String, session: Channel) -> Channel {
-    open_for_tunnel(&config, &server).await.unwrap_or_else(|error| {
+pub async fn tunnel(setup: Setup, server: String, session: Channel) -> Channel {
+    open_for_tunnel(&setup, &server).await.unwrap_or_else(|error| {
         tracing::debug!(server, %error, "failed to open a connection for a tunnel; using the session's");
         session
     })
 }
 
-async fn open_for_tunnel(config: &AgentConfig, server: &str) -> Result<Channel, SessionEnd> {
-    let endpoint = endpoint(config, server)?
+async fn open_for_tunnel(setup: &Setup, server: &str) -> Result<Channel, SessionEnd> {
+    let endpoint = endpoint(setup, server)?
         .initial_stream_window_size(TUNNEL_WINDOW_BYTES)
         .initial_connection_window_size(TUNNEL_WINDOW_BYTES)
         .max_frame_size(TUNNEL_FRAME_BYTES);
@@ -185,15 +185,15 @@ pub struct Server {
 }
 
 impl Server {
-    pub async fn connect(config: &AgentConfig) -> Result<Self, SessionEnd> {
-        let first = config
+    pub async fn connect(setup: &Setup) -> Result<Self, SessionEnd> {
+        let first = setup
             .replicas
             .candidates()
             .into_iter()
             .next()
             .ok_or_else(|| SessionEnd::Broken("no replica is known".into()))?;
-        if let Some(host) = &config.host {
-            let connect = || endpoint(config, &first).map(|it| it.connect_lazy());
+        if let Some(host) = &setup.hollow_host {
+            let connect = || endpoint(setup, &first).map(|it| it.connect_lazy());
             let (channel, slot) = host.join(&first, connect)?;
             return Ok(Self {
                 endpoint: first,
@@ -204,12 +204,12 @@ impl Server {
             });
         }
         // An unusable identity would fail at every replica, forever.
-        if let Err(fatal @ SessionEnd::Fatal(_)) = endpoint(config, &first) {
+        if let Err(fatal @ SessionEnd::Fatal(_)) = endpoint(setup, &first) {
             return Err(fatal);
         }
-        let dial = |server: String| async move { open(endpoint(config, &server)?).await };
+        let dial = |server: String| async move { open(endpoint(setup, &server)?).await };
         // Boxed, so that its memory is freed while the session lasts.
-        let connection = Box::pin(config.replicas.connect(dial))
+        let connection = Box::pin(setup.replicas.connect(dial))
             .await
             .map_err(|error| SessionEnd::Broken(error.to_string()))?;
         Ok(Self {
@@ -225,12 +225,12 @@ impl Server {
     /// with another replica.
     pub async fn while_serving<T>(
         mut self,
-        config: &AgentConfig,
+        setup: &Setup,
         session: impl Future<Output = Result<T, SessionEnd>>,
     ) -> Result<T, SessionEnd> {
         let following = async {
             match &mut self.followed {
-                Some(connection) => Box::pin(config.replicas.follow(connection)).await,
+                Some(connection) => Box::pin(setup.replicas.follow(connection)).await,
                 None => std::future::pending().await,
             }
         };
@@ -239,12 +239,12 @@ impl Server {
             ended = session => ended,
             failure = following => Err(SessionEnd::Broken(failure.to_string())),
         };
-        ended.inspect_err(|_| config.replicas.report_failure(&self.endpoint))
+        ended.inspect_err(|_| setup.replicas.report_failure(&self.endpoint))
     }
 }
 
-fn endpoint(config: &AgentConfig, server: &str) -> Result<Endpoint, SessionEnd> {
-    let tls = config.tls.tls();
+fn endpoint(setup: &Setup, server: &str) -> Result<Endpoint, SessionEnd> {
+    let tls = setup.tls.tls();
     let tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(&tls.ca_pem))
         .identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem))

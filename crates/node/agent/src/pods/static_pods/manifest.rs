@@ -15,8 +15,6 @@ use kontiki_yaml::Limits;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use crate::config::StaticPodConfig;
-
 const MAX_MANIFESTS: usize = 256;
 /// Upstream's annotation with the uid of a static pod.
 const HASH: &str = "kubernetes.io/config.hash";
@@ -42,13 +40,14 @@ enum Error {
     Decode(#[from] serde_json::Error),
 }
 
-/// The pods of a directory by uid. `logged_errors` makes sure that each error is logged only once.
+/// Reads the static pods, by uid. `logged_errors` makes sure that each error is logged only once.
 pub(super) fn read(
     node: &NodeInfo,
-    config: &StaticPodConfig,
+    pod_kind: &'static Kind,
     logged_errors: &mut BTreeMap<PathBuf, String>,
 ) -> BTreeMap<String, Arc<Pod>> {
-    let mut paths: Vec<PathBuf> = kontiki_agent_core::files::list(&config.dir).collect();
+    let dir = node.config.static_pod_dir();
+    let mut paths: Vec<PathBuf> = kontiki_agent_core::files::list(&dir).collect();
     let is_hidden =
         |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes()[0] == b'.');
     paths.retain(|path| path.is_file() && !is_hidden(path));
@@ -57,7 +56,7 @@ pub(super) fn read(
     logged_errors.retain(|path, _| paths.contains(path));
     let mut found = BTreeMap::new();
     for path in paths {
-        match read_one(config.pod_kind, node, &path).map_err(|error| error.to_string()) {
+        match read_one(pod_kind, node, &path).map_err(|error| error.to_string()) {
             Ok(pod) => {
                 logged_errors.remove(&path);
                 found.insert(pod.metadata.uid.clone().unwrap_or_default(), Arc::new(pod));

@@ -1,19 +1,15 @@
-//! The keys `pod-network`, `mtu`, `cni-config-dir` and `cni-bin-dir` of an agent.
+//! Parses and checks the keys `pod-network` and `mtu`.
 
 use anyhow::{Context, Result, bail};
 use kontiki_config::AgentConfig;
-use kontiki_network::linux::cni::Cni;
 use kontiki_network::{Backend, MTU_RANGE, plugin};
-
-pub fn cni(config: &AgentConfig) -> Cni {
-    Cni::new(&config.data_dir, config.cni_config_dir.as_deref(), &config.cni_bin_dir)
-}
 
 pub fn backend(config: &AgentConfig) -> Result<Backend> {
     let backend = config.pod_network.as_deref().map(str::parse).transpose();
     Ok(backend.context("pod-network")?.unwrap_or_default())
 }
 
+/// Fails if a value is invalid, or has no effect because CNI plugins replace the pod network.
 pub fn check(config: &AgentConfig) -> Result<()> {
     backend(config)?;
     if let Some(mtu) = config.mtu.filter(|mtu| !MTU_RANGE.contains(mtu)) {

@@ -1,44 +1,31 @@
-//! The container runtime of an agent: its client, and the built-in containerd's part in a start and
-//! in a cleanup.
+//! Creates the client of a node's container runtime. If the runtime is the built-in containerd,
+//! also configures, starts and supervises that daemon.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use futures::future::LocalBoxFuture;
-use kontiki_agent::{Agent, AgentConfig as Node, Grace};
-use kontiki_base::clock::SystemClock;
 use kontiki_config::{AgentConfig, RuntimeKind};
 use kontiki_containerd::{Archive, Client, Containerd, Daemon, Settings};
 use kontiki_local_engine::{containerd, docker};
 use kontiki_runtime::cri::{Cri, CriConfig, base_runtime_spec};
 use kontiki_runtime::docker::DEFAULT_PROGRESS_TIMEOUT;
-use kontiki_runtime::fake::Fake;
-use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
+use kontiki_runtime::images::PAUSE_IMAGE;
 use kontiki_runtime::{Runtime, SandboxSpec, check_sandbox, labels};
-use nix::sys::stat::{Mode, umask};
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::images;
+use crate::images;
 
-/// Below the data directory, the files of the CRI client.
+/// The directory of the CRI client's files, below the data directory.
 const CRI_DIR: &str = "cri";
-/// Below the data directory, the user's additions to containerd's config.
+/// The directory of the user's additions to containerd's config, below the data directory.
 const DROP_IN_DIR: &str = "containerd.d";
 const POD_LOG_DIR: &str = "/var/log/pods";
 /// The pod uid of the sandbox that tests a new config of containerd.
 const CHECK_UID: &str = "config";
 
-/// Resets what the agent has inherited from its parent, as far as it affects pods on any runtime.
-pub fn reset_inherited_state() -> Result<()> {
-    // Containers of any user must be able to read files such as their `/etc/hosts`.
-    umask(Mode::S_IWGRP | Mode::S_IWOTH);
-    // While SIGCHLD is ignored, the exit codes of programs such as CNI plugins are lost.
-    signal(SignalKind::child()).map(drop).context("cannot handle SIGCHLD")
-}
-
-/// A client that has not contacted the runtime yet.
+/// Creates a client of the runtime, without contacting the runtime.
 pub fn client(config: &AgentConfig, kind: &RuntimeKind) -> Result<Arc<dyn Runtime>> {
     let open_files = config.container_open_files;
     let socket = match kind {
@@ -60,8 +47,8 @@ pub fn client(config: &AgentConfig, kind: &RuntimeKind) -> Result<Arc<dyn Runtim
     })))
 }
 
-/// Fails if the runtime cannot be used, and returns the containerd to start if it is the built-in
-/// one. The rehearsal of an upgrade calls this too, so it changes nothing that runs.
+/// Checks that the runtime can be used. For the built-in runtime, returns the containerd to start.
+/// The rehearsal of an upgrade calls this too, so it must not disturb running processes.
 pub async fn prepare(config: &AgentConfig, kind: &RuntimeKind) -> Result<Option<Daemon>> {
     match kind {
         RuntimeKind::Docker => docker::check(&config.docker_host).await.map(|()| None),
@@ -98,13 +85,15 @@ fn settings(config: &AgentConfig) -> Result<Settings> {
     })
 }
 
-/// Whether this is the machine's own node, and not one of a local cluster.
+/// Whether this is the node that is installed on the machine, rather than a node of a local
+/// cluster.
 fn is_installed(data_dir: &Path) -> bool {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     data_dir == AgentConfig::default().data_dir || cgroups.contains("/kontiki@agent.service")
 }
 
-/// Runs `agent` once the built-in containerd serves, and keeps that containerd running meanwhile.
+/// Runs `agent`. If the node uses the built-in containerd, starts containerd first, and keeps it
+/// running until `agent` ends.
 pub async fn supervise(
     daemon: Option<Daemon>,
     runtime: Arc<dyn Runtime>,
@@ -121,6 +110,7 @@ pub async fn supervise(
     }
 }
 
+/// The checks by which the supervisor of the built-in containerd learns whether containerd works.
 struct Checks(Arc<dyn Runtime>);
 
 impl Client for Checks {
@@ -138,7 +128,8 @@ impl Client for Checks {
     }
 }
 
-/// A client of a runtime that serves. The built-in containerd is started unless it runs.
+/// Checks the runtime and returns its client. Starts the built-in containerd if the node uses it
+/// and it is not running.
 pub fn open<'a>(
     config: &'a AgentConfig,
     kind: &'a RuntimeKind,
@@ -151,50 +142,4 @@ pub fn open<'a>(
         }
         Ok(runtime)
     })
-}
-
-/// Removes the node's containers and networks, and ends its built-in containerd.
-pub async fn clean_up(
-    config: &AgentConfig,
-    mut node: Node,
-    grace: Grace,
-    purge: bool,
-    mut without_runtime: bool,
-) -> Result<()> {
-    let kind = config.runtime_kind()?;
-    // A node on another runtime has one too while it is being moved.
-    let builtin = Containerd::find(&config.data_dir)?;
-    let is_builtin = kind == RuntimeKind::Builtin;
-    let own = builtin.as_ref().filter(|_| is_builtin);
-    if own.is_some()
-        && !without_runtime
-        && let Err(error) = open(config, &kind).await
-    {
-        tracing::warn!("killing the containers without containerd: {error:#}");
-        without_runtime = true;
-    }
-    if without_runtime {
-        if let Some(containerd) = own {
-            containerd.clean_up().await?;
-        }
-        // A runtime that has no containers lets the agent remove the rest.
-        node.runtime = Arc::new(Fake::new(SystemClock::shared(), |_| None));
-    }
-    let cleaned = Agent::cleanup(&node, grace).await;
-    match builtin {
-        Some(containerd) if purge => containerd.purge().await?,
-        Some(containerd) => containerd.clean_up().await?,
-        None => {}
-    }
-    cleaned?;
-    if purge {
-        if !is_builtin {
-            Agent::remove_cluster_images(&node).await?;
-        }
-        for image in OLD_PAUSE_IMAGES.iter().chain([&PAUSE_IMAGE]).filter(|_| !is_builtin) {
-            node.runtime.remove_image(image).await?;
-        }
-        RuntimeKind::clear_record(&config.data_dir)?;
-    }
-    Ok(())
 }

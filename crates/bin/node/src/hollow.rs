@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kontiki_agent::Agent;
-use kontiki_agent::hollow::{Host, config as node};
+use kontiki_agent::hollow::{self, Host};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -16,10 +17,10 @@ use kontiki_config::AgentConfig;
 use kontiki_failover::ReplicaPicker;
 use kontiki_pki::TlsConfig;
 use kontiki_proto::cluster::GetStatusRequest;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::VERSION;
+use crate::process::shutdown_flag;
+use crate::setup::VERSION;
 
 /// The number of nodes that start at the same time, before a pause. Each node's first session
 /// causes a write.
@@ -30,12 +31,16 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// starts in 100 to 400 ms.
 const START_MS: u64 = 125;
 
-/// Runs until the process is asked to stop.
-pub async fn run(
-    config: &AgentConfig,
-    kubeconfig: &KubeconfigArgs,
-    stopping: watch::Receiver<bool>,
-) -> Result<()> {
+/// Runs the simulated nodes until the process is asked to stop.
+pub fn run<'a>(
+    config: &'a AgentConfig,
+    kubeconfig: &'a KubeconfigArgs,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(run_nodes(config, kubeconfig))
+}
+
+async fn run_nodes(config: &AgentConfig, kubeconfig: &KubeconfigArgs) -> Result<()> {
+    let stopping = shutdown_flag()?;
     let client_config = kubeconfig.load_with_failover().await?;
     let mut cluster = grpc::cluster(&client_config).await?;
     let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
@@ -60,8 +65,8 @@ pub async fn run(
         }
         let replicas = replicas.clone();
         let version = VERSION.to_owned();
-        let node = node(idx, replicas, tls.clone(), version, host.clone());
-        nodes.push(spawn(TaskKind::Agent, Agent::run(node, stopping.clone())));
+        let setup = hollow::setup(idx, replicas, tls.clone(), version, host.clone());
+        nodes.push(spawn(TaskKind::Agent, Agent::run(setup, stopping.clone())));
         if (idx + 1).is_multiple_of(START_BATCH) {
             sleep(PAUSE).await;
         }

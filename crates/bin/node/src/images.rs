@@ -1,4 +1,4 @@
-//! The settings of an agent for pulling images.
+//! Applies the config keys for pulling images: time-outs, and the sources of registry credentials.
 
 use std::time::Duration;
 
@@ -7,11 +7,13 @@ use kontiki_agent::{CredentialProvider, CredentialSources};
 use kontiki_config::{AgentConfig, ImageGc};
 use kontiki_runtime::docker::{DEFAULT_PROGRESS_TIMEOUT, Docker};
 
+/// A client of the Docker Engine.
 pub fn engine(config: &AgentConfig) -> Docker {
     let seconds = config.image_pull_progress_timeout;
     let timeout = seconds.map(|seconds| Duration::from_secs(seconds.get().into()));
     let mut engine = Docker::new(&config.docker_host);
-    // The journal removes images that may be damaged, and `off` forbids any removal.
+    // The pull journal leads to the removal of images that may be damaged, but `image-gc = "off"`
+    // forbids removing any image.
     if config.image_gc != Some(ImageGc::Off) {
         engine = engine.with_pull_journal(config.data_dir.join("unsynced-images"));
     }
