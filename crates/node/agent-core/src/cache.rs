@@ -115,7 +115,10 @@ impl ChangedResources {
             resources::SERVICES | network_policy::RESOURCE => self.services = true,
             resources::NODES | OWN_NODE_RESOURCE => self.nodes = true,
             ROUTES | CERTIFICATES => self.routes = true,
-            NODE_SETTINGS => (self.nodes, self.routes) = (true, true),
+            NODE_SETTINGS => {
+                self.nodes = true;
+                self.routes = true;
+            }
             _ => {}
         }
     }
@@ -246,7 +249,7 @@ impl ObjectCache {
         }
         let mirror_pod: Pod = self.get(resources::PODS, pod.namespace(), pod.name())?;
         let is_current = static_pod_uid(&mirror_pod) == Some(pod.uid());
-        mirror_pod.metadata.uid.filter(|_| is_current)
+        if is_current { mirror_pod.metadata.uid } else { None }
     }
 
     /// The inverse of [`Self::api_uid`].

@@ -96,8 +96,11 @@ pub fn start(
     let mut known = (None, BTreeSet::new());
     let given = move || {
         // Without a session, the node would not learn that another one has been chosen.
-        let settings =
-            cache.json(NODE_SETTINGS, "", NAME).filter(|_| traffic.is_assignment_current());
+        let settings = if traffic.is_assignment_current() {
+            cache.json(NODE_SETTINGS, "", NAME)
+        } else {
+            None
+        };
         if settings != known.0 {
             known = (settings.clone(), given_to(&node, settings.as_ref()));
         }
@@ -177,7 +180,9 @@ async fn claim(address: IpAddr, run: RunHook, progress: watch::Sender<Progress>)
                 if progress.send_replace(Progress::Routed) != Progress::Routed {
                     tracing::info!(%address, "the hook has routed a floating IP to this node");
                 }
-                (backoff, n_failures, max_failures) = (RETRY, 0, MAX_FAILED_REPEATS);
+                backoff = RETRY;
+                n_failures = 0;
+                max_failures = MAX_FAILED_REPEATS;
                 repeats.next().unwrap_or(REPEAT_PERIOD)
             }
             Err(error) => {

@@ -114,7 +114,9 @@ pub async fn start(setup: &Setup, deps: KubeletPortDeps) -> Option<AbortOnDropHa
                     others.extend(status.network.node_ipv6().map(IpAddr::from));
                     let outcome = sockets.follow(status.node.ip().into(), &others).await;
                     let error = outcome.err().map(|error| error.to_string());
-                    if let Some(message) = error.as_ref().filter(|_| error != last_error) {
+                    if let Some(message) = &error
+                        && error != last_error
+                    {
                         tracing::warn!("{message}");
                         events.node_warning("KubeletPortUnavailable", message);
                     }

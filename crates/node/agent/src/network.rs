@@ -117,7 +117,7 @@ impl NetworkManager {
 
     /// The node's IPv6 address, if the cluster is dual-stack.
     pub fn node_ipv6(&self) -> Option<Ipv6Addr> {
-        self.node.ipv6().filter(|_| self.is_dual_stack())
+        if self.is_dual_stack() { self.node.ipv6() } else { None }
     }
 
     pub async fn apply_policies(&self) -> Result<()> {
@@ -288,7 +288,7 @@ impl NetworkSyncer {
     /// The time of the first assignment, as long as the node has no pod CIDR.
     fn without_addresses(&self) -> Option<Instant> {
         let is_missing = self.configured.is_none() && self.network.pod_network.carries_traffic();
-        self.assigned.filter(|_| is_missing)
+        if is_missing { self.assigned } else { None }
     }
 
     /// If a check is due, applies changes of the machine's network and restores configuration that

@@ -103,7 +103,7 @@ impl NetworkProbe {
         let NetworkManager { node, cache, pod_network, .. } = &*self.network;
         let own = cache.get(resources::NODES, "", &node.name).and_then(member);
         let sample = sample(cache, &node.name, |pods| pod_network.path_to(pods));
-        let pod_cidr = own.filter(|_| sample.has_remote_nodes).map(|it| it.pod_cidr);
+        let pod_cidr = if sample.has_remote_nodes { own.map(|it| it.pod_cidr) } else { None };
         if let Some(unused) = slot.take_if(|it| Some(it.pod_cidr()) != pod_cidr) {
             unused.detach(pod_network.as_ref());
             *history = History::default();

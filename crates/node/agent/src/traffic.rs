@@ -238,8 +238,8 @@ impl Traffic {
 
     /// The address to which the cluster's DNS address should lead now.
     pub fn dns_server(&self) -> Option<SocketAddrV4> {
-        let address = self.report.borrow().dns;
-        address.filter(|_| !self.state.is_dns_disabled())
+        let address = self.report.borrow().dns?;
+        if self.state.is_dns_disabled() { None } else { Some(address) }
     }
 
     /// Returns the report once a condition holds, the process fails, or the time is up.

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use kontiki_base::retry::{Policy, retry};
 use kontiki_config::identity::IDENTITY;
 use kontiki_io::files;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
 
 use crate::mounts;
 
@@ -106,14 +106,8 @@ impl DataDir {
         let Err(error) = self.check_mounts() else { return Ok(()) };
         // Logging is set up later, by the binary that the data directory selects.
         kontiki_io::output::warn(&format!("waiting: {error:#}"));
-        let deadline = Instant::now() + MOUNT_TIMEOUT;
-        loop {
-            sleep(MOUNT_POLL_INTERVAL).await;
-            let result = self.check_mounts();
-            if result.is_ok() || Instant::now() >= deadline {
-                return result;
-            }
-        }
+        let policy = Policy::within(MOUNT_TIMEOUT, MOUNT_POLL_INTERVAL);
+        retry(policy, |_| true, || async { self.check_mounts() }).await
     }
 
     /// Fails if a replica without `[join]` would found a cluster, although it has belonged to one.

@@ -141,7 +141,8 @@ pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
         let value = config.ingress_https_port.to_string();
         findings.add("ingress-https-port", &value, "must differ from ingress-http-port");
     }
-    if let Some(path) = config.resolv_conf.as_deref().filter(|_| !is_cleanup)
+    if !is_cleanup
+        && let Some(path) = config.resolv_conf.as_deref()
         && let Err(error) = kontiki_network::resolv_conf::ResolvConf::read(path)
     {
         let value = path.display().to_string();

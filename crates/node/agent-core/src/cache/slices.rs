@@ -83,7 +83,8 @@ impl Slices {
                 let new = (has_others && slice.endpoints.values().any(is_lost)).then(|| {
                     let mut slice = CompactSlice::clone(slice);
                     for endpoint in slice.endpoints.values_mut().filter(|it| is_lost(it)) {
-                        (endpoint.ready, endpoint.serving) = (false, false);
+                        endpoint.ready = false;
+                        endpoint.serving = false;
                     }
                     Arc::new(slice)
                 });

@@ -85,8 +85,9 @@ pub fn oom_score(node: &NodeInfo, pod: &Pod, container: &Container) -> i64 {
 /// containers, so the kernel must not kill it before the one of them that requests least.
 fn protected_memory(pod: &Pod, container: &Container) -> i128 {
     let memory = |it: &Container| request(pod, it, "memory", memory_bytes).unwrap_or(0);
-    let least = pod.spec().containers.iter().map(memory).min();
-    memory(container).max(least.filter(|_| is_sidecar(container)).unwrap_or(0))
+    let least =
+        if is_sidecar(container) { pod.spec().containers.iter().map(memory).min() } else { None };
+    memory(container).max(least.unwrap_or(0))
 }
 
 pub fn pause_oom_score() -> i64 {

@@ -41,7 +41,8 @@ pub fn effective_hostname(
     domain: &str,
 ) -> Result<String, FqdnTooLong> {
     let wants_full = pod.spec().set_hostname_as_fqdn == Some(true);
-    match full_name(pod, options, domain).filter(|_| wants_full) {
+    let fqdn = if wants_full { full_name(pod, options, domain) } else { None };
+    match fqdn {
         Some(fqdn) if fqdn.len() > FULL_NAME_BYTES => Err(FqdnTooLong { fqdn }),
         Some(fqdn) => Ok(fqdn),
         None => Ok(hostname(pod, options)),

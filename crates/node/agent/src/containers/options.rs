@@ -88,8 +88,10 @@ pub fn image_probe(
     options: &ParsedOptions,
     container_labels: &BTreeMap<String, String>,
 ) -> Option<Probe> {
-    let probe = serde_json::from_str(container_labels.get(labels::HEALTH_CHECK)?).ok();
-    probe.filter(|_| options.pod().is_some())
+    match (options.pod(), container_labels.get(labels::HEALTH_CHECK)) {
+        (Some(_), Some(label)) => serde_json::from_str(label).ok(),
+        _ => None,
+    }
 }
 
 /// A message for each limit that is lower than the container asks for.

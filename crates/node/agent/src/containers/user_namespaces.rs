@@ -127,7 +127,7 @@ fn subordinate_blocks(path: &Path) -> Result<Option<Range<u32>>, Error> {
     let Some(entry) = entries.next() else {
         return Ok(None);
     };
-    let blocks = parse_blocks(entry).filter(|_| entries.next().is_none());
+    let blocks = if entries.next().is_none() { parse_blocks(entry) } else { None };
     blocks.map(Some).ok_or_else(|| Error::InvalidEntry(path.to_owned()))
 }
 

@@ -94,7 +94,10 @@ impl Store {
         let matching = self.entries.values().map(|it| &it.pod).filter(|pod| filter.matches(pod));
         let mut list = KeptLogList::default();
         list.add(matching.cloned());
-        let Some(pod) = list.items.first_mut().filter(|_| filter.uid.is_some()) else {
+        if filter.uid.is_none() {
+            return Ok(list);
+        }
+        let Some(pod) = list.items.first_mut() else {
             return Ok(list);
         };
         let text = fs::read(self.path(&pod.uid))?;

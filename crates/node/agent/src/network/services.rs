@@ -176,7 +176,9 @@ impl<A: Address> Slices<A> {
         if all.map(|(_, endpoints)| endpoints.len()).sum::<usize>() > n_allowed {
             max_per_port = (n_allowed / n_ports).max(1);
             // With a single endpoint per port, session affinity makes no difference.
-            service.affinity = service.affinity.filter(|_| max_per_port > 1);
+            if max_per_port == 1 {
+                service.affinity = None;
+            }
             is_limited = true;
         }
         for port in &mut service.ports {

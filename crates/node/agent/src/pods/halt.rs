@@ -14,6 +14,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::pod::{PodExt as _, has_critical_priority};
 use kontiki_agent_volumes::csi;
+use kontiki_base::retry::Policy;
 use kontiki_runtime::{Error as RuntimeError, Runtime, labels};
 use tokio::time::{sleep, timeout};
 
@@ -41,19 +42,25 @@ impl PodManager {
                     grace_s = entry.pod.grace_seconds().max(grace_s);
                 }
             }
-            let stopping = async {
-                while self.running_uids().iter().any(|uid| uids.contains(uid)) {
-                    sleep(POLL).await;
-                }
-            };
             let limit = Duration::from_secs(grace_s).saturating_add(KILL_TIMEOUT);
-            if timeout(limit, stopping).await.is_err() {
+            if !self.wait_until_stopped(&uids, limit).await {
                 tracing::warn!("some pods have not stopped within their grace periods");
             }
             let running = self.running_uids();
             uids.retain(|uid| !running.contains(uid));
             join_all(uids.iter().map(|uid| self.unpublish_volumes(uid))).await;
         }
+    }
+
+    /// Waits for the workers of these pods to finish. Returns `false` if `limit` passes first.
+    async fn wait_until_stopped(&self, uids: &[String], limit: Duration) -> bool {
+        let mut checks = Policy::within(limit, POLL).start();
+        while checks.next().await {
+            if !self.running_uids().iter().any(|uid| uids.contains(uid)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Lets drivers flush and release a pod's volumes. The cleanup unmounts what is left.
@@ -88,8 +95,10 @@ pub(super) async fn stop_remaining(deps: &WorkerDeps) -> Result<(), RuntimeError
 
 async fn stop(runtime: &Arc<dyn Runtime>, id: &str) -> Result<(), RuntimeError> {
     let container = runtime.inspect(id).await?;
-    let uid = container.labels.get(labels::POD_UID);
-    let Some(uid) = uid.filter(|_| !container.is_pause()) else {
+    if container.is_pause() {
+        return Ok(());
+    }
+    let Some(uid) = container.labels.get(labels::POD_UID) else {
         return Ok(());
     };
     let grace = Duration::from_secs(pod_from_labels(uid, &container.labels).grace_seconds());

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kontiki_agent_core::outbox::Outbox;
 use kontiki_agent_core::pod::{PodExt as _, has_critical_priority};
 use kontiki_agent_core::task::stopped;
+use kontiki_base::retry::Policy;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::machine::Machine;
 use crate::pods::PodManager;
@@ -44,9 +44,11 @@ pub async fn wait(
     tracing::info!("the machine is shutting down; terminating its pods");
     is_shutting_down.send_replace(true);
     stop_in_order(traffic, pods, grace_s).await;
-    let deadline = Instant::now() + FLUSH_TIMEOUT;
-    while (pods.is_evicting() || !outbox.is_empty()) && Instant::now() < deadline {
-        tokio::time::sleep(POLL).await;
+    let mut checks = Policy::within(FLUSH_TIMEOUT, POLL).start();
+    while checks.next().await {
+        if !pods.is_evicting() && outbox.is_empty() {
+            break;
+        }
     }
     true
 }
@@ -64,7 +66,7 @@ async fn stop_in_order(traffic: &Traffic, pods: &PodManager, grace_s: u64) {
 }
 
 async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
-    let deadline = Instant::now() + Duration::from_secs(grace_s);
+    let mut checks = Policy::within(Duration::from_secs(grace_s), POLL).start();
     let all = || pods.active().into_iter().filter(|pod| has_critical_priority(pod) == critical);
     for pod in all() {
         let eviction = Eviction {
@@ -75,8 +77,10 @@ async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
         pods.evict(pod.uid(), eviction);
     }
     // A pod unmounts its volumes after it has ended, through CSI drivers that are critical pods.
-    while (all().next().is_some() || pods.is_evicting()) && Instant::now() < deadline {
-        tokio::time::sleep(POLL).await;
+    while checks.next().await {
+        if all().next().is_none() && !pods.is_evicting() {
+            break;
+        }
     }
 }
 

@@ -380,7 +380,9 @@ impl Worker {
         self.note_namespace();
         self.state.is_withdrawn |= inbox.withdraw;
         let has_result = self.state.failed.is_some() || self.state.is_terminal;
-        if let Some(eviction) = inbox.eviction.filter(|_| !has_result) {
+        if let Some(eviction) = inbox.eviction
+            && !has_result
+        {
             self.state.failed = Some((eviction.reason.to_owned(), eviction.message));
             self.state.eviction_grace_s = Some(eviction.grace_s);
         }

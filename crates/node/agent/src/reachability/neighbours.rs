@@ -137,7 +137,8 @@ impl NeighbourWatcher {
             pingers.machine = open(Ipv4Addr::UNSPECIFIED);
         }
         let own = self.network.cache.get(resources::NODES, "", &self.network.node.name);
-        let pod_cidr = own.and_then(member).map(|it| it.pod_cidr).filter(|_| !self.has_plugins);
+        let pod_cidr =
+            if self.has_plugins { None } else { own.and_then(member).map(|it| it.pod_cidr) };
         if pingers.bridge.as_ref().map(|(pods, _)| *pods) != pod_cidr {
             pingers.bridge = pod_cidr.and_then(|pods| Some((pods, open(bridge_address(pods))?)));
         }
@@ -253,7 +254,9 @@ impl Pingers {
             }
             let bridge_suffices =
                 neighbour.liveness == Liveness::Answering { best: Answer::Bridge, n_missed: 0 };
-            if let Some(pinger) = self.machine.as_ref().filter(|_| !bridge_suffices) {
+            if let Some(pinger) = &self.machine
+                && !bridge_suffices
+            {
                 pinger.send(neighbour.ip);
             }
         }

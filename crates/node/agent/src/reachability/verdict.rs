@@ -146,7 +146,8 @@ impl Streak {
         let (reason, cause) = failure.explain();
         let (last, n_same) = self.last_reason;
         let n_same = if last == reason { n_same } else { 0 }.saturating_add(1);
-        (self.n_failed, self.n_good) = (self.n_failed.saturating_add(1), 0);
+        self.n_failed = self.n_failed.saturating_add(1);
+        self.n_good = 0;
         self.last_reason = (reason, n_same);
         let is_conclusive = failure.is_conclusive(has_answered);
         self.n_conclusive = if is_conclusive { self.n_conclusive.saturating_add(1) } else { 0 };

@@ -37,7 +37,8 @@ impl StallDetector {
     }
 
     pub(super) fn complete_assignment_arrived(&mut self) {
-        (self.waiting_since, self.last_end) = (None, None);
+        self.waiting_since = None;
+        self.last_end = None;
         if self.condition.send_if_modified(|message| message.take().is_some()) {
             tracing::info!("assignments arrive again");
         }

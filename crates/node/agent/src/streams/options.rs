@@ -54,11 +54,11 @@ fn pod_with_options(
     pod_uid: &str,
     container: &Container,
 ) -> Result<Arc<Pod>, Failure> {
-    let pod = server.cache.pods_with_options().remove(pod_uid);
-    pod.filter(|(_, options)| options.pod().is_some())
-        .map(|(pod, _)| pod)
-        .filter(|_| container.labels.contains_key(labels::HEALTH_CHECK))
-        .ok_or_else(|| forbidden(EXEC_REFUSAL.to_owned()))
+    let was_created_with_options = container.labels.contains_key(labels::HEALTH_CHECK);
+    match server.cache.pods_with_options().remove(pod_uid) {
+        Some((pod, options)) if options.pod().is_some() && was_created_with_options => Ok(pod),
+        _ => Err(forbidden(EXEC_REFUSAL.to_owned())),
+    }
 }
 
 fn forbidden(message: String) -> Failure {
@@ -146,7 +146,8 @@ pub(super) async fn attach_from_start(
                 log(false).await?.chain(live).boxed()
             } else {
                 // The attachment only carries the input, but its output must not pile up.
-                stream::select(log(true).await?, live.filter(|_| future::ready(false))).boxed()
+                let discarded = live.flat_map(|_| stream::empty());
+                stream::select(log(true).await?, discarded).boxed()
             };
             Ok(session)
         }

@@ -43,7 +43,7 @@ struct Entry {
 
 impl Entry {
     fn local_service(&self) -> Option<&Name> {
-        self.service.as_ref().filter(|_| self.needs_endpoint)
+        if self.needs_endpoint { self.service.as_ref() } else { None }
     }
 }
 
@@ -118,7 +118,7 @@ impl Addresses {
         let addresses = self.record.addresses.iter().map(|(ip, entry)| {
             let is_eligible =
                 takes_traffic && entry.local_service().is_none_or(|it| served_here.contains(it));
-            let service = entry.service.as_ref().filter(|_| !entry.needs_proxy);
+            let service = if entry.needs_proxy { None } else { entry.service.as_ref() };
             let address = PoolAddress {
                 is_cut_off: silence.is_cut_off
                     || service.is_some_and(|it| unreachable.contains(it)),

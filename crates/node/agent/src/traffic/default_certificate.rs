@@ -59,7 +59,8 @@ mod tests {
         let day = |day| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(day * DAY_MS);
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
-        (params.not_before, params.not_after) = (day(10), day(100));
+        params.not_before = day(10);
+        params.not_after = day(100);
         let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
         std::fs::write(&path, pem).unwrap();
         assert_eq!(

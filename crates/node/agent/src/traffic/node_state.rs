@@ -38,7 +38,7 @@ impl NodeStateSource {
             let is_deleted = node.as_ref().and_then(parse).is_some_and(|it| is_being_deleted(&it));
             self.node = (node, is_deleted);
         }
-        let settings = cache.json(NODE_SETTINGS, "", NAME).filter(|_| self.has_hook);
+        let settings = if self.has_hook { cache.json(NODE_SETTINGS, "", NAME) } else { None };
         if settings != self.settings.0 {
             let floating_ips = parse_settings(settings.as_ref()).floating_ips;
             self.settings = (settings, floating_ips);

@@ -31,7 +31,7 @@ impl NodeAddresses {
     pub fn peer_ip(&self, own_ip: Ipv4Addr, own_externals: &[IpAddr]) -> Option<Ipv4Addr> {
         let external = self.external.map(|it| it.ip);
         let of_other_machine = external.filter(|ip| !own_externals.contains(&(*ip).into()));
-        of_other_machine.filter(|_| self.ip == Some(own_ip)).or(self.ip)
+        if self.ip == Some(own_ip) { of_other_machine.or(self.ip) } else { self.ip }
     }
 }
 

@@ -13,10 +13,12 @@ impl Worker {
     /// Executes the steps of a plan. Until the pod runs, they belong to the trace of the request
     /// that created it.
     pub(super) async fn execute(&mut self, steps: Vec<Step>) -> Result<(), RuntimeError> {
-        let context = annotation(&self.pod.metadata, trace::ANNOTATION)
-            .filter(|_| !steps.is_empty())
-            .filter(|_| self.last.phase.as_deref() == Some(PodPhase::Pending.as_str()));
-        let context = context.map(str::to_owned);
+        let is_pending = self.last.phase.as_deref() == Some(PodPhase::Pending.as_str());
+        let context = if is_pending && !steps.is_empty() {
+            annotation(&self.pod.metadata, trace::ANNOTATION).map(str::to_owned)
+        } else {
+            None
+        };
         let about = self.full_name();
         let acting = async {
             for (idx, step) in steps.into_iter().enumerate() {

@@ -51,7 +51,8 @@ impl PodContainers {
             if found.state.is_running() {
                 observation = Observation::Stray;
             }
-            (found.state, found.pid) = (recorded.state.clone(), 0);
+            found.state = recorded.state.clone();
+            found.pid = 0;
         }
         if let Some(sandbox) = recorded.labels.remove(labels::SANDBOX) {
             found.labels.entry(labels::SANDBOX.to_owned()).or_insert(sandbox);
@@ -105,7 +106,8 @@ impl PodContainers {
             let is_newer = reported.attempt >= self.next_attempt(&reported.container);
             match self.0.iter_mut().find(|it| it.id == reported.id) {
                 Some(recorded) if progress(&recorded.state) < progress(&reported.state) => {
-                    (recorded.state, recorded.pid) = (reported.state, 0);
+                    recorded.state = reported.state;
+                    recorded.pid = 0;
                 }
                 None if is_newer => self.0.push(reported.to_container()),
                 _ => {}
@@ -237,7 +239,7 @@ fn exited(ended: &ContainerStateTerminated) -> ContainerState {
     ContainerState::Exited {
         code: ended.exit_code,
         oom: reason == Some("OOMKilled"),
-        started_ms: millis(ended.started_at.as_ref().filter(|_| has_run)),
+        started_ms: if has_run { millis(ended.started_at.as_ref()) } else { 0 },
         finished_ms: millis(ended.finished_at.as_ref()),
         error: ended.message.clone().unwrap_or_default(),
     }

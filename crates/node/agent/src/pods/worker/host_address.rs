@@ -13,9 +13,11 @@ impl Worker {
         if self.state.is_terminal || (addresses.host_ip, addresses.host_ipv6) == (ip, ipv6) {
             return;
         }
-        (addresses.host_ip, addresses.host_ipv6) = (ip, ipv6);
+        addresses.host_ip = ip;
+        addresses.host_ipv6 = ipv6;
         if self.pod.on_host_network() {
-            (addresses.pod_ip, addresses.pod_ipv6) = (Some(ip), ipv6);
+            addresses.pod_ip = Some(ip);
+            addresses.pod_ipv6 = ipv6;
             // Probes of the old address would fail and kill healthy containers. The probes start
             // again with the new address.
             self.probes.clear();

@@ -55,7 +55,7 @@ impl Worker {
             let started = plan::is_started(spec, running, &self.state);
             let of_image = image_probe(&self.state.options, &running.labels);
             for kind in ProbeKind::ALL {
-                let of_image = of_image.as_ref().filter(|_| kind == ProbeKind::Readiness);
+                let of_image = if kind == ProbeKind::Readiness { of_image.as_ref() } else { None };
                 let key = (running.id.clone(), kind);
                 // The startup probe runs first. The others start when it has succeeded.
                 let due = (kind == ProbeKind::Startup) != started;

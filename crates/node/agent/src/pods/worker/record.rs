@@ -173,8 +173,9 @@ impl Worker {
     /// Ends an attempt with an unknown result, unless the attempt already has a result.
     fn lose(&mut self, id: &str) {
         self.forget(id);
-        let unfinished = self.containers.get(id).filter(|_| !self.has_exited(id));
-        if let Some(found) = unfinished.cloned() {
+        if !self.has_exited(id)
+            && let Some(found) = self.containers.get(id).cloned()
+        {
             self.note_exit(&found);
             self.containers.lose(id, self.unix_ms());
         }
@@ -232,8 +233,10 @@ impl Worker {
     }
 
     pub(super) async fn try_save(&mut self) -> Result<(), PathError> {
-        let path = self.deps.checkpoints.path(self.pod.uid());
-        let Some(path) = path.filter(|_| !self.removed && !self.state.keeps_status) else {
+        if self.removed || self.state.keeps_status {
+            return Ok(());
+        }
+        let Some(path) = self.deps.checkpoints.path(self.pod.uid()) else {
             return Ok(());
         };
         let start_ms = self.last.start_time.as_ref().map(time::unix_ms);

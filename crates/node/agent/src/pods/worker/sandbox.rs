@@ -249,8 +249,10 @@ impl Worker {
     }
 
     fn reported_address(&self) -> Option<Ipv4Addr> {
-        let may_have_address = !self.pod.on_host_network() && !self.state.is_terminal;
-        self.last.pod_ip.as_ref().filter(|_| may_have_address)?.parse().ok()
+        if self.pod.on_host_network() || self.state.is_terminal {
+            return None;
+        }
+        self.last.pod_ip.as_ref()?.parse().ok()
     }
 
     /// Connects the running sandbox if there is one. If that is not possible yet, records the

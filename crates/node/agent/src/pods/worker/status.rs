@@ -64,7 +64,8 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
     let mut ephemerals = statuses(&pod.ephemeral_containers(), false);
     for status in &mut ephemerals {
         // Ephemeral containers do not count for readiness.
-        (status.ready, status.started) = (false, None);
+        status.ready = false;
+        status.started = None;
     }
     let phase = phase(inputs, &inits, &containers);
     if phase == PodPhase::Failed && done {
@@ -194,7 +195,7 @@ fn mark_terminated(container: &mut ContainerStatus) {
 fn lifecycle_action(inputs: &StatusInputs<'_>, name: &str) -> Option<Action> {
     let StatusInputs { pod, containers, state, is_terminating, .. } = *inputs;
     let is_ending = is_terminating || state.is_terminal || state.failed.is_some();
-    lifecycle::action(pod, containers, state, name).filter(|_| !is_ending)
+    if is_ending { None } else { lifecycle::action(pod, containers, state, name) }
 }
 
 /// The state of a container that has exited because it is being replaced. It is not reported as
@@ -234,7 +235,8 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
             if (started_ms == 0 || !has_lifecycle)
                 && !should_restart(spec, inputs.pod.restart_policy(), code))
     });
-    let waiting = inputs.waiting.get(&spec.name).filter(|_| !is_over).or(held.as_ref());
+    let planned = if is_over { None } else { inputs.waiting.get(&spec.name) };
+    let waiting = planned.or(held.as_ref());
     let running = newest.filter(|found| found.state.is_running());
     let ready = match running {
         // An init container is only ready once it has completed.
@@ -258,7 +260,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         _ => wait("ContainerCreating", None),
     };
     // `lastState` is the latest attempt that is not shown as the current state.
-    let current = newest.filter(|_| waiting.is_none()).map(|it| &*it.id);
+    let current = if waiting.is_none() { newest.map(|it| &*it.id) } else { None };
     let last = inputs.containers.last_exited(&spec.name, current);
     let before = container_statuses(inputs.last).find(|it| it.name == spec.name);
     if state.terminated.is_none()
@@ -282,7 +284,8 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     // reported ones.
     let is_resizing_container =
         running.is_some_and(|found| desired_resources(inputs.pod, found, inputs.state).is_some());
-    let reported = before.filter(|_| is_resizing_container).and_then(|it| it.resources.clone());
+    let reported =
+        if is_resizing_container { before.and_then(|it| it.resources.clone()) } else { None };
     let allocated = newest.map(|_| spec.resources.clone().unwrap_or_default());
     let container_id = newest.map(|found| status_id(inputs, found));
     // A container that the runtime no longer has, or cannot be asked about, keeps its user.

@@ -56,8 +56,11 @@ impl Worker {
     /// Prepares the volumes before the sandbox, so that a pod holds no address while it waits for
     /// them. Returns whether they are ready.
     pub(super) async fn prepare_volumes_for_sandbox(&mut self) -> bool {
+        if self.volumes.is_ready {
+            return true;
+        }
         let pod = Arc::clone(&self.pod);
-        let Some(first) = pod.spec().containers.first().filter(|_| !self.volumes.is_ready) else {
+        let Some(first) = pod.spec().containers.first() else {
             return true;
         };
         self.volumes.pause_ms = (self.volumes.pause_ms * 2).clamp(FIRST_PAUSE_MS, RETRY_MS);
@@ -191,7 +194,8 @@ impl Worker {
     }
 
     async fn write_volumes(&mut self) -> Result<(), Error> {
-        (self.volumes.due_ms, self.volumes.renewal_ms) = (None, None);
+        self.volumes.due_ms = None;
+        self.volumes.renewal_ms = None;
         let environment = &self.deps.environment;
         let mailbox = &self.mailbox;
         let fetched = tokio::select! {
@@ -206,7 +210,7 @@ impl Worker {
         let written = fetched.and_then(|changes| Ok(written.map(|()| changes)?));
         let now_ms = self.now_ms();
         let renewal = self.deps.volumes.tokens.renew_at_ms(&self.pod);
-        self.volumes.renewal_ms = renewal.filter(|_| written.is_ok());
+        self.volumes.renewal_ms = if written.is_ok() { renewal } else { None };
         self.volumes.due_ms = match &written {
             Ok(true) => Some(now_ms + REPUBLISH_MS),
             Ok(false) => None,
