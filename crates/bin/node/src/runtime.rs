@@ -59,7 +59,9 @@ pub async fn prepare(config: &AgentConfig, kind: &RuntimeKind) -> Result<Option<
             let daemon = containerd.prepare(archive.as_ref(), &settings(config)?)?;
             if archive.is_none() {
                 let versions = containerd.current_manifest()?;
-                tracing::warn!("this build carries no containerd, so the node keeps {versions}");
+                tracing::warn!(
+                    "this build carries no containerd, so the node keeps using {versions}"
+                );
             }
             Ok(Some(daemon))
         }

@@ -189,8 +189,8 @@ impl AgentConfig {
         );
         ensure!(
             self.image_gc != Some(ImageGc::Off),
-            "`image-maximum-gc-age` has no effect while `image-gc` is `off`. Remove it, or set \
-             `image-gc` to `disk-pressure` or `disk-usage`"
+            "`image-maximum-gc-age` has no effect while `image-gc` is `off`. Remove \
+             `image-maximum-gc-age`, or set `image-gc` to `disk-pressure` or `disk-usage`."
         );
         Ok(Some(age))
     }

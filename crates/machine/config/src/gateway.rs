@@ -66,7 +66,9 @@ impl GatewayConfig {
             self.servers.push(join.endpoint.clone());
         }
         if self.servers.is_empty() {
-            bail!("no replica is configured; pass --server HOST:PORT, or --join with --token-file");
+            bail!(
+                "no replica is configured. Pass --server HOST:PORT, or --join with --token-file."
+            );
         }
         Ok(self)
     }

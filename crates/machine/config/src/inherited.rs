@@ -52,12 +52,13 @@ impl InheritedSettings {
                 set.with_context(|| format!("cannot use {key} of {}", path.display()))?;
             } else if key.ends_with("-cidr") && !self.assumed {
                 bail!(
-                    "{key} is {own}, but this cluster has {value} (see {}); remove the key or the flag",
+                    "{key} is {own}, but this cluster has {value} (see {}). Remove the key from \
+                     the config, or the flag from the command line.",
                     path.display()
                 );
             } else {
                 warnings.push(format!(
-                    "{key} {own} overrides {value} of {}; all replicas need the same value",
+                    "{key} {own} overrides {value} of {}. Set the same value on all replicas.",
                     path.display()
                 ));
             }

@@ -237,7 +237,10 @@ impl JoinConfig {
         match (&self.token_file, self.token.is_empty()) {
             (Some(file), true) => Ok(files::read(file)?.trim().to_owned()),
             (None, false) => Ok(self.token.clone()),
-            _ => bail!("joining needs a token: --token-file, or token-file in [join]"),
+            _ => bail!(
+                "joining needs a token. Pass --token-file, or set token-file in the [join] table \
+                 of the config."
+            ),
         }
     }
 }
@@ -305,7 +308,8 @@ impl ServerConfig {
         }
         if self.join.is_some() && (self.replica_id != 0 || !self.initial_members.is_empty()) {
             bail!(
-                "[join] cannot be combined with replica-id or initial-members: the cluster assigns the new replica's id"
+                "[join] cannot be combined with replica-id or initial-members, because the \
+                 cluster assigns the id of a joining replica"
             );
         }
         let id = self.replica_id;
@@ -325,8 +329,8 @@ impl ServerConfig {
         });
         if let Some(name) = unknown {
             bail!(
-                "encryption-resources: {name:?} is not a resource of the core group; \
-                 qualify other resources with their group, as in deployments.apps"
+                "encryption-resources: {name:?} is not a resource of the core group. Qualify \
+                 other resources with their group, as in deployments.apps."
             );
         }
         self.encryption_resources

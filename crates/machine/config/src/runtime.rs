@@ -99,8 +99,10 @@ impl AgentConfig {
         let configured = self.runtime.as_deref().map(parse).transpose()?;
         match (configured, RuntimeKind::recorded(&self.data_dir)?) {
             (Some(configured), Some(recorded)) if configured != recorded => bail!(
-                "the runtime is set to {configured}, but the node in {} uses {recorded}; move an installed node with \
-                 `kontiki switch-runtime {configured}`, or drain any other and run its `kontiki agent` with --cleanup --purge",
+                "the runtime is set to {configured}, but the node in {} uses {recorded}. If the \
+                 node was set up with `kontiki install`, run `kontiki switch-runtime \
+                 {configured}`. Otherwise, drain the node and run `kontiki agent` for it with \
+                 --cleanup --purge.",
                 self.data_dir.display()
             ),
             (configured, recorded) => Ok(configured.or(recorded).unwrap_or(RuntimeKind::Docker)),

@@ -20,11 +20,11 @@ const STRING_OVERHEAD_BYTES: usize = 9;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("an argument exceeds the kernel's limit of {0} bytes; put it into a file")]
+    #[error("an argument exceeds the kernel's limit of {0} bytes. Put the value into a file.")]
     ArgumentTooLong(usize),
     #[error(
-        "the container's environment variables and arguments exceed {0} bytes; put large values \
-         into files, or set enableServiceLinks to false if the namespace has many Services"
+        "the container's environment variables and arguments exceed {0} bytes. Put large values \
+         into files, or set enableServiceLinks to false if the namespace has many Services."
     )]
     EnvironmentTooLarge(usize),
 }

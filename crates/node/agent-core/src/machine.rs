@@ -66,8 +66,8 @@ pub fn may_protect_processes() -> bool {
         let may = held.is_some_and(|held| held & (1 << SYS_RESOURCE) != 0);
         if !may {
             tracing::warn!(
-                "OOM scores cannot be lowered without CAP_SYS_RESOURCE: \
-                 Guaranteed pods are not protected from the OOM killer"
+                "OOM scores cannot be lowered without CAP_SYS_RESOURCE, so Guaranteed pods are \
+                 not protected from the OOM killer"
             );
         }
         may

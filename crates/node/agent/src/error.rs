@@ -5,12 +5,13 @@ pub enum Error {
     #[error("cannot use the data directory {path}: {reason}")]
     DataDir { path: String, reason: std::io::Error },
     #[error(
-        "the interface {0:?} does not exist or has no IPv4 address; correct node-interface (`ip -brief address` lists them)"
+        "the interface {0:?} does not exist or has no IPv4 address. Correct the key \
+         node-interface. `ip -brief address` lists the interfaces."
     )]
     NoAddress(String),
     #[error(
-        "this node belongs to cluster {node_cluster}, the server to {server_cluster}; \
-         remove the agent's data directory to join another cluster"
+        "this node belongs to cluster {node_cluster}, but the server belongs to cluster \
+         {server_cluster}. To join another cluster, remove the agent's data directory."
     )]
     OtherCluster { node_cluster: String, server_cluster: String },
     #[error("invalid taint {text:?}: {reason}")]

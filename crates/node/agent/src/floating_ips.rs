@@ -169,7 +169,7 @@ async fn follow(
 
 /// Runs the hook for an address until the task is aborted.
 async fn claim(address: IpAddr, run: RunHook, progress: watch::Sender<Progress>) {
-    tracing::info!(%address, "this node has been chosen for a floating IP; running its hook");
+    tracing::info!(%address, "this node has been chosen for a floating IP; running the floating-ip-hook");
     let mut backoff = RETRY;
     let mut repeats = FIRST_REPEATS.into_iter();
     let mut n_failures = 0_u32;

@@ -228,8 +228,8 @@ impl<R: Reviewer> Server<R> {
 fn not_served(is_read: bool) -> HttpResponse {
     let code = if is_read { StatusCode::NOT_FOUND } else { StatusCode::METHOD_NOT_ALLOWED };
     let message = format!(
-        "this port only serves GET requests for {}; use the Kubernetes API for exec, attach, \
-         port-forward and anything else\n",
+        "this port only serves GET requests for {}. Use the Kubernetes API for exec, attach, \
+         port-forward and anything else.\n",
         SERVED_PATHS.join(", ")
     );
     text(code, message)

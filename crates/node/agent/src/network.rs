@@ -372,9 +372,11 @@ impl NetworkSyncer {
         let before = self.features.replace(features);
         if before.is_some() && was_built_in != pod_network.is_built_in() {
             let message = if was_built_in {
-                "The built-in pod network is turned off. Its pods have lost their network; delete them"
+                "The built-in pod network is turned off. The pods that used it have lost their \
+                 network. Delete those pods."
             } else {
-                "The built-in pod network is turned on. Delete the pods that another one has connected"
+                "The built-in pod network is turned on. Delete the pods that were connected by \
+                 another pod network."
             };
             tracing::warn!("{message}");
             events.node_warning("PodNetworkChanged", message);

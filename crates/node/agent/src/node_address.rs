@@ -38,13 +38,15 @@ pub async fn initial(config: &AgentConfig) -> Result<NodeAddresses, Error> {
 fn log_first_address(ip: Ipv4Addr) {
     if ip == NO_ADDRESS {
         tracing::warn!(
-            "this machine has no IPv4 address but loopback; LoadBalancer Services get no address until it has one"
+            "this machine has no IPv4 address other than loopback. LoadBalancer Services get no \
+             address until the machine has one."
         );
     } else if has_address(ip.into()) {
         tracing::info!(address = %ip, "using the node address");
     } else {
         tracing::warn!(
-            "node-address {ip} is not an address of this machine; unless NAT forwards it here, correct or remove the setting"
+            "node-address {ip} is not an address of this machine. Unless NAT forwards that \
+             address to this machine, correct or remove the setting."
         );
     }
 }

@@ -114,7 +114,11 @@ impl PodManager {
             for warning in self.deps.cache.take_pod_warnings() {
                 let pod = &warning.pod;
                 let reason = warning.reason;
-                tracing::warn!(pod = log_name(pod), reason, "a pod or a part of it is set aside");
+                tracing::warn!(
+                    pod = log_name(pod),
+                    reason,
+                    "the node ignores a pod, or a part of the pod"
+                );
                 self.deps.events.warning(pod, None, reason, &warning.message);
             }
             let desired = self.deps.cache.desired_pods();

@@ -44,7 +44,10 @@ pub struct NetworkProbe {
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("pod {0} has the address that probes use; delete it, and its replacement gets another")]
+    #[error(
+        "pod {0} has the address that probes use. Delete the pod, so that its replacement gets \
+         another address."
+    )]
     AddressInUse(String),
     #[error(transparent)]
     Network(#[from] kontiki_network::Error),
@@ -84,7 +87,7 @@ impl NetworkProbe {
                     history = History::default();
                 }
                 // This is no problem, so it gets no event.
-                let unknown = Some(Reachability::not_probed("CNI plugins provide it"));
+                let unknown = Some(Reachability::not_probed("CNI plugins provide the network"));
                 self.reachability.send_if_modified(|current| {
                     std::mem::replace(current, unknown.clone()) != unknown
                 });

@@ -52,9 +52,10 @@ pub fn warn_if_not_applied(registration: &Registration, node_name: &str, cache: 
     let missing = missing(registration, node);
     if !missing.is_empty() {
         tracing::warn!(
-            "the Node lacks {}: `taints` and `roles` only apply when a replica of this release or \
-             a later one creates the Node; use `kubectl taint` or `kubectl label`, or remove them \
-             from the config",
+            "the Node lacks {}. The keys `taints` and `roles` only apply when the Node is \
+             created, and only if the replica that creates it runs this release or a later one. \
+             Use `kubectl taint` or `kubectl label`, or remove the missing entries from the \
+             config.",
             missing.join(", ")
         );
     }

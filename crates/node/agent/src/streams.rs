@@ -129,7 +129,7 @@ impl Failure {
     /// The server has closed the tunnel. If it did so because it is stopping, the client is still
     /// there, and must not take a part of the data for all of it.
     fn interrupted() -> Self {
-        Self::new(Reason::ServiceUnavailable, "the server closed the stream early; try again")
+        Self::new(Reason::ServiceUnavailable, "the server closed the stream early. Try again.")
     }
 }
 

@@ -82,8 +82,8 @@ impl DataDir {
         let expected = mounts::at_boot(&self.fstab)?;
         if let Some(point) = expected.into_iter().filter(overlaps).find(is_missing) {
             bail!(
-                "the data directory {dir} needs {}, which is not mounted; mount it, or remove it from {} if it is no \
-                 longer used",
+                "the data directory {dir} needs {}, which is not mounted. Mount that file system. \
+                 If it is no longer used, remove its entry from {}.",
                 point.display(),
                 self.fstab.display()
             );
@@ -93,7 +93,8 @@ impl DataDir {
             && is_missing(&record.mount_point)
         {
             bail!(
-                "the data directory {dir} needs {}, which is not mounted; mount it, or delete {} if the data has moved",
+                "the data directory {dir} needs {}, which is not mounted. Mount that file system. \
+                 If the data has moved, delete {} instead.",
                 record.mount_point.display(),
                 file.display()
             );
@@ -116,9 +117,10 @@ impl DataDir {
             && !self.path.join(IDENTITY).exists()
         {
             bail!(
-                "refusing to found a second cluster: {} has no data, but this machine has run a replica in {}. Bring that \
-                 data back, restore a snapshot (`kontiki snapshot restore`), or join the remaining replicas (`kontiki \
-                 token create --role server` prints the command). To found a new cluster anyway, delete {}",
+                "refusing to found a second cluster: {} has no data, but this machine has run a \
+                 replica in {}. Bring that data back, restore a snapshot (`kontiki snapshot \
+                 restore`), or join the remaining replicas (`kontiki token create --role server` \
+                 prints the command). To found a new cluster anyway, delete {}.",
                 self.path.display(),
                 record.data_dir.display(),
                 file.display()

@@ -15,7 +15,8 @@ pub fn protect_from_oom_killer() {
     if let Err(error) = lower_adjustment(Path::new("/proc/self/oom_score_adj")) {
         tracing::info!(
             %error,
-            "cannot protect this process from the OOM killer; that needs CAP_SYS_RESOURCE"
+            "cannot protect this process from the OOM killer without the capability \
+             CAP_SYS_RESOURCE"
         );
     }
 }

@@ -67,22 +67,23 @@ pub fn server(config: &ServerConfig) -> Findings {
     findings.listen("peer-listen", config.peer_listen);
     if share_a_port(config.listen, config.peer_listen) {
         let value = config.peer_listen.to_string();
-        findings.add("peer-listen", &value, "must use another port than listen");
+        findings.add("peer-listen", &value, "must use a different port than listen");
     }
     if config.advertise.is_empty()
         && config.listen.ip().is_unspecified()
         && kontiki_config::primary_address().is_loopback()
     {
         findings.warnings.push(
-            "this machine has no default route, so its address cannot be detected; \
-             set advertise and advertise-peer, or pods and other replicas may not reach this one"
+            "this machine has no default route, so its address cannot be detected. Pods and other \
+             replicas may be unable to reach this replica. Set advertise and advertise-peer."
                 .to_owned(),
         );
     }
     if let Some(backup) = config.backup.as_ref().filter(|it| it.recipients.is_empty()) {
         findings.warnings.push(format!(
-            "backups are not encrypted, so whoever can read {} gets the cluster's private keys and all Secrets; \
-             set backup.recipients to a public key of age-keygen",
+            "backups are not encrypted, so whoever can read {} gets the cluster's private keys \
+             and all Secrets. Create a key with age-keygen, and set backup.recipients to the \
+             public key.",
             backup.to
         ));
     }
@@ -215,7 +216,8 @@ impl Findings {
         let is_clean = self.problems.is_empty() && self.tolerated.is_empty();
         for problem in self.problems.iter().chain(&self.tolerated) {
             tracing::error!(
-                "{problem}; starting anyway, because the cluster may have run with this value before"
+                "{problem}. Starting anyway, because the cluster may have run with this value \
+                 before."
             );
         }
         for warning in &self.warnings {
@@ -385,7 +387,7 @@ mod tests {
             ("advertise-peer", "0.0.0.0:6444", "wildcard"),
             ("advertise", "https://10.0.0.1:6443", "scheme"),
             ("listen", "224.0.0.1:6443", "multicast"),
-            ("peer-listen", "10.0.0.1:6443", "another port"),
+            ("peer-listen", "10.0.0.1:6443", "a different port"),
             ("cluster-cidr", "10.96.0.0/16", "overlaps service-cidr"),
             ("cluster-cidr", "10.0.0.0/8", "overlaps service-cidr"),
             ("cluster-cidr", "10.244.0.0/25", "too small"),

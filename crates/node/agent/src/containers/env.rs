@@ -68,8 +68,8 @@ pub fn build(
     // such as a keystore, that the program only reads from a volume.
     if !builder.non_utf8_keys.is_empty() {
         let message = format!(
-            "Replaced bytes that are not valid UTF-8 in environment variables from {}; mount \
-             binary data as a volume, or encode it as text",
+            "Replaced bytes that are not valid UTF-8 in environment variables from {}. Mount \
+             binary data as a volume, or encode it as text.",
             Vec::from_iter(builder.non_utf8_keys).join(", ")
         );
         events.warning(pod, Some(&container.name), "InvalidEnvironmentVariableValues", &message);

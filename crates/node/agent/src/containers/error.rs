@@ -24,12 +24,13 @@ pub enum Error {
     #[error("the value of the environment variable {0:?} contains a NUL byte")]
     NulInVariable(String),
     #[error(
-        "the environment variable {0:?} exceeds the kernel's limit of {1} bytes; put its value into a file"
+        "the environment variable {0:?} exceeds the kernel's limit of {1} bytes. Put the value \
+         into a file."
     )]
     VariableTooLong(String, usize),
     #[error(transparent)]
     Expansion(#[from] kontiki_agent_core::expansion::Error),
-    #[error("the container's fileKeyRefs read more than {0} bytes together; use smaller files")]
+    #[error("the container's fileKeyRefs read more than {0} bytes together. Use smaller files.")]
     EnvFilesTooLarge(usize),
     #[error("a subPathExpr expands to more than {0} bytes")]
     SubPathTooLong(usize),
@@ -65,7 +66,8 @@ pub enum Error {
     )]
     InvalidUser { user: String, container: String },
     #[error(
-        "the AppArmor profile {0:?} confines nothing; use the type Unconfined instead of Localhost"
+        "the AppArmor profile {0:?} confines nothing. Use the type Unconfined instead of \
+         Localhost."
     )]
     UnconfinedAppArmor(String),
     #[error("cannot load seccomp profile {0:?}: {1}")]

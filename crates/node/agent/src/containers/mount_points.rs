@@ -77,7 +77,9 @@ impl Source<'_> {
 fn create_one(root: &Path, within: &Path, is_dir: bool) -> io::Result<()> {
     let depth = within.iter().count();
     if depth > MAX_DEPTH {
-        return Err(io::Error::other(format!("it is more than {MAX_DEPTH} directories deep")));
+        return Err(io::Error::other(format!(
+            "the path is more than {MAX_DEPTH} directories deep"
+        )));
     }
     if within.to_string_lossy().starts_with("..") {
         return Err(io::Error::other("names that start with `..` are reserved"));
@@ -85,7 +87,7 @@ fn create_one(root: &Path, within: &Path, is_dir: bool) -> io::Result<()> {
     let mut path = root.to_owned();
     for (idx, name) in within.iter().enumerate() {
         if name == ".." {
-            return Err(io::Error::other("it must stay within the volume"));
+            return Err(io::Error::other("the path must stay within the volume"));
         }
         path.push(name);
         let needs_dir = is_dir || idx + 1 < depth;

@@ -124,7 +124,8 @@ pub fn unmounted_volume_warnings(
     let is_unmounted = |path: &&String| !mounted.contains(Path::new(path));
     let message = |path| {
         format!(
-            "the files in {path}, a VOLUME of the image, are lost when the container is replaced, as in an update; to keep them, add that path to `volumes`"
+            "the files in {path}, a VOLUME of the image, are lost when the container is replaced, \
+             as in an update. To keep the files, add that path to `volumes`."
         )
     };
     image.volumes.iter().filter(is_unmounted).map(message).collect()

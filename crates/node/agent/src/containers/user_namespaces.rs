@@ -32,7 +32,8 @@ pub enum Error {
     #[error("the user {OWNER} must have the same ids in /etc/subuid and /etc/subgid")]
     DifferentEntries,
     #[error(
-        "all {0} ranges are in use; give the user {OWNER} more ids in /etc/subuid and /etc/subgid"
+        "all {0} ranges are in use. Give the user {OWNER} more ids in /etc/subuid and \
+         /etc/subgid."
     )]
     Exhausted(usize),
     #[error(transparent)]

@@ -51,7 +51,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(mut body: ByteStream) -> Resu
         let mut json = Vec::new();
         while let Some(chunk) = body.try_next().await? {
             json.extend_from_slice(&chunk);
-            ensure!(json.len() <= MAX_JSON_BYTES, "it has over {MAX_JSON_BYTES} bytes");
+            ensure!(json.len() <= MAX_JSON_BYTES, "the body is larger than {MAX_JSON_BYTES} bytes");
         }
         Ok(serde_json::from_slice(&json)?)
     };

@@ -18,7 +18,10 @@ const LISTEN: &str = "0A";
 
 pub(super) async fn serve(api: &HttpApi, pod_uid: &str) -> HttpResponse {
     let Some(pid) = sandbox_pid(api, pod_uid).await else {
-        return text(StatusCode::NOT_FOUND, "no such pod has a network of its own here\n");
+        return text(
+            StatusCode::NOT_FOUND,
+            "this node runs no pod with this uid that has its own network\n",
+        );
     };
     match tokio::task::spawn_blocking(move || read(pid)).await {
         Ok(Ok(listeners)) => respond(StatusCode::OK, JSON, json!(listeners).to_string()),

@@ -21,7 +21,10 @@ const SPARE_PORTS: Range<u16> = 10400..10656;
 const FILE: &str = "kubelet-port";
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot open the kubelet port at {address}: {source}; free it, or set kubelet-port")]
+#[error(
+    "cannot open the kubelet port at {address}: {source}. Free the port, or set kubelet-port to \
+     another port."
+)]
 pub(super) struct BindError {
     address: SocketAddr,
     source: io::Error,
@@ -89,7 +92,8 @@ impl Sockets {
         };
         if port != DEFAULT_PORT {
             tracing::info!(
-                "the kubelet port is {port}, because {DEFAULT_PORT} was taken; set kubelet-port to choose another one"
+                "the kubelet port is {port}, because {DEFAULT_PORT} was taken. To choose the port \
+                 yourself, set kubelet-port."
             );
         }
         if saved != Some(port)

@@ -121,9 +121,9 @@ async fn port_serves_only_reads_of_authorized_clients() {
         ("GET /healthz", "may-healthz", 200, "ok"),
         ("GET /containerLogs/a/b/c", "may-pods", 403, "subresource(s)=[proxy]"),
         ("GET /containerLogs/a/b/c", "may-proxy", 404, "pod \"b\" does not exist"),
-        ("GET /exec/a/b/c", "may-proxy", 404, "use the Kubernetes API"),
-        ("GET /images", "may-proxy", 404, "use the Kubernetes API"),
-        ("POST /images", "may-proxy", 405, "use the Kubernetes API"),
+        ("GET /exec/a/b/c", "may-proxy", 404, "Use the Kubernetes API"),
+        ("GET /images", "may-proxy", 404, "Use the Kubernetes API"),
+        ("POST /images", "may-proxy", 405, "Use the Kubernetes API"),
     ] {
         let response = send(&server, line, token).await;
         let has_code = response.starts_with(&format!("HTTP/1.1 {code} "));

@@ -109,7 +109,8 @@ impl<A: Address> Slices<A> {
             let is_limited = service.as_mut().is_some_and(|it| self.add_endpoints(it));
             self.warnings.remove(&name);
             if is_limited {
-                let message = "this Service has too many combinations of ports, addresses and endpoints, so each node serves only some of them; split it";
+                let message = "this Service has too many combinations of ports, addresses and endpoints, so \
+                     each node serves only some of them. Split the Service into smaller ones.";
                 let warning = Warning::for_service(&name, "ServiceTooLarge", message.to_owned());
                 self.warnings.insert(name.clone(), warning);
             }

@@ -19,7 +19,8 @@ pub fn check(config: &AgentConfig) -> Result<()> {
     let is_replaced = config.cni_config_dir.as_deref().is_some_and(plugin::replaces_network);
     if is_replaced && (config.pod_network.is_some() || config.mtu.is_some()) {
         bail!(
-            "pod-network and mtu configure the built-in pod network, which cni-config-dir replaces; remove them, and configure the CNI plugins instead"
+            "pod-network and mtu configure the built-in pod network, which cni-config-dir \
+             replaces. Remove these two keys, and configure the CNI plugins instead."
         );
     }
     Ok(())

@@ -66,20 +66,20 @@ impl Failure {
     fn explain(&self) -> (&'static str, String) {
         let forwarding = |machine: &str| {
             format!(
-                "a firewall on {machine} probably drops forwarded packets; \
-                 allow forwarding from and to the pod network (cluster-cidr) there"
+                "a firewall on {machine} probably drops forwarded packets. In that firewall, \
+                 allow forwarding from and to the pod network (cluster-cidr)."
             )
         };
         let path = self.path;
         match &self.fault {
             Fault::Mtu { lost_bytes, passing_bytes } => {
                 let remedy = match passing_bytes {
-                    Some(bytes) => format!("set mtu = {bytes} in the agents' config"),
-                    None => "lower mtu in the agents' config".to_owned(),
+                    Some(bytes) => format!("In the agents' config, set mtu = {bytes}."),
+                    None => "In the agents' config, lower mtu.".to_owned(),
                 };
                 let cause = format!(
-                    "small packets arrive by {path}, but those of {lost_bytes} bytes are lost, \
-                     so the MTU is too large for the network; {remedy}"
+                    "small packets arrive by {path}, but those of {lost_bytes} bytes are lost, so \
+                     the MTU is too large for the network. {remedy}"
                 );
                 ("MTUTooLarge", cause)
             }
@@ -87,8 +87,8 @@ impl Failure {
             Fault::RemoteForwarding => ("PeerForwardingDropped", forwarding("the other side")),
             Fault::Detour { interface } => {
                 let cause = format!(
-                    "a route of another program sends the packets to {interface}; \
-                     exclude the pod network (cluster-cidr) from that VPN or routing rule"
+                    "a route of another program sends the packets to {interface}. Exclude the pod \
+                     network (cluster-cidr) from that VPN or routing rule."
                 );
                 ("RouteOverridden", cause)
             }
@@ -97,21 +97,24 @@ impl Failure {
                     Some(port) => (
                         "TunnelBlocked",
                         format!(
-                            "nothing gets through the tunnel, so UDP port {port} is probably blocked; \
-                             open it between the nodes, in their firewalls and the cloud's"
+                            "nothing gets through the tunnel, so UDP port {port} is probably \
+                             blocked. Open this port between the nodes, both in the firewalls of \
+                             the nodes and in the cloud's firewall."
                         ),
                     ),
                     None => (
                         "SourceAddressesFiltered",
-                        "the network probably drops packets with the source addresses of pods, as those of clouds do; \
-                         replace pod-network = \"routes\" with \"vxlan\", or turn off that filter"
+                        "the network probably drops packets with the source addresses of pods, as \
+                         cloud networks do. Replace pod-network = \"routes\" with \"vxlan\", or \
+                         turn off that filter."
                             .to_owned(),
                     ),
                 };
                 let hint = if *node_answers {
                     ""
                 } else {
-                    " (the other side's node address does not answer pings either, so check that too)"
+                    " The address of the other node does not answer pings either, so check that \
+                     address too."
                 };
                 (reason, cause + hint)
             }
@@ -206,15 +209,15 @@ impl History {
             Some(((reason, _), _)) => reason,
             None => return Reachability::healthy(),
         };
-        let paths = causes.iter().map(|((_, cause), names)| {
-            format!("cannot reach the pods of {}: {cause}", names.join(", "))
-        });
-        let problems = problems.iter().map(|it| it.trim_end_matches('.').into());
-        Reachability {
-            is_reachable: Some(false),
-            reason,
-            message: problems.chain(paths).collect::<Vec<String>>().join("; "),
+        let problems: Vec<&str> = problems.iter().map(|it| it.trim_end_matches('.')).collect();
+        let mut message = problems.join("; ");
+        for ((_, cause), names) in &causes {
+            if !message.is_empty() {
+                message = format!("{}. This node also ", message.trim_end_matches('.'));
+            }
+            message.push_str(&format!("cannot reach the pods of {}: {cause}", names.join(", ")));
         }
+        Reachability { is_reachable: Some(false), reason, message }
     }
 }
 

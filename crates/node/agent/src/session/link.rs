@@ -160,7 +160,7 @@ pub fn hello(
 /// Opens a connection for a tunnel. If that fails, returns `session`, the session's connection.
 pub async fn tunnel(setup: Setup, server: String, session: Channel) -> Channel {
     open_for_tunnel(&setup, &server).await.unwrap_or_else(|error| {
-        tracing::debug!(server, %error, "failed to open a connection for a tunnel; using the session's");
+        tracing::debug!(server, %error, "failed to open a connection for a tunnel; using the connection of the session");
         session
     })
 }

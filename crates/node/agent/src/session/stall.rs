@@ -56,7 +56,7 @@ impl StallDetector {
             STALL_TIMEOUT.as_secs()
         );
         if let Some(reason) = &self.last_end {
-            message.push_str(&format!("; a session ended with: {reason}"));
+            message.push_str(&format!(". The last session ended with: {reason}"));
         }
         tracing::error!("no new pods can start: {message}");
         self.condition.send_replace(Some(message));

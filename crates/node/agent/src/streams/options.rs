@@ -80,7 +80,9 @@ fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<Strin
         return Err(Failure::new(Reason::BadRequest, message));
     }
     let refuse = |why: &str| forbidden(format!("cannot run a command as {wanted}: {why}"));
-    let spec = pod.container(container).ok_or_else(|| refuse("the container is no service"))?;
+    let spec = pod.container(container).ok_or_else(|| {
+        refuse("the container is not a regular container or an init container of the pod")
+    })?;
     let own = spec.security_context.clone().unwrap_or_default();
     let pod_level = pod.spec().security_context.clone().unwrap_or_default();
     if own.run_as_non_root.or(pod_level.run_as_non_root) == Some(true) && !is_non_root(user) {
@@ -93,8 +95,8 @@ fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<Strin
         Some(0) => Ok(Some(wanted.to_owned())),
         Some(uid) if user == uid.to_string() && is_own_group => Ok(None),
         Some(uid) => Err(refuse(&format!(
-            "the pod's spec confines the container to user {uid}; to allow others, give the \
-             service's `user` by name, or move it into the image"
+            "the pod's spec confines the container to user {uid}. To allow other users, set the \
+             service's `user` to a name instead of a number, or set the user in the image."
         ))),
         None => match &gid {
             None => Ok(Some(wanted.to_owned())),

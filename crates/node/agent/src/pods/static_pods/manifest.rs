@@ -27,11 +27,11 @@ enum Error {
     Yaml(#[from] kontiki_yaml::Error),
     #[error("the file is larger than {REQUEST_BYTES} bytes")]
     TooLarge,
-    #[error("the file has several documents; put each pod into a file of its own")]
+    #[error("the file has several documents. Put each pod into its own file.")]
     SeveralDocuments,
     #[error("expected apiVersion v1 and kind Pod")]
     NotAPod,
-    #[error("static pods may not reference resourceclaims; remove spec.resourceClaims")]
+    #[error("static pods may not reference resourceclaims. Remove spec.resourceClaims.")]
     ResourceClaims,
     /// Holds the API server's validation message.
     #[error("{0}")]

@@ -77,7 +77,7 @@ impl Worker {
                     run.log = Some(log);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, container = id, "failed to read a log in order to keep it");
+                    tracing::warn!(%error, container = id, "failed to read a container's log, so the log is not kept");
                 }
             }
         }

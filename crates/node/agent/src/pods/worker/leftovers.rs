@@ -78,7 +78,7 @@ impl CgroupPattern {
             std::thread::sleep(ROUND_PAUSE);
         }
         Err(io::Error::other(
-            "they still run after SIGKILL; check the pod's volumes for hanging I/O",
+            "the processes still run after SIGKILL. Check the pod's volumes for hanging I/O.",
         ))
     }
 

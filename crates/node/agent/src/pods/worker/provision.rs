@@ -73,7 +73,8 @@ impl Worker {
             version.strip_prefix("docker://").and_then(|it| it.split('.').next()?.parse().ok());
         if major.is_some_and(|major: u32| major < ANNOTATIONS_SINCE) {
             let message = format!(
-                "The annotations of a device plugin are ignored by {version}: upgrade to Docker {ANNOTATIONS_SINCE} or newer"
+                "The annotations of a device plugin are ignored by {version}. Please upgrade to \
+                 Docker {ANNOTATIONS_SINCE} or newer."
             );
             self.record_warning(Some(container), "AnnotationsIgnored", &message);
         }

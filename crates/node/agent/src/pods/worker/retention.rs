@@ -18,7 +18,8 @@ const NAMESPACE_SHARE_BYTES: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the finished pods of this namespace hold {} MiB of specs and annotations on the node; delete some of them",
+    "the finished pods of this namespace hold {} MiB of specs and annotations on the node. Delete \
+     some of the finished pods.",
     NAMESPACE_SHARE_BYTES >> 20
 )]
 pub struct ShareUsedUp;

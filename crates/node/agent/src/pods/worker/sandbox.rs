@@ -48,7 +48,7 @@ pub(super) enum Error {
     MissingRuntimeClass(String),
     #[error("the pod's network could not be set up")]
     NotConnected,
-    #[error("the pod's predecessor still has its address")]
+    #[error("the previous pod of this service still holds the address that the new pod needs")]
     AddressInUse,
     #[error("the CNI plugins have given the pod no IPv4 address")]
     NoIpv4Address,

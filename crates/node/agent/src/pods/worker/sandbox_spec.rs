@@ -13,7 +13,8 @@ use crate::containers::{spec, user_namespaces};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error(
-        "{0} does not support user namespaces of pods; remove `hostUsers: false` to run the pod without one"
+        "{0} does not support user namespaces of pods. To run the pod without a user namespace, \
+         remove `hostUsers: false`."
     )]
     NoUserNamespaces(String),
     #[error("failed to allocate the ids of the pod's user namespace: {0}")]

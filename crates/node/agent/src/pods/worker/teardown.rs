@@ -81,6 +81,6 @@ async fn record_pod(deps: &WorkerDeps, uid: &str, found: Vec<Container>) {
         && let Some(path) = deps.checkpoints.path(uid)
         && let Err(error) = current.save(path, Durability::SyncFileAndDirectory).await
     {
-        tracing::warn!(%error, pod = uid, "failed to write a pod's checkpoint; its latest exit codes are lost");
+        tracing::warn!(%error, pod = uid, "failed to write a pod's checkpoint, so the latest exit codes of the pod are lost");
     }
 }

@@ -72,7 +72,7 @@ async fn large_finished_pods_hold_back_only_large_pods_of_their_namespace() {
     });
     let starts = |rig: &Rig| jobs.map(|(_, uid, _)| rig.count(&format!("start kontiki_{uid}")));
     assert_eq!(starts(rig.advance(SECOND).await), [0, 1, 1]);
-    assert!(rig.messages("FailedCreatePodSandBox")[0].contains("delete some"));
+    assert!(rig.messages("FailedCreatePodSandBox")[0].contains("Delete some"));
     rig.mailbox.removed();
     assert_eq!(starts(rig.advance(5 * SECOND).await), [1, 1, 1]);
 }
