@@ -28,10 +28,10 @@ pub struct AgentConfig {
     /// Directory for keys and pod files.
     pub data_dir: PathBuf,
     /// The container runtime: `docker`, `builtin`, or the socket of a containerd. Defaults to the
-    /// one that the data directory records, and else to `docker`.
+    /// runtime that is recorded in the data directory, or to `docker` if none is recorded.
     pub runtime: Option<String>,
     /// `cgroupfs` or `systemd`, for a containerd that does not report its cgroup driver. The
-    /// built-in one defaults to `systemd` where systemd runs.
+    /// built-in containerd defaults to `systemd` on machines that run systemd.
     pub cgroup_driver: Option<String>,
     /// Docker Engine's socket.
     pub docker_host: String,
@@ -43,10 +43,10 @@ pub struct AgentConfig {
     pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// The address at which other nodes reach this one; detected by default.
     pub node_address: Option<Ipv4Addr>,
-    /// The same for IPv6, in dual-stack clusters.
+    /// The IPv6 address at which other nodes reach this one, in dual-stack clusters.
     pub node_ipv6_address: Option<Ipv6Addr>,
-    /// The interface whose addresses the node uses and follows; that of the default route by
-    /// default.
+    /// The network interface whose addresses the node uses, also when they change. Defaults to the
+    /// interface of the default route.
     pub node_interface: Option<String>,
     /// The address that pods get for `host-gateway`; defaults to the node's address.
     pub host_gateway: Option<IpAddr>,
@@ -63,8 +63,8 @@ pub struct AgentConfig {
     pub node_external_addresses: Vec<IpAddr>,
     /// The port for monitoring tools; 0 turns it off. Defaults to 10250.
     pub kubelet_port: Option<u16>,
-    /// The port for load balancers' health checks, as kube-proxy has; 0 turns it off. Defaults to
-    /// 10256.
+    /// The port at which the node answers load balancers' health checks, as kube-proxy does.
+    /// Defaults to 10256, and 0 turns it off.
     pub proxy_health_port: Option<u16>,
     /// A program that makes the provider route a floating IP to this machine. Its arguments are the
     /// address and the node's name.
@@ -91,36 +91,37 @@ pub struct AgentConfig {
     /// The soft and hard limit of open files in containers; 0 leaves it to the container engine.
     /// Defaults to 1,048,576, or less if the machine does not allow that.
     pub container_open_files: Option<u64>,
-    /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the
-    /// container engine. The agent's systemd unit must stop before the engine's
+    /// Seconds that pods get to terminate when the machine shuts down. With 0, the container engine
+    /// stops the pods instead. The agent's systemd unit must stop before the unit of the engine
     /// (`After=docker.service`).
     pub shutdown_grace_period: u64,
     /// Directory of static pod manifests; defaults to `static-pods` in the data directory.
     pub static_pod_path: Option<PathBuf>,
-    /// How pods reach those on other machines: `vxlan` (the default), `routes` or `wireguard`.
+    /// How pods reach pods on other machines: `vxlan` (the default), `routes` or `wireguard`.
     pub pod_network: Option<String>,
-    /// The MTU of pods. By default it follows the machine's links, less what a tunnel takes.
+    /// The MTU of pods. Defaults to the MTU of the machine's links, minus the overhead of a tunnel.
     pub mtu: Option<u32>,
-    /// Directory of CNI configuration that the agent only reads. Its plugins replace the built-in
-    /// pod network, unless a list names the plugin `kontiki`.
+    /// A directory of CNI configuration files, to which the agent never writes. The plugins in
+    /// these files replace the built-in pod network, unless a plugin list includes the plugin
+    /// `kontiki`.
     pub cni_config_dir: Option<PathBuf>,
     /// Directory of the CNI plugin binaries.
     pub cni_bin_dir: PathBuf,
-    /// Whether NodePorts, and the ports of Services of type LoadBalancer, are also open at
-    /// 127.0.0.1, for TCP. If so, anyone who can create Services can take ports there that no
-    /// program uses.
+    /// Whether TCP NodePorts, and the TCP ports of LoadBalancer Services, are also open at
+    /// 127.0.0.1. If so, anyone who can create Services can take any free port at that address.
     pub localhost_ports: bool,
-    /// Whether other machines can reach the node's ports, Services and pods. Only a cluster on one
-    /// machine can turn this off. The default is not written, since older versions refuse the key.
+    /// Whether other machines can reach the node's ports, Services and pods. Only a cluster on a
+    /// single machine can turn this off. The default value is not written to the file, because
+    /// older versions refuse the key.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub lan_access: bool,
     /// DNS names by which pods reach this machine, at the address `host-gateway`.
     pub host_gateway_names: Option<Vec<String>>,
-    /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open
-    /// while there are routes to serve. If this or `ingress-https-port` is 0, the node serves
-    /// neither.
+    /// The node's port for the HTTP listeners (port 80) of Ingresses and Gateways. The port is only
+    /// open while there are routes to serve. If this key or `ingress-https-port` is 0, the node
+    /// serves neither HTTP nor HTTPS.
     pub ingress_http_port: u16,
-    /// The same for HTTPS listeners (port 443).
+    /// The node's port for the HTTPS listeners (port 443) of Ingresses and Gateways.
     pub ingress_https_port: u16,
     /// Addresses or CIDRs of load balancers and proxies in front of these ports, whose
     /// `X-Forwarded-*` headers are trusted.
@@ -129,7 +130,7 @@ pub struct AgentConfig {
     /// A PEM certificate chain for hosts that have no certificate. Changes are picked up while the
     /// agent runs.
     pub ingress_default_cert_file: Option<PathBuf>,
-    /// Its private key.
+    /// The private key for `ingress-default-cert-file`.
     pub ingress_default_key_file: Option<PathBuf>,
     /// Run this many simulated nodes instead of a real one.
     pub hollow: u32,

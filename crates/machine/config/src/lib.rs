@@ -57,15 +57,16 @@ pub struct ServerConfig {
     pub data_dir: PathBuf,
     /// The address for REST, gRPC and agents.
     pub listen: SocketAddr,
-    /// A second address for the API, which all replicas of this machine share (`SO_REUSEPORT`): the
-    /// kernel distributes connections among those that run.
+    /// A second address for the API, which all replicas on this machine share (`SO_REUSEPORT`). The
+    /// kernel distributes connections among the running replicas.
     pub shared_listen: Option<SocketAddr>,
-    /// Another shared address for the pods of this machine, which cannot reach the other addresses
-    /// if those are loopback ones. If it is set, it is the endpoint of `default/kubernetes`.
+    /// A shared address for the pods on this machine. Pods need it if the other addresses are
+    /// loopback addresses, which they cannot reach. If set, it is the endpoint of the Service
+    /// `default/kubernetes`.
     pub pod_listen: Option<SocketAddr>,
-    /// The address of a relay at which pods reach the API, if there is no route between them and
-    /// this machine. It is then the endpoint of `default/kubernetes`, and webhooks and aggregated
-    /// servers are called through their nodes.
+    /// The address of a relay through which pods reach the API, for setups without a route between
+    /// the pods and this machine. If set, it is the endpoint of the Service `default/kubernetes`,
+    /// and webhooks and aggregated API servers are called through the nodes that they run on.
     pub pod_relay: Option<SocketAddr>,
     /// The address for Raft traffic from other replicas.
     pub peer_listen: SocketAddr,
@@ -81,10 +82,10 @@ pub struct ServerConfig {
     pub control_plane_endpoint: Option<String>,
     /// Additional host names and addresses for the server certificate.
     pub hosts: Vec<String>,
-    /// Generated at the first start if empty.
+    /// The cluster's id. If empty, it is generated at the first start.
     pub cluster_id: String,
-    /// The founding members, the same list on each. If empty, this replica founds the cluster
-    /// alone.
+    /// The founding members. Every founding member needs the same list. If the list is empty, this
+    /// replica founds the cluster alone.
     pub initial_members: Vec<MemberConfig>,
     /// Join an existing cluster instead of founding one.
     pub join: Option<JoinConfig>,
@@ -105,8 +106,8 @@ pub struct ServerConfig {
     /// Whether webhooks and aggregated API servers may have loopback addresses of this machine. If
     /// so, anyone who can configure a webhook can connect to all local services.
     pub allow_loopback_extensions: bool,
-    /// Whether the cluster's own authority signs certificates in place of missing TLS Secrets, as
-    /// long as the setting `certificate-issuer` is absent. `kontiki up` turns this on.
+    /// Whether the cluster's own CA signs certificates in place of missing TLS Secrets, as long as
+    /// the setting `certificate-issuer` is absent. `kontiki up` turns this on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_certificates: bool,
     /// Whether Raft's heartbeats and time-outs are several times slower, which saves CPU time if
@@ -126,8 +127,8 @@ pub struct ServerConfig {
     /// Memory for the recent events of all kinds, in MiB; defaults to 256, or an eighth of the
     /// replica's memory.
     pub watch_history_size: Option<u64>,
-    /// The size of all objects beyond which growth is refused, in MiB; follows the replica's memory
-    /// by default.
+    /// The limit for the total size of all objects, in MiB. Writes that would exceed it are
+    /// refused. The default depends on the replica's memory.
     pub store_quota: Option<u64>,
     /// Resources whose objects are encrypted on this replica's disk, like `secrets`,
     /// `widgets.example.com`, `*.apps`, `*.*`; empty for none.
@@ -163,9 +164,9 @@ pub struct MemberConfig {
     /// Raft id.
     pub id: u64,
     pub name: String,
-    /// `host:port` of its peer port.
+    /// `host:port` at which other replicas reach this member.
     pub peer_endpoint: String,
-    /// `host:port` of its API.
+    /// `host:port` of this member's API.
     pub api_endpoint: String,
 }
 
@@ -269,8 +270,9 @@ fn one_line(text: &str) -> String {
 }
 
 impl ServerConfig {
-    /// The timing is relaxed by default for replicas like those of `kontiki up`. That command does
-    /// not write the key, because earlier releases would refuse it after a rollback.
+    /// The value of `relaxed-timing`. It defaults to true for replicas that share one machine, as
+    /// those of `kontiki up` do. That command does not write the key, because earlier releases
+    /// would refuse the key after a rollback.
     pub fn has_relaxed_timing(&self) -> bool {
         let shares_a_machine = self.shared_listen.is_some() && self.peer_listen.ip().is_loopback();
         self.relaxed_timing.unwrap_or(shares_a_machine)

@@ -1,20 +1,22 @@
-//! The defaults of the nodes of a local cluster, which share their machine with its user.
+//! Config defaults for the nodes of a local cluster, which run on a user's own machine.
 //!
-//! A label selects them. If `kontiki start` wrote the keys themselves, an earlier release would
-//! refuse the config after a rollback.
+//! These defaults apply to nodes that have a certain label. `kontiki start` does not write the keys
+//! into the config file, because an earlier release would refuse the file after a rollback.
 
 use crate::{AgentConfig, ImageGc};
 
 /// The entry of `labels` that marks a node of a local cluster.
 pub const LOCAL_CLUSTER_LABEL: &str = "kontiki.io/local-cluster=true";
 
-/// A percentage would stop all pods on a large disk that is full of the user's own files. Replicas
-/// refuse writes at half of this free space.
+/// Eviction thresholds as fixed amounts. A percentage would evict all pods on a large disk that is
+/// full of the user's own files. Replicas refuse writes when only half of this space is free.
 const EVICTION_HARD: [(&str, &str); 2] =
     [("nodefs.available", "256Mi"), ("nodefs.inodesFree", "1000")];
-/// The usual quarter of the machine is meant for the replicas of much larger clusters.
+/// The memory that is reserved for the control plane. The usual reservation, a quarter of the
+/// machine's memory, is meant for much larger clusters.
 const RESERVED_MEMORY: &str = "512Mi";
-/// The names of this machine for pods: ours, and those in manifests for minikube and Docker.
+/// The DNS names by which pods reach this machine: Kontiki's own name, and the names that manifests
+/// for minikube and Docker use.
 const HOST_NAMES: [&str; 3] =
     ["host.kontiki.internal", "host.minikube.internal", "host.docker.internal"];
 
@@ -29,8 +31,9 @@ impl AgentConfig {
             self.eviction_hard.entry(signal.to_owned()).or_insert_with(|| amount.to_owned());
         }
         self.system_reserved.entry("memory".into()).or_insert_with(|| RESERVED_MEMORY.into());
-        // Docker's images are the user's too, even those that a node has pulled. The built-in
-        // runtime's are not, but on a nearly full disk they would be pulled again and again.
+        // On Docker, the user shares all images with the node, so the node never removes any. The
+        // built-in runtime has its own images, but removes them only under disk pressure. Otherwise
+        // a nearly full disk would cause the same images to be pulled again and again.
         let is_builtin = self.runtime.as_deref() == Some("builtin");
         self.image_gc.get_or_insert(if is_builtin { ImageGc::DiskPressure } else { ImageGc::Off });
         self.host_gateway_names.get_or_insert_with(|| HOST_NAMES.map(String::from).into());

@@ -1,5 +1,5 @@
-//! Reads objects that are not part of assignments from the API, over the session's connection and
-//! with the node's own rights.
+//! The agent's client of the API, for objects that the control plane does not send with the node's
+//! assignments. It uses the connection of the agent's session, and has the node's permissions.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of objects in a page of a list. It is small, because each can have a megabyte.
+/// The number of objects in a page of a list. It is small, because each object can be a megabyte
+/// large.
 const PAGE_SIZE: i32 = 3;
 const MAX_REST_RESPONSE_BYTES: usize = 1 << 20;
 
@@ -82,7 +83,8 @@ impl ApiClient {
         Ok(review.get_mut("status").map(Value::take).unwrap_or_default())
     }
 
-    /// Asks for the user of a client certificate. Replicas of earlier releases refuse this call.
+    /// Asks a replica which user a client certificate belongs to. Replicas of earlier releases
+    /// refuse this call.
     pub async fn review_certificate(
         &self,
         certificate_der: Bytes,
@@ -92,8 +94,8 @@ impl ApiClient {
         in_time("POST", client.review_certificate(request)).await
     }
 
-    /// Posts nothing to a path of the REST API, which replicas serve on the same connection. The
-    /// caller limits the time.
+    /// Sends a POST request without a body to the REST API, which replicas serve on the same
+    /// connection. The caller must apply a timeout.
     pub async fn post_rest(&self, path: &str) -> Result<(http::StatusCode, Bytes), Error> {
         self.call_rest(http::Method::POST, path).await
     }
@@ -170,8 +172,8 @@ impl ApiClient {
     }
 }
 
-/// Typed access to objects: the server, or a fake in tests. The namespace of a cluster-scoped
-/// object is empty.
+/// Typed access to API objects. `ApiClient` implements it, and tests use a fake. For a
+/// cluster-scoped object, pass an empty namespace.
 pub trait Objects: Sync {
     fn find<T: Resource + DeserializeOwned>(
         &self,
@@ -204,7 +206,8 @@ impl Objects for ApiClient {
             Ok(answer) => {
                 Ok(Some(kontiki_base::json::from_slice(&answer.object.unwrap_or_default().json)?))
             }
-            // A node is not told whether an object that it may not read exists.
+            // The API answers `PermissionDenied` for an object that the node may not read, whether
+            // or not the object exists.
             Err(Error::Status(status))
                 if matches!(status.code(), Code::NotFound | Code::PermissionDenied) =>
             {
@@ -257,7 +260,8 @@ impl Objects for ApiClient {
     }
 }
 
-/// Counts and times a call, under the method and the status code that it would have in REST.
+/// Records a call in the client metrics, under the HTTP method and status code that the call would
+/// have in the REST API.
 async fn recorded<T>(
     method: &'static str,
     call: impl Future<Output = Result<T, tonic::Status>>,

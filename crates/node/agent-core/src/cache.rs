@@ -1,7 +1,6 @@
-//! The cache of the objects that the control plane has assigned to this node, and of its static
-//! pods.
+//! Caches the objects that the control plane has assigned to this node, and the node's static pods.
 //!
-//! Kept in memory only: secrets do not touch the disk here.
+//! The cache is only in memory, so it writes no Secrets to disk.
 
 mod assigned_pod;
 pub mod references;
@@ -59,7 +58,8 @@ pub struct NetworkDelta {
 pub struct TrafficDelta {
     /// A complete assignment has replaced all objects.
     pub complete: bool,
-    /// Namespaces and names by resource. A Service also counts as changed if its slices have.
+    /// The namespaces and names of the changed objects, by resource. A Service also counts as
+    /// changed if one of its EndpointSlices has changed.
     pub objects: BTreeMap<ResourceId, BTreeSet<(String, String)>>,
 }
 
@@ -71,7 +71,7 @@ impl TrafficDelta {
         }
     }
 
-    /// Adds the Service to which a slice belongs now.
+    /// Marks the Service that currently owns an EndpointSlice as changed.
     fn add_slice(&mut self, slices: &Slices, name: &(String, String)) {
         if let Some(slice) = slices.get(name) {
             self.add(resources::SERVICES, &name.0, &slice.header.service);
@@ -92,7 +92,8 @@ struct CachedObject {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct ChangedResources {
     pub pods: bool,
-    /// A pod was seen to be deleted, as opposed to missing from a complete assignment.
+    /// Whether an update has deleted a pod. A pod that is merely missing from a complete assignment
+    /// does not count.
     pub deleted_pods: bool,
     /// ConfigMaps, secrets, or claims and their volumes.
     pub config: bool,
@@ -221,8 +222,8 @@ impl ObjectCache {
             .collect()
     }
 
-    /// The pods that should run on this node, by uid: the assigned ones except for mirror pods, and
-    /// the static ones.
+    /// The pods that should run on this node, by uid. These are the static pods, and all assigned
+    /// pods except for mirror pods.
     pub fn desired_pods(&self) -> BTreeMap<String, Arc<Pod>> {
         let mut pods = self.pods();
         pods.retain(|_, pod| static_pod_uid(pod).is_none());
@@ -258,9 +259,9 @@ impl ObjectCache {
         pods.get(api_uid).and_then(|pod| self.mirrored_uid(pod)).unwrap_or(api_uid).to_owned()
     }
 
-    /// The uid of the static pod that `pod` mirrors. The annotation alone is no proof: any user can
-    /// write another pod's uid into the annotation, and would then get that pod's logs and a shell
-    /// in it.
+    /// The uid of the static pod that `pod` mirrors. This also compares namespace and name, because
+    /// any user can write another pod's uid into the annotation. That user would then get the other
+    /// pod's logs, and a shell in it.
     pub fn mirrored_uid<'a>(&self, pod: &'a Pod) -> Option<&'a str> {
         let uid = static_pod_uid(pod)?;
         let static_pods = self.static_pods.lock();
@@ -328,8 +329,8 @@ impl ObjectCache {
         found
     }
 
-    /// Marks the endpoints on these nodes as not ready, and restores those on other nodes. Returns
-    /// whether a slice has changed.
+    /// Marks the endpoints on the given nodes as not ready, and restores the endpoints on all other
+    /// nodes. Returns whether any EndpointSlice has changed.
     pub fn set_silent_nodes(&self, nodes: BTreeSet<String>) -> bool {
         let mut slices = self.slices.lock();
         let changed = slices.set_silent_nodes(nodes);

@@ -19,11 +19,11 @@ use crate::outbox::Outbox;
 const MAX_TRACKED: usize = 1024;
 /// After this time, a repeated event is recorded as a new one.
 const FORGET_MS: u64 = 600_000;
-/// An event that keeps repeating is sent this often, as by a kubelet. It would otherwise expire
-/// while its cause lasts.
+/// The interval at which an event that keeps repeating is sent again, as a kubelet does. Otherwise
+/// the Event would expire while its cause persists.
 const RESEND_MS: u64 = 300_000;
-/// Events with this reason are always sent, because only their time tells which run of a container
-/// a probe has ended.
+/// Every occurrence of an event with this reason is sent. Only the event's time shows which run of
+/// a container was ended by a failed probe.
 const KILLING: &str = "Killing";
 /// The longest message of an event. It has room for the output of a probe.
 const MESSAGE_BYTES: usize = 12 << 10;
@@ -88,8 +88,8 @@ impl EventRecorder {
             "namespace": namespace,
             "name": name,
         });
-        // Repetitions are counted by uid and message. Nodes do not know these objects' uids, so the
-        // message includes the name.
+        // Repeated events are counted by uid and message. The node does not know the uids of these
+        // objects, so the message includes the object's name to keep the counts apart.
         let message = format!("{}: {}", warning.name, warning.message);
         self.enqueue(object, "Warning", warning.reason, &message);
     }
@@ -148,7 +148,7 @@ impl EventRecorder {
         self.outbox.put_event(namespace, Bytes::from(event.to_string()));
     }
 
-    /// Counts an event; `None` when this occurrence is not worth sending.
+    /// Counts an occurrence of an event. Returns `None` if this occurrence should not be sent.
     fn count(&self, key: (String, String, String), now_ms: u64) -> Option<EventCount> {
         let mut all = self.seen.lock();
         if all.len() >= MAX_TRACKED {

@@ -15,8 +15,8 @@ use tonic_prost::ProstCodec;
 
 /// The kubelet's `csiTimeout`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The timeout of a registration, after which it is retried with the next scan. Other plugins have
-/// to wait in the meantime.
+/// The timeout of a plugin's registration. Other plugins have to wait while one registers. A
+/// registration that times out is retried with the next scan for plugins.
 pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]

@@ -32,7 +32,7 @@ pub fn memory_bytes(name: &str) -> u64 {
     procfs::size_bytes(&read("/proc/meminfo"), name).unwrap_or(0)
 }
 
-/// All page faults since the machine has booted, and the major ones.
+/// The number of all page faults since the machine booted, and the number of major page faults.
 pub fn page_faults() -> [u64; 2] {
     let text = read("/proc/vmstat");
     let count = |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
@@ -53,9 +53,9 @@ pub fn cpu_ns() -> u64 {
     busy.sum::<u64>().saturating_mul(TICK_NS)
 }
 
-/// Whether this process, and therefore probably also the container engine, may protect processes
-/// from the kernel's OOM killer. Lowering a score requires `CAP_SYS_RESOURCE`, which is often
-/// missing in containers and some virtual machines. A missing capability is logged once.
+/// Whether this process may protect processes from the kernel's OOM killer. If so, the container
+/// engine probably may too. Lowering an OOM score requires `CAP_SYS_RESOURCE`, which is often
+/// missing in containers and in some virtual machines. A missing capability is logged once.
 pub fn may_protect_processes() -> bool {
     static MAY: LazyLock<bool> = LazyLock::new(|| {
         /// Number of the capability (`capability.h`).
@@ -87,8 +87,8 @@ pub fn disk(path: &Path) -> (u64, u64) {
     })
 }
 
-/// The total and the free number of files (inodes) of the file system with this path; 0 if it has
-/// no limit.
+/// The total and the free number of inodes of the file system that holds a path. Both are 0 if the
+/// file system has no limit.
 pub fn files(path: &Path) -> (u64, u64) {
     stat_file_system(path).map_or((0, 0), |stat| (stat.files(), stat.files_available()))
 }

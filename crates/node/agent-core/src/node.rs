@@ -63,7 +63,8 @@ pub struct NodeInfo {
     pub name: String,
     pub cluster_id: String,
     pub addresses: watch::Sender<NodeAddresses>,
-    /// The addresses of type `ExternalIP`, which the machine may have or NAT may forward to it.
+    /// The node's addresses of type `ExternalIP`. Each is either an address of the machine, or is
+    /// forwarded to the machine by NAT.
     pub external_addresses: Vec<IpAddr>,
     /// Total resources of the node (`status.capacity`).
     pub capacity: Capacity,
@@ -120,8 +121,8 @@ impl NodeInfo {
     }
 }
 
-/// A short name for an agent that is unique on its machine, and safe in the names of files and
-/// units.
+/// A short id of this agent that is unique on the machine. It is safe to use in the names of files
+/// and systemd units.
 pub fn owner_id(node: &NodeInfo) -> String {
     let digest = Sha256::digest(format!("{}/{}", node.cluster_id, node.name));
     hex::encode(&digest[..6])

@@ -38,7 +38,7 @@ impl NodePressure {
         *self.engine_dir.lock() = PathBuf::from(root_dir);
     }
 
-    /// Empty until the engine has reported it.
+    /// The engine's storage directory. The path is empty until the engine has reported it.
     pub fn engine_dir(&self) -> PathBuf {
         self.engine_dir.lock().clone()
     }
@@ -47,8 +47,9 @@ impl NodePressure {
         *self.free_pod_memory.lock() = bytes;
     }
 
-    /// The free memory of the machine, or what is left of the pods' common limit if that is less
-    /// (the kubelet's `memory.available` and `allocatableMemory.available`).
+    /// The memory that is available to pods. This is the smaller of the machine's free memory (the
+    /// kubelet's `memory.available`) and the remainder of the limit for all pods together
+    /// (`allocatableMemory.available`).
     pub fn memory(&self, thresholds: Thresholds) -> ResourceLevel {
         let for_pods = self.free_pod_memory.lock().unwrap_or(u64::MAX);
         ResourceLevel {
@@ -108,8 +109,9 @@ impl ResourceLevel {
     }
 }
 
-/// The first of space and inodes, on the data directory's and the engine's disks, that is below its
-/// threshold. If none is, the space of the data directory.
+/// Checks the free space and the free inodes on the disks of the data directory and of the engine.
+/// Returns the first level that is below its threshold. If no level is, returns the free space of
+/// the data directory.
 pub fn storage(node: &NodeInfo, pressure: &NodePressure) -> ResourceLevel {
     let dirs = [node.data_dir.clone(), pressure.engine_dir()];
     let dirs = dirs.iter().filter(|it| !it.as_os_str().is_empty());
@@ -131,7 +133,9 @@ pub fn disk_levels(node: &NodeInfo, dir: &Path) -> [ResourceLevel; 2] {
     ]
 }
 
-/// A file system without a limit, such as btrfs for inodes, reports a size of 0 and nothing free.
+/// Resolves a threshold for a file system of this size. A file system without a limit, such as
+/// btrfs for inodes, reports a size of 0 and nothing free. Its threshold must be 0, so that it
+/// never counts as full.
 fn limit_of(threshold: Threshold, size: u64) -> u64 {
     if size == 0 { 0 } else { threshold.resolve(size) }
 }

@@ -1,12 +1,13 @@
 //! Queues what the node has to report to the control plane: pod statuses, the node's status and
 //! Events.
 //!
-//! A status replaces an unsent older one of the same pod. A batch is kept until the server
-//! acknowledges its commit, and is otherwise sent again in the next session. Events are best
-//! effort: when the queue is full, the namespace with the most events loses its oldest one.
+//! A new status of a pod replaces an older status that has not been sent. A batch is kept until the
+//! server acknowledges that it is committed. Unacknowledged batches are sent again in the next
+//! session. Events are best effort: when the queue is full, the oldest event of the namespace with
+//! the most events is dropped.
 //!
-//! The status of a pending pod is delayed briefly. It is usually superseded by `Running`, and every
-//! status costs a log entry and an event for all watchers of pods.
+//! The status of a pending pod is delayed briefly, because `Running` usually replaces it. Every
+//! status that is sent costs a Raft log entry, and a watch event for all watchers of pods.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -38,7 +39,7 @@ pub struct Outbox {
 
 struct QueuedStatus {
     update: PodStatusUpdate,
-    /// `None` means that it is sent with the next batch.
+    /// The earliest time at which to send the status. `None` sends it with the next batch.
     not_before: Option<Instant>,
 }
 
@@ -62,7 +63,7 @@ struct Inner {
 
 impl Inner {
     fn shed_event(&mut self) {
-        // The number of events, and the index of the oldest one.
+        // For each namespace, the number of its events and the index of its oldest event.
         let mut by_namespace = BTreeMap::new();
         for (idx, (namespace, _)) in self.events.iter().enumerate() {
             by_namespace.entry(namespace).or_insert((0, idx)).0 += 1;
@@ -125,7 +126,7 @@ impl Outbox {
         }
     }
 
-    /// Waits until a pod status can be sent that is not delayed.
+    /// Waits until a pod status that is not delayed can be sent.
     pub async fn ready_with_pod_status(&self) {
         let is_due_now = |unsent: &QueuedStatus| unsent.not_before.is_none();
         while !(self.sendable() && self.inner.lock().pods.values().any(is_due_now)) {
@@ -176,7 +177,7 @@ impl Outbox {
         Some(batch)
     }
 
-    /// The server has committed this many batches of the session in total.
+    /// Records that the server has committed `n_batches` batches since the session began.
     pub fn committed(&self, n_batches: u64) {
         let mut inner = self.inner.lock();
         while inner.n_committed < n_batches && inner.in_flight.pop_front().is_some() {
@@ -195,8 +196,9 @@ impl Outbox {
     /// superseded statuses.
     pub fn restart(&self) {
         let mut inner = self.inner.lock();
-        // The Hello has carried a newer status of the node. Only changes are reported after it, so
-        // nothing would correct an older one.
+        // The session's Hello has already carried a newer status of the node. An older status must
+        // not follow it, because only changes are reported, so nothing would correct the old
+        // status.
         inner.node = None;
         let open: Vec<StatusBatch> = inner.in_flight.drain(..).collect();
         for batch in open.into_iter().rev() {

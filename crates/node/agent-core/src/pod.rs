@@ -25,16 +25,16 @@ pub trait PodExt {
     fn container(&self, name: &str) -> Option<&Container>;
     /// Like `container`, but also finds ephemeral containers.
     fn any_container(&self, name: &str) -> Option<Container>;
-    /// The volumes that a container mounts. Nothing is prepared for the others, and nothing waits
-    /// for them (upstream `GetPodVolumeNames`).
+    /// The volumes that at least one container uses (upstream `GetPodVolumeNames`). The agent
+    /// neither prepares nor waits for the pod's other volumes.
     fn used_volumes(&self) -> Vec<&Volume>;
     fn volume(&self, name: &str) -> Option<&Volume>;
     fn on_host_network(&self) -> bool;
     fn fs_group(&self) -> Option<i64>;
     /// `Always`, `OnFailure` or `Never`.
     fn restart_policy(&self) -> &str;
-    /// Seconds between SIGTERM and SIGKILL: the grace period of the deletion, or else that of the
-    /// spec.
+    /// Seconds between SIGTERM and SIGKILL. The grace period of the pod's deletion takes precedence
+    /// over the grace period in its spec.
     fn grace_seconds(&self) -> u64;
 }
 
@@ -145,7 +145,7 @@ pub fn entries<V>(map: Option<&BTreeMap<String, V>>) -> impl Iterator<Item = (&S
 
 /// The annotation that names where a pod comes from; `file` for a static pod.
 pub const SOURCE: &str = "kubernetes.io/config.source";
-/// The annotation of a mirror pod with the uid of its static pod.
+/// The annotation in which a mirror pod holds the uid of its static pod.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Upstream's `SystemCriticalPriority`.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
@@ -165,14 +165,14 @@ pub fn has_critical_priority(pod: &Pod) -> bool {
     pod.spec().priority.unwrap_or(0) >= CRITICAL_PRIORITY
 }
 
-/// Whether a pod is exempt from eviction (upstream `IsCriticalPod`). Static pods are, because
-/// nothing would recreate them.
+/// Whether a pod is exempt from eviction (upstream `IsCriticalPod`). Static pods are exempt,
+/// because nothing would recreate them.
 pub fn is_critical(pod: &Pod) -> bool {
     has_critical_priority(pod) || is_static(pod)
 }
 
-/// Whether a volume is read-only for containers: those whose files the agent writes, and claims
-/// that are marked as such.
+/// Whether containers may only read a volume. This applies to volumes whose files the agent writes,
+/// such as ConfigMaps, and to claims that are marked `readOnly`.
 pub fn is_read_only_volume(volume: &Volume) -> bool {
     match &volume.persistent_volume_claim {
         Some(claim) => claim.read_only == Some(true),

@@ -22,7 +22,7 @@ use crate::resources::{Capacity, ImageGc, Thresholds};
 
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// A node with two CPUs, whose data directory is the empty path unless it is given one.
+/// A node with two CPUs. Without `data_dir`, the node's data directory is the empty path.
 pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
     let capacity = Capacity {
         cpu_milli: 2000,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kontiki_base::metrics::Histogram;
 use tokio::time::Instant;
 
-/// Records the time until it is dropped.
+/// Measures the time from its creation until it is dropped, and records that time in a histogram.
 #[must_use]
 pub struct Timer(Arc<Histogram>, Instant);
 

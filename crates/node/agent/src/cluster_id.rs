@@ -1,4 +1,4 @@
-//! Remembers which cluster the node belongs to.
+//! Stores the id of the cluster to which the node belongs.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -10,7 +10,7 @@ const FILE: &str = "cluster-id";
 pub enum ClusterIdStore {
     /// A file in this directory holds the id.
     Directory(PathBuf),
-    /// The id is given, or unknown, and is never written.
+    /// For hollow nodes: the id is held in memory, if it is known, and is never written.
     Fixed(Option<String>),
 }
 

@@ -1,7 +1,8 @@
-//! Builds the components of an agent, and hands each of them the others that it uses.
+//! Builds the components of an agent, and connects each component to the others that it uses.
 //!
-//! This is the only place that tells real nodes from hollow ones. A hollow node gets simulated
-//! implementations, and lacks the parts and the background tasks that need a machine.
+//! This is the only place that chooses between the parts of a real node and of a hollow (simulated)
+//! node. A hollow node gets simulated implementations, and lacks the parts and the background tasks
+//! that need a machine.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -68,8 +69,11 @@ use crate::streams::StreamServer;
 use crate::traffic::Traffic;
 use crate::{floating_ips, hollow_host, node_address, runtime_warnings};
 
-/// Builds a component from clones of the named variables, or of the named fields of `self`. State
-/// that it owns follows a `;`.
+/// Builds a component whose fields are clones of the variables with the same names.
+///
+/// - `wire! { Component: a, b }` clones the variables `a` and `b`.
+/// - `wire! { Component: a; c: value }` also sets the field `c`, for state that is not shared.
+/// - `wire! { Component: from => a, b }` clones `from.a` and `from.b`.
 macro_rules! wire {
     ($component:ident: $from:ident => $($field:ident),*) => { $component { $($field: $from.$field.clone()),* } };
     ($component:ident: $($shared:ident),* $(; $($owned:ident: $value:expr),*)?) => {
@@ -78,7 +82,8 @@ macro_rules! wire {
 }
 
 pub enum NodeKind {
-    /// `log_dir` holds the links for log collectors.
+    /// A node on a real machine. `log_dir` holds the links through which log collectors find the
+    /// logs of containers.
     Real {
         log_dir: PathBuf,
         cgroups: cgroups::Host,
@@ -99,8 +104,8 @@ struct Implementations {
     cgroup_host: Option<cgroups::Host>,
 }
 
-/// The result of the wiring, for the entry points of the crate and for tests. No component refers
-/// to it.
+/// All components of an agent, connected to each other. The crate's entry points and tests use this
+/// struct. No component may refer to it.
 pub struct Components {
     pub node: Arc<NodeInfo>,
     pub runtime: Arc<dyn Runtime>,
@@ -161,7 +166,8 @@ impl Components {
         Self::new(node, runtime, pod_network, credential_sources, csi::ROOT.into(), kind)
     }
 
-    /// `kubelet_dir` holds the sockets and mounts of CSI drivers.
+    /// Builds and connects all components. `kubelet_dir` holds the sockets and mounts of CSI
+    /// drivers.
     pub fn new(
         node: NodeInfo,
         runtime: Arc<dyn Runtime>,
@@ -292,7 +298,7 @@ impl Components {
     }
 
     /// Creates the kubelet's metrics, and lets the monitoring endpoints describe the configuration.
-    /// Hollow nodes do without both, because they share a process and its metrics.
+    /// Does nothing on a hollow node, because hollow nodes share one process and its metrics.
     pub fn enable_monitoring(&self, setup: &Setup) {
         if !setup.is_hollow() {
             metrics::initialize();
@@ -397,8 +403,8 @@ impl Components {
         ]
     }
 
-    /// Starts to watch other machines, unless the node is hollow. Returns the reports for sessions,
-    /// and the task.
+    /// Starts the task that pings neighbouring nodes, unless this node is hollow. Returns a
+    /// receiver of the reports, which sessions send to the control plane, and the task.
     pub fn watch_neighbours(
         &self,
         setup: &Setup,
@@ -484,7 +490,7 @@ pub fn cluster_id_store(setup: &Setup) -> ClusterIdStore {
     }
 }
 
-/// Completes the configuration with the addresses and the capacity of the machine.
+/// Collects the facts about the node from its setup and its machine.
 pub async fn node_info(
     setup: &Setup,
     cluster_id: String,
@@ -512,8 +518,8 @@ pub async fn node_info(
     })
 }
 
-/// The resources of the node that pods can use: its capacity, minus what is reserved for the
-/// system, minus what must stay free.
+/// The resources that pods can use: the node's capacity, minus the reservation for the system,
+/// minus the eviction thresholds.
 fn allocatable(capacity: Capacity, setup: &Setup) -> Capacity {
     let least = |part: Threshold, size: u64| if setup.is_hollow() { 0 } else { part.resolve(size) };
     let reserved = setup.parsed.reserved;

@@ -1,13 +1,14 @@
-//! Runs the operator's hook for each floating IP that the control plane has given to this node.
+//! Runs the program in `floating-ip-hook` for each floating IP that the control plane has given to
+//! this node. The hook asks the hosting provider to route the address to this machine.
 //!
 //! ```text
 //!  chosen ─▶ run ── success ──▶ run again after 5 s, 30 s, and then every minute
 //!             ▲── back-off ── failure; several in a row make the node give way to another
 //! ```
 //!
-//! The repeats undo a late run of a former holder's hook. That node ends its hook as soon as it
-//! learns of the move or loses its session, but a request may already be on its way to the
-//! provider.
+//! The hook is repeated after a success, because a late request of the previous holder could take
+//! the address back. The previous holder kills its hook as soon as it learns of the move or loses
+//! its session, but a request may already be on its way to the provider.
 
 mod hook;
 #[cfg(test)]
@@ -35,21 +36,25 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::traffic::Traffic;
 
-/// How often the node looks which addresses it has been given.
+/// How often the node checks which addresses it has been given.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
-/// The pauses after the first successful runs. Together they outlast a former holder's hook.
+/// The pauses after the first two successful runs. Together they last longer than the hook of the
+/// previous holder can run.
 const FIRST_REPEATS: [Duration; 2] = [Duration::from_secs(5), hook::TIMEOUT];
 const REPEAT_PERIOD: Duration = Duration::from_secs(60);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// The failures in a row after which the node gives way, if it has not got the address yet.
+/// After this many failures in a row, the node reports its hook as failing, so that another node is
+/// chosen. This limit applies until the hook has routed the address for the first time.
 const MAX_FAILED_CLAIMS: u32 = 3;
-/// The same if it has. The traffic still arrives then, so a short outage of the provider's API
-/// should change nothing.
+/// The limit once the address has been routed to this node. It is higher, because traffic still
+/// arrives, so a short outage of the provider's API should not move the address.
 const MAX_FAILED_REPEATS: u32 = 8;
-/// After giving way, the node is only chosen as the last resort for this long.
+/// How long the hook is reported as failing after its last failure. During this time, the node is
+/// only chosen if no other node can hold the address.
 const COOLDOWN: Duration = Duration::from_secs(300);
 
-/// What the node reports about its hook. The failed states carry the last error.
+/// The health of the hook, which the node reports as a condition. The failed states carry the last
+/// error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HookState {
     Ready,
@@ -72,7 +77,7 @@ impl HookState {
 /// Runs the hook once for an address. Dropping the future ends the hook.
 type RunHook = Arc<dyn Fn(IpAddr) -> BoxFuture<'static, Result<(), hook::Error>> + Send + Sync>;
 
-/// How far the node has got with one address.
+/// The progress of routing one address to this node.
 #[derive(Clone, PartialEq, Eq)]
 enum Progress {
     Pending,
@@ -95,7 +100,8 @@ pub fn start(
     let node = config.node_name.clone();
     let mut known = (None, BTreeSet::new());
     let given = move || {
-        // Without a session, the node would not learn that another one has been chosen.
+        // A node without a session acts as if it had no addresses, because it would not learn that
+        // another node has been chosen.
         let settings = if traffic.is_assignment_current() {
             cache.json(NODE_SETTINGS, "", NAME)
         } else {
@@ -110,8 +116,8 @@ pub fn start(
     Some(AbortOnDropHandle::new(spawn(TaskKind::Network, follow(given, run, state))))
 }
 
-/// The addresses that the allocator's record gives to a node. Whatever the record says, the hook
-/// only runs for those in the setting `floating-ips`.
+/// The floating IPs that the control plane's allocator has given to `node`. An address only counts
+/// if the cluster setting `floating-ips` lists it too.
 fn given_to(node: &str, settings: Option<&Bytes>) -> BTreeSet<IpAddr> {
     #[derive(Deserialize)]
     struct Settings {

@@ -1,4 +1,5 @@
-//! What the hollow nodes of one process share: connections to the servers, and ranges of addresses.
+//! The state that the hollow (simulated) nodes of one process share: connections to the servers,
+//! and ranges of addresses.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -9,10 +10,12 @@ use kontiki_network::Cidr;
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 
-/// A server accepts 256 streams per connection, and token requests need some of them.
+/// How many sessions share one connection. A server accepts 256 streams per connection, and the
+/// remaining streams are needed for token requests.
 pub const SESSIONS_PER_CONNECTION: usize = 200;
 
-/// The width of a hollow node's number, which is limited by the number of available pod CIDRs.
+/// The number of bits in a hollow node's number. It is limited by the number of available pod
+/// CIDRs.
 const NODE_BITS: u32 = 20;
 const NODES_MASK: u32 = (1 << NODE_BITS) - 1;
 
@@ -38,7 +41,8 @@ pub struct SessionSlot {
 }
 
 impl Host {
-    /// Nodes are named `NAME-INDEX`. Their containers take `step` on average to start or stop.
+    /// The nodes of this host are named `NAME-INDEX`. `step` is the average time that their
+    /// containers take to start or stop.
     pub fn new(cluster_id: String, name: String, step: Duration) -> Arc<Self> {
         Arc::new(Self { cluster_id, name, step, ..Self::default() })
     }
@@ -47,8 +51,8 @@ impl Host {
         &self.cluster_id
     }
 
-    /// Returns a connection to a server with capacity for another session. `connect` creates a
-    /// connection, which must reconnect automatically.
+    /// Returns a connection to `server` that has room for another session. Calls `connect` if all
+    /// existing connections are full. The new connection must reconnect automatically.
     pub(crate) fn join<E>(
         self: &Arc<Self>,
         server: &str,
@@ -80,9 +84,9 @@ impl Drop for SessionSlot {
     }
 }
 
-/// A node's address in 100.64.0.0/10. The nodes of a process get consecutive addresses, starting at
-/// a hash of its name. Names that differ only in their last digit end up tens of thousands of
-/// addresses apart.
+/// The address of a hollow node, in 100.64.0.0/10. The nodes of one process get consecutive
+/// addresses, starting at a hash of `host_name`. Host names that differ only in their last digit
+/// start tens of thousands of addresses apart.
 pub fn address(host_name: &str, idx: u32) -> Ipv4Addr {
     // Multiplying by 2^32 divided by the golden ratio spreads neighbouring values evenly over the
     // upper bits.

@@ -1,5 +1,5 @@
-//! Serves the HTTP paths of a kubelet that clients reach through the node proxy, and in part at
-//! the kubelet port. Exec and attach go through the API instead.
+//! Serves the HTTP API of a kubelet. Clients reach all paths through the API server's node proxy,
+//! and some paths also at the kubelet port. Exec and attach are not served here: see `streams`.
 
 mod bodies;
 mod cluster_images;

@@ -1,8 +1,8 @@
-//! Keeps the ends of the logs of failed and deleted pods, which the runtime removes with their
-//! containers.
+//! Keeps the last log lines of failed and deleted pods, because the runtime removes the logs
+//! together with the containers.
 //!
-//! A pod's worker decides what is kept. This module runs the [`Store`] off the agent's threads, one
-//! operation at a time, and gives up on a disk that hangs.
+//! Each pod's worker decides what to keep. This module runs the operations of the [`Store`] on a
+//! blocking thread, one at a time. Each operation has a timeout, in case the disk hangs.
 
 mod store;
 
@@ -18,9 +18,10 @@ use tokio::sync::Mutex;
 use self::store::Store;
 
 const DIR: &str = "kept-logs";
-/// How long an operation may take, including the wait for earlier ones.
+/// How long an operation may take, including the wait for earlier operations.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which old logs are removed from a node where no pod ends.
+/// The interval at which expired logs are removed. Every other operation removes them too, so this
+/// only matters while no pods end.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
@@ -35,7 +36,8 @@ impl KeptLogs {
         Self { node, store: Arc::default() }
     }
 
-    /// Whether the pod's logs would be stored: they are not there yet, and not too old.
+    /// Whether the logs of this pod should be stored. They are not needed if they are already
+    /// stored or have expired.
     pub async fn wants(&self, pod: &KeptPod) -> io::Result<bool> {
         let pod = pod.clone();
         self.with_store(move |store, node| Ok(store.wants(&pod, node.now_ms()))).await
@@ -66,14 +68,15 @@ impl KeptLogs {
         }
     }
 
-    /// Runs `work` after the expired logs have been removed.
+    /// Removes the expired logs, and then runs `work` on a blocking thread.
     async fn with_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Store, &NodeInfo) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let node = Arc::clone(&self.node);
         let run = async {
-            // The thread holds the lock, so a disk that hangs blocks only one thread.
+            // The blocking thread keeps the lock even after a timeout, so a hanging disk blocks at
+            // most one thread.
             let mut guard = Arc::clone(&self.store).lock_owned().await;
             let done = tokio::task::spawn_blocking(move || {
                 let store = guard.get_or_insert_with(|| Store::open(node.data_dir.join(DIR)));

@@ -1,16 +1,18 @@
 //! The agent, which makes a machine a node. It opens one stream to any server, learns which pods
-//! belong on this node, and makes the container engine and the network match.
-//!
-//! The agent listens at the kubelet port for monitoring tools, and on behalf of pods: for health
-//! checks of load balancers, and for Service ports on 127.0.0.1. DNS, Ingresses and Gateways are
-//! served by its traffic process. On disk it keeps the cluster's id and members, the record of
-//! pulled images, CNI results, prepared devices, volumes, and the last logs of deleted pods.
-//! Everything else about running pods is in the labels of their containers. It never stops a
+//! belong on this node, and makes the container engine and the network match. It never stops a
 //! container because the control plane is unreachable.
 //!
-//! `components` builds the parts and connects them. Volumes, images, devices, cgroups and
-//! statistics have their own crates, `kontiki-agent-*`. The store, consensus and scheduling are not
-//! part of the agent.
+//! The agent listens at the kubelet port for monitoring tools. On behalf of pods, it also listens
+//! for load balancers' health checks and for Service ports on 127.0.0.1. A separate traffic
+//! process, which the agent starts, serves DNS, Ingresses and Gateways.
+//!
+//! On disk, the agent keeps the cluster's id and members, the record of pulled images, CNI results,
+//! prepared devices, volumes, and the last logs of deleted pods. Everything else about running pods
+//! is in the labels of their containers.
+//!
+//! An agent starts from a [`Setup`]. The module `components` builds the parts and connects them.
+//! Volumes, images, devices, cgroups and statistics have their own crates, `kontiki-agent-*`. The
+//! store, consensus and scheduling are not part of the agent.
 
 mod cluster_id;
 mod components;
@@ -75,8 +77,8 @@ impl Agent {
         Self::run_with_halt(setup, shutdown, Box::pin(std::future::pending()))
     }
 
-    /// Like `run`, but when `halt` completes, it stops all containers gracefully, then the traffic
-    /// process, and returns.
+    /// Like `run`, but also ends when `halt` completes. In that case, the agent first stops all
+    /// containers gracefully, and then the traffic process.
     pub fn run_with_halt(
         setup: Setup,
         shutdown: watch::Receiver<bool>,
@@ -152,7 +154,8 @@ impl Agent {
         let Some(cluster_id) = cluster_id_store(setup).read()? else {
             return Ok(());
         };
-        // A cleanup needs no address, and must work after the interface has gone.
+        // A cleanup needs no address, and must work even if the configured interface no longer
+        // exists.
         let config = AgentConfig { node_interface: None, ..AgentConfig::clone(&setup.config) };
         let setup = &Setup { config: Arc::new(config), ..setup.clone() };
         let node =
@@ -169,8 +172,8 @@ impl Agent {
     }
 }
 
-/// The stored id of the cluster, or else the id that a server reports. `None` if the agent is
-/// stopped first.
+/// Returns the cluster's id from the data directory. If none is stored, asks a server and stores
+/// the answer. Returns `None` if the agent is stopped first.
 async fn find_cluster_id(
     setup: &Setup,
     shutdown: watch::Receiver<bool>,

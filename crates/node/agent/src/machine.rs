@@ -1,4 +1,5 @@
-//! The state of the node's machine, as the node's status and its HTTP API report it.
+//! Reads the state of the node's machine for the Node's status and for the HTTP API. This is a
+//! trait, so that hollow nodes can simulate it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +16,7 @@ use serde_json::Value;
 use tokio::process::Command;
 use tonic::Status;
 
-/// Longest wait for systemd's answer to whether the machine is shutting down.
+/// How long to wait for systemd to say whether the machine is shutting down.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub trait Machine: Send + Sync {
@@ -27,7 +28,7 @@ pub trait Machine: Send + Sync {
     fn volume_usage(&self) -> BoxFuture<'_, kontiki_runtime::Result<Vec<VolumeUsage>>>;
     /// The response to `GET /volumes`.
     fn local_volumes<'a>(&'a self, query: &'a str) -> BoxFuture<'a, io::Result<Value>>;
-    /// Serves a call of the control plane to the built-in provisioner.
+    /// Serves a call from the control plane to the built-in provisioner of local volumes.
     fn call_local_path<'a>(
         &'a self,
         method: &'a str,

@@ -38,14 +38,14 @@ use crate::traffic::{AddressCondition, CertificateCondition, IngressCondition, T
 
 /// Interval between health checks.
 const PERIOD: Duration = Duration::from_secs(10);
-/// If the engine takes longer to answer, it counts as down. This is well below the time after which
-/// the control plane considers a silent node lost, since nothing is reported before the engine has
-/// answered.
+/// The engine counts as down if it takes longer than this to answer. The agent reports nothing
+/// until the engine has answered, so this must be well below the time after which the control plane
+/// considers a silent node lost.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A file system that hangs must not hold up the node's status.
+/// The timeout for reading files, so that a hanging file system cannot delay the node's status.
 const FILE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the node stays ready after the runtime's last answer, as with a kubelet. A restart of
-/// the runtime would otherwise take all pods of the node out of service.
+/// How long the node stays ready after the last answer of the runtime, as with a kubelet. Without
+/// this delay, a restart of the runtime would take all pods of the node out of service.
 const RUNTIME_GRACE: Duration = Duration::from_secs(30);
 /// Images are listed only at every sixth check, because they seldom change.
 const IMAGES_EVERY: u64 = 6;
@@ -100,8 +100,8 @@ impl StatusReporter {
             }
         };
         let (memory_pressure, disk_pressure) = self.machine.pressure();
-        // A full disk fails sandboxes too, but its taint already keeps new pods away, and the
-        // running ones should keep serving.
+        // Sandboxes also fail on a full disk, but that must not make the node unready. The taint
+        // for disk pressure already keeps new pods away, and the running pods should keep serving.
         if not_ready.is_none() && !disk_pressure {
             not_ready = self.sandbox_check.problem(ENGINE_TIMEOUT).await;
         }
@@ -256,10 +256,11 @@ impl StatusReporter {
     }
 }
 
-/// The features that the agent has, of those that Kubernetes expects a node to declare.
+/// The features from Kubernetes' list of declared node features that this agent supports.
 pub const KUBERNETES_FEATURES: &[&str] = &[kontiki_declared_features::INIT_CONTAINER_RESIZE];
 
-/// Kubernetes' features and Kontiki's own. The list has to be sorted.
+/// The Node's `status.declaredFeatures`: features of Kubernetes and of Kontiki. The list has to be
+/// sorted.
 fn declared_features(runtime: &dyn Runtime) -> Vec<&'static str> {
     let mut features = KUBERNETES_FEATURES.to_vec();
     features.push(kontiki_pod_options::LIFECYCLE_FEATURE);
@@ -303,7 +304,8 @@ fn largest(mut images: Vec<Image>) -> Vec<Image> {
     images
 }
 
-/// Quantities in canonical form, so that they do not change when others write the object.
+/// Formats resources as canonical quantities, so that their text does not change when another
+/// client writes the Node.
 fn resources(amount: &Capacity) -> Value {
     let bytes =
         |size: u64, format: Format| Quantity::from_units(size.cast_signed(), format).to_string();
@@ -331,13 +333,14 @@ fn runtime_handlers(info: &Info) -> Vec<Value> {
     info.runtimes.iter().map(handler).collect()
 }
 
-/// The Node's `status.features`. The server removes the stored ones for an empty object, and keeps
-/// them for `None`, which means that the runtime has not answered yet.
+/// The Node's `status.features`. An empty object makes the server remove the stored features.
+/// `None` means that the runtime has not answered yet, and makes the server keep them.
 fn features(strict_groups: Option<bool>) -> Option<Value> {
     Some(if strict_groups? { json!({"supplementalGroupsPolicy": true}) } else { json!({}) })
 }
 
-/// Conditions; the server keeps the transition times of those that did not change.
+/// The Node's conditions. The server keeps the stored transition time of each condition that has
+/// not changed.
 fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -> Value {
     let now = rfc3339(now_ms);
     let condition = |kind: &str, is_true: bool, reason: &str, message: &str| {

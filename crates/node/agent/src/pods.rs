@@ -39,8 +39,8 @@ use crate::pods::worker::{Worker, WorkerDeps, teardown};
 
 /// Interval at which all containers are listed, in case engine events were lost.
 const RELIST_PERIOD: Duration = Duration::from_secs(60);
-/// Pause between the periodic relists of two pods. Each concurrent request to the engine takes a
-/// connection and about 75 KB.
+/// The pause between two pods during a periodic relist. It avoids concurrent requests to the
+/// engine, each of which takes a connection and about 75 KB.
 const RELIST_GAP: Duration = Duration::from_millis(100);
 /// Pause before subscribing to engine events again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -51,7 +51,8 @@ const FORCED_GRACE_S: i64 = 1;
 pub struct PodManager {
     deps: Arc<WorkerDeps>,
     workers: Mutex<BTreeMap<String, WorkerHandle>>,
-    /// The node is being stopped, so assignments are left to the next agent.
+    /// Whether the node is being stopped. New assignments are then ignored, and left to the next
+    /// agent.
     is_halting: AtomicBool,
 }
 
@@ -73,8 +74,8 @@ struct WorkerHandle {
 }
 
 impl WorkerHandle {
-    /// Hurries the termination of a pod that has just left the API. If the pod still runs, it was
-    /// deleted by force, and its replacement may already be starting.
+    /// Shortens the grace period of a pod that has just disappeared from the API. If such a pod
+    /// still runs, it was deleted by force, and its replacement may already be starting.
     fn shorten_grace_period(&self) {
         // An orphan, which is only known from its containers' labels, has no spec.
         let was_assigned = !self.was_removed && self.pod.spec.is_some() && !is_static(&self.pod);
@@ -140,8 +141,8 @@ impl PodManager {
                 }
                 !is_gone
             });
-            // If there is not enough capacity for all pods, those that have started have
-            // precedence, and then older ones.
+            // If the node has too little capacity for all pods, pods that have already started take
+            // precedence. Among the others, older pods go first.
             let mut desired: Vec<_> = desired.into_iter().collect();
             desired.sort_by_cached_key(|(uid, pod)| {
                 let has_started =
@@ -170,8 +171,8 @@ impl PodManager {
     }
 
     fn assign(&self, workers: &mut BTreeMap<String, WorkerHandle>, uid: String, pod: Arc<Pod>) {
-        // A static pod whose manifest was removed and restored has the same uid. It starts again
-        // after it has terminated.
+        // A static pod keeps its uid when its manifest is removed and restored. It starts again
+        // once the previous worker has finished.
         let has_ended = |entry: &WorkerHandle| entry.was_removed && entry.task.is_finished();
         if workers.get(&uid).is_some_and(has_ended) {
             workers.remove(&uid);
@@ -183,7 +184,8 @@ impl PodManager {
             }
             return;
         }
-        // Only one pod per manifest runs at a time. The next scan of the directory tries again.
+        // Only one pod per manifest may run at a time. If the old pod is still terminating, the
+        // next scan of the manifest directory tries again.
         let is_predecessor = |entry: &WorkerHandle| {
             let old = &entry.pod;
             let new = &pod;
@@ -205,8 +207,8 @@ impl PodManager {
         workers.insert(uid, entry);
     }
 
-    /// Takes over a pod that the previous agent has admitted or rejected. The pod's status may not
-    /// show that decision.
+    /// Takes over a pod that the previous agent has admitted or rejected. The decision comes from
+    /// the checkpoint, because the pod's status may not show it.
     fn resume(&self, pod: Arc<Pod>, saved: &Checkpoint) -> WorkerHandle {
         let failure = saved.failure.as_ref();
         if !failure.is_some_and(|failure| failure.is_rejection) {
@@ -257,8 +259,8 @@ impl PodManager {
         let mailbox = Arc::new(Mailbox::default());
         let deps = Arc::clone(&self.deps);
         let mut worker = Box::new(Worker::new(deps.clone(), mailbox.clone(), pod.clone()));
-        // A critical pod may have been admitted with the resources of pods that are still
-        // terminating.
+        // A critical pod may have been admitted with resources that terminating pods still hold. It
+        // must wait until those pods have ended.
         let is_admitted = matches!(admission, Admission::Checked(Ok(())));
         let must_wait = is_admitted && is_critical(&pod) && is_new(&pod);
         if let Admission::Checked(Err(rejection)) = admission {
@@ -336,8 +338,8 @@ impl PodManager {
                 self.remove_orphan(uid, &container.labels);
             }
         }
-        // Pods without containers are included, because volumes and devices may be the only remains
-        // of a pod whose termination was interrupted.
+        // Volumes and devices may be all that remains of a pod whose termination was interrupted,
+        // so pods without containers are cleaned up too.
         for uid in self.deps.environment.pods_of_drivers() {
             self.remove_orphan(&uid, &BTreeMap::new());
         }
@@ -384,8 +386,8 @@ impl PodManager {
         self.deps.environment.sweep(&|uid| workers.contains_key(uid));
     }
 
-    /// Removes the checkpoints of pods that were deleted while no agent ran, or just as their
-    /// worker finished.
+    /// Removes the checkpoints of pods that no longer exist. A checkpoint is left behind if its pod
+    /// was deleted while no agent ran, or just as the pod's worker finished.
     fn remove_stale_checkpoints(&self) {
         let workers = self.workers.lock();
         let has_ended = |entry: &WorkerHandle| entry.was_removed && entry.task.is_finished();
@@ -460,11 +462,11 @@ fn pod_from_labels(uid: &str, container_labels: &BTreeMap<String, String>) -> Po
     }
 }
 
-/// Removes all containers and pod directories of a node. Checkpoints stay with the data directory,
-/// so that nothing runs twice if the node starts again.
+/// Removes all containers and pod directories of a node. The checkpoints stay in the data
+/// directory, so that no container runs twice if the node starts again.
 pub async fn remove_everything(deps: &WorkerDeps, grace: Grace) -> anyhow::Result<()> {
-    // The containers are recorded first, so that a job that exits with 0 on its stop signal does
-    // not count as completed.
+    // Record the state of the containers before stopping them. Otherwise a job that exits with 0 on
+    // its stop signal would count as completed.
     teardown::record_all(deps).await?;
     if grace == Grace::Honour {
         halt::stop_remaining(deps).await?;

@@ -1,4 +1,5 @@
-//! Records the warnings of the built-in runtime's supervisor as events of the node.
+//! Handles the warnings from the supervisor of the built-in containerd: records them as events of
+//! the node, and restarts tasks that depend on the runtime's images.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use kontiki_agent_core::events::EventRecorder;
 use tokio::sync::watch;
 
-/// The latest message for each reason of an event.
+/// The latest warning for each event reason.
 pub type RuntimeWarnings = watch::Receiver<BTreeMap<&'static str, String>>;
 
 pub async fn record(warnings: Option<RuntimeWarnings>, events: Arc<EventRecorder>) {
@@ -21,8 +22,7 @@ pub async fn record(warnings: Option<RuntimeWarnings>, events: Arc<EventRecorder
     }
 }
 
-/// Runs a task, and starts it over after each warning, because the runtime may have lost its
-/// images.
+/// Runs a task, and restarts it after each warning, because the runtime may have lost its images.
 pub async fn restart_on_warning<F: Future<Output = ()>>(
     warnings: Option<RuntimeWarnings>,
     task: impl Fn() -> F,

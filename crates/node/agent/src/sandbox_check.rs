@@ -1,9 +1,10 @@
-//! Decides whether the node can start sandboxes, which a runtime that answers does not prove.
+//! Checks whether the node can start sandboxes. A runtime can answer requests and still be unable
+//! to start any.
 //!
-//! The agent runs a sandbox of its own when it starts without running pods, and whenever the
-//! sandbox of a pod has failed. Only the agent's sandbox counts, so that an invalid pod cannot make
-//! the node not ready. It is not connected to the pod network, which a pod may have to install
-//! first.
+//! The agent runs a test sandbox when it starts without running pods, and whenever the sandbox of a
+//! pod has failed. Only the test sandbox affects the node's readiness, so an invalid pod cannot
+//! make the node unready. The test sandbox is not connected to the pod network, because a pod may
+//! have to install that network first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long checks must fail before a node that has worked becomes not ready, which takes its
-/// running pods out of service.
+/// How long checks must keep failing before a node that has worked becomes unready. Becoming
+/// unready takes the node's running pods out of service.
 const FAILURE_GRACE: Duration = Duration::from_secs(30);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 /// The pause after a successful check, which limits the work that failing pods cause.
@@ -30,7 +31,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Outcome {
     Pending,
-    /// Also the state of a node that does no checks.
+    /// The last check has passed, or the node does no checks.
     #[default]
     Passed,
     Failed(String),
@@ -49,13 +50,14 @@ impl SandboxCheck {
         self.requested.notify_one();
     }
 
-    /// Whether this is the pod of the running check, which must not be removed as an orphan.
+    /// Whether this uid belongs to the test sandbox of the running check. That sandbox must not be
+    /// removed as an orphan.
     pub fn is_checking(&self, pod_uid: &str) -> bool {
         self.current_uid.lock().as_deref() == Some(pod_uid)
     }
 
-    /// Why the node is not ready. Waits for the first check, so that a restart of the agent does
-    /// not interrupt the node's readiness.
+    /// Returns why the node is not ready, or `None` if it can start sandboxes. Waits for the first
+    /// check, so that a restart of the agent does not make the node briefly unready.
     pub async fn problem(&self, max_wait: Duration) -> Option<String> {
         let mut outcome = self.outcome.subscribe();
         let known = timeout(max_wait, outcome.wait_for(|it| *it != Outcome::Pending)).await;
@@ -99,11 +101,13 @@ async fn check_until_passed(deps: &SandboxCheckDeps, grace: Duration) {
     let mut since = Instant::now();
     while let Err(error) = check(deps).await {
         if deps.runtime.info().await.is_err() {
-            // The node's status reports a runtime that is down.
+            // The runtime is down. The node's status reports that separately, so it does not count
+            // as a failed check.
             since = Instant::now();
         } else {
             tracing::warn!(%error, "failed to start a test sandbox; retrying");
-            // The first error stays, because each one names another id and would cause a write.
+            // Keep the first error. Each error names a different sandbox id, so replacing it would
+            // update the Node after every attempt.
             let outcome = &deps.sandbox_check.outcome;
             if since.elapsed() >= grace && !matches!(*outcome.borrow(), Outcome::Failed(_)) {
                 outcome.send_replace(Outcome::Failed(error.to_string()));
@@ -113,7 +117,8 @@ async fn check_until_passed(deps: &SandboxCheckDeps, grace: Duration) {
     }
 }
 
-/// The sandbox has the node's labels, so it is removed as an orphan if the check leaves it behind.
+/// Runs one test sandbox. The sandbox has the node's labels, so it is removed as an orphan if the
+/// check leaves it behind.
 async fn check(deps: &SandboxCheckDeps) -> Result<(), RuntimeError> {
     let uid = format!("{:016x}", deps.node.random.bits());
     let mut spec = SandboxSpec::for_check(deps.runtime.capabilities(), &uid);

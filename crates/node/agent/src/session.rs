@@ -53,10 +53,11 @@ const COALESCE: Duration = Duration::from_millis(75);
 /// Timeout for the `Welcome` of a server that has accepted the stream. It is long because thousands
 /// of agents may be queued; a server that cannot serve them says so much sooner.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
-/// A node with neighbours sends this many times more heartbeats, because the leader only believes
-/// their report that it is down once its heartbeats are missing too.
+/// A node with neighbours sends heartbeats this many times more often. The leader only believes the
+/// neighbours' reports that a node is down once the node's heartbeats are missing too.
 const HEARTBEAT_SPEEDUP: u32 = 5;
-/// An unchanged report about neighbours is repeated this often, because it expires after a minute.
+/// The interval at which an unchanged report about the neighbours is repeated. The leader discards
+/// a report after a minute.
 const REPORT_PERIOD: Duration = Duration::from_secs(20);
 
 /// Asks a server for the cluster's id. Returns `None` if the agent is stopped before that succeeds.
@@ -69,8 +70,8 @@ pub async fn fetch_cluster_id(
     loop {
         let attempt = async {
             let mut health = status.initial_health().await;
-            // This session registers the node, but ends at once. Whoever waits for the node to be
-            // ready must find it reachable.
+            // This session registers the node, but ends at once. Report the node as not ready,
+            // because whoever sees it ready must also be able to reach it.
             health.not_ready.get_or_insert_with(|| "the agent is starting".to_owned());
             let server = Server::connect(setup).await?;
             let channel = server.channel.clone();
@@ -157,7 +158,7 @@ pub async fn run(
     }
 }
 
-/// The components that a session feeds with the messages of the server.
+/// The components that a session uses, and to which it passes the server's messages.
 pub struct SessionDeps {
     pub node: Arc<NodeInfo>,
     pub cache: Arc<ObjectCache>,
@@ -181,7 +182,7 @@ struct SessionRunner<'a> {
     stall: StallDetector,
     /// Kept across sessions, so that the next session only needs the changes.
     feed: FeedCache,
-    /// The interval that the server asks for.
+    /// The heartbeat interval that the server asks for.
     heartbeat_period: Duration,
     neighbours: watch::Receiver<NeighbourReport>,
     backoff: Backoff,
@@ -305,7 +306,7 @@ impl SessionRunner<'_> {
     ) -> Result<(), SessionEnd> {
         match message {
             session_response::Message::Assignment(assignment) => {
-                // Not acknowledged, because no version of the server needs it.
+                // Assignments are not acknowledged, because no version of the server needs that.
                 let update =
                     self.assignments.take(assignment).map_err(|_| SessionEnd::OutOfSequence)?;
                 if let Some(AssignmentUpdate { complete, changes }) = update {
@@ -354,8 +355,8 @@ impl SessionRunner<'_> {
         }
     }
 
-    /// Stops all pods and forgets all routes, because they have been replaced on other nodes. Local
-    /// volumes stay.
+    /// Handles the retirement of this node: stops all pods, which have been replaced on other
+    /// nodes, and forgets all routes. Local volumes are kept.
     async fn retire(&mut self) {
         tracing::warn!("this node has been retired; stopping its pods");
         self.pods.assigned(self.deps.cache.apply_assignment(true, ChangedObjects::default()));

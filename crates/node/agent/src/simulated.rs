@@ -1,5 +1,5 @@
-//! The machine of a hollow node. Everything succeeds at once, and no file or socket is touched,
-//! because thousands of these nodes share one process.
+//! Simulates the machine of a hollow node. Every operation succeeds at once without touching a file
+//! or a socket, because thousands of hollow nodes share one process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -50,7 +50,8 @@ impl Machine for Simulated {
         done(Ok(Vec::new()))
     }
 
-    /// An empty list would mean that the directories of the node's volumes are lost.
+    /// Returns null instead of an empty list, which would mean that the directories of the node's
+    /// volumes are lost.
     fn local_volumes<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Value>> {
         done(Ok(json!({"directories": null})))
     }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// How long a container waits for its client. A later client gets the output from the log.
+/// How long a container waits for its client. A client that attaches later gets the output from the
+/// log.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a waiting container is checked for whether it is still wanted.
+/// The interval at which the agent checks whether a waiting container should still start.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The gates of the waiting containers, by container id. Pod workers wait at them, and tunnels open
-/// them.
+/// A gate for each waiting container, by container id. The pod's worker waits at the gate, and the
+/// tunnel of the attaching client opens it.
 #[derive(Default)]
 pub struct StartGates(Mutex<BTreeMap<String, oneshot::Sender<()>>>);
 

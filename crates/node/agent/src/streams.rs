@@ -1,8 +1,9 @@
-//! Tunnels: streams for logs, commands, port-forwarding and HTTP. The agent opens one whenever a
-//! server asks for it in the session, so the agent itself does not have to listen on a port.
+//! Serves tunnels, which are streams for logs, exec, attach, port-forwarding and HTTP. The agent
+//! opens a tunnel whenever a server asks for one in the session, so the agent does not have to
+//! listen on a port.
 //!
-//! Each tunnel has its own connection to the server. So if a client stops reading, only its own
-//! tunnel has to wait, and no heartbeat.
+//! Each tunnel has its own connection to the server. A client that stops reading therefore only
+//! blocks its own tunnel, and never delays a heartbeat.
 
 mod containers;
 mod http;
@@ -35,7 +36,8 @@ use self::outbound::Outbound;
 use crate::http_api::HttpApi;
 use crate::start_gates::StartGates;
 
-/// How long a process or a port may take to read the rest of its input after the client has gone.
+/// How long a process or a pod's port may take to read the rest of its input after the client has
+/// disconnected.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub struct StreamServer {
@@ -79,7 +81,8 @@ impl StreamServer {
             // would discard the last messages.
             while let Some(Ok(_)) = inbound.next().await {}
         };
-        // Input that has arrived is delivered even if the server takes no more output.
+        // Even if the server accepts no more output, keep delivering the input that has already
+        // arrived, for up to `INPUT_TIMEOUT`.
         let abandoned = async {
             sender.closed().await;
             tokio::time::sleep(INPUT_TIMEOUT).await;
@@ -126,8 +129,8 @@ impl Failure {
         Self { reason, message: message.into() }
     }
 
-    /// The server has closed the tunnel. If it did so because it is stopping, the client is still
-    /// there, and must not take a part of the data for all of it.
+    /// The failure for a tunnel that the server has closed. If the server is shutting down, the
+    /// client is still connected, and must not mistake partial data for the complete data.
     fn interrupted() -> Self {
         Self::new(Reason::ServiceUnavailable, "the server closed the stream early. Try again.")
     }

@@ -1,4 +1,4 @@
-//! An agent over the fake runtime, for unit tests.
+//! Builds an agent on the fake runtime, for unit tests.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use kontiki_runtime::fake::{Fake, exit_if_once};
 
 use crate::components::{Components, NodeKind};
 
-/// The node is hollow unless it has a data directory.
+/// Builds the components of an agent. The node is hollow unless it has a data directory.
 pub fn components(node: NodeInfo, runtime: &Fake, network: Hollow) -> Components {
     let kubelet_dir = node.data_dir.join("kubelet");
     let kind = if node.data_dir.as_os_str().is_empty() {

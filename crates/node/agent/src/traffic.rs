@@ -1,5 +1,6 @@
 //! The agent's side of the traffic process, which serves the node's DNS and its proxy for Ingresses
-//! and Gateways. The agent supplies it with the assigned objects, and reports its status.
+//! and Gateways. The agent sends the assigned objects to that process, and reports the status of
+//! the process in the Node's conditions.
 
 mod addresses;
 mod default_certificate;
@@ -33,15 +34,15 @@ pub use self::source::AssignedState;
 use crate::error::Error;
 use crate::setup::Setup;
 
-/// How long the agent's start waits for the first status, so that the node's condition does not
-/// change with each restart.
+/// How long a starting agent waits for the first status of the traffic process. Waiting keeps the
+/// node's condition from changing with each restart of the agent.
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the configuration of the network waits for the DNS server.
 const DNS_TIMEOUT: Duration = Duration::from_secs(60);
-/// The most ports that the node's condition lists, and the most that get a warning.
+/// The maximum number of ports that are listed in the node's condition, and that get a warning.
 const MAX_REPORTED_PORTS: usize = 16;
 
-/// Connects the supervisor of the process with the rest of the agent.
+/// Connects the supervisor of the traffic process to the rest of the agent.
 pub struct Traffic {
     /// Notified when routes, certificates, settings, pods, Services or endpoints change.
     pub changed: Arc<Notify>,
@@ -77,7 +78,8 @@ impl Traffic {
         }
     }
 
-    /// Adopts or starts the process, and returns the task that supervises it.
+    /// Adopts a running traffic process or starts a new one, and returns the task that supervises
+    /// the process.
     pub async fn start(
         &self,
         setup: &Setup,
@@ -95,7 +97,8 @@ impl Traffic {
             health_port: setup.config.health_port(),
         };
         self.state.node.lock().has_hook = setup.config.floating_ip_hook.is_some();
-        // The previous agent's rules are still in force, so its addresses need not move.
+        // If the nftables rules of the previous agent are still in force, the node can keep the
+        // pool addresses that it holds.
         let cluster = options.cluster_id.clone();
         let node = options.node_name.clone();
         if tokio::task::spawn_blocking(move || has_table(&cluster, &node)).await.unwrap_or(false) {
@@ -122,7 +125,8 @@ impl Traffic {
         if is_node_stopping {
             kontiki_traffic::remove(data_dir, cluster_id, node_name).await;
         } else if *launcher == Launcher::Thread {
-            // A thread ends with the agent anyway, so let it finish its requests.
+            // Traffic is served by a thread, which cannot outlive the agent. Stop the thread
+            // gracefully, so that it finishes its requests.
             kontiki_traffic::stop(data_dir).await;
         }
     }
@@ -133,8 +137,8 @@ impl Traffic {
         self.changed.notify_one();
     }
 
-    /// Leaves the pool's addresses to other nodes, if any can serve them, and fails the health
-    /// checks of load balancers.
+    /// Announces that the node is shutting down. The node then hands the pool's addresses to other
+    /// nodes, if any can serve them, and fails the health checks of load balancers.
     pub fn set_shutting_down(&self) {
         self.state.node.lock().is_shutting_down = true;
         self.state.addresses.lock().node.is_shutting_down = true;
@@ -153,10 +157,11 @@ impl Traffic {
         node.has_rules && !node.silence.is_cut_off && !node.is_shutting_down
     }
 
-    /// `None` while no address of the pool is in use.
+    /// The node's condition about the pool's addresses. `None` while no address of the pool is in
+    /// use.
     pub fn address_condition(&self) -> Option<AddressCondition> {
         let Report { held_addresses, error, .. } = self.report.borrow().clone();
-        // The addresses of a process that has ended expire.
+        // If the traffic process has ended, the node holds no addresses, because they expire.
         let addresses =
             held_addresses.map(|it| if error.is_none() { it } else { HeldAddresses::default() })?;
         let is_true = !addresses.held.is_empty();
@@ -168,7 +173,8 @@ impl Traffic {
         Some(AddressCondition { is_true, reason, message: addresses.to_message() })
     }
 
-    /// Starts the time after which the node leaves the pool's addresses to nodes with a session.
+    /// Records that the session has ended. After `STALE_AFTER` without a session, the node leaves
+    /// the pool's addresses to nodes that have a session.
     pub fn session_ended(&self) {
         let mut addresses = self.state.addresses.lock();
         if addresses.session_lost_at.is_none() {
@@ -191,7 +197,8 @@ impl Traffic {
         self.state.addresses.lock().session_lost_at.is_none()
     }
 
-    /// The Gateways' ports that an otherwise working proxy cannot open.
+    /// Warnings about the ports of Gateways that the proxy cannot open, although it works
+    /// otherwise.
     pub fn port_warnings(&self, node_name: &str) -> Vec<Warning> {
         if !self.ingress_condition().is_some_and(|it| it.is_true) {
             return Vec::new();
@@ -207,7 +214,7 @@ impl Traffic {
         report.ingress.iter().flat_map(|it| port_failures(&it.ports)).map(warning).collect()
     }
 
-    /// Why addresses of the pool are not held.
+    /// Warnings that explain why addresses of the pool are not held.
     pub fn address_warnings(&self, node_name: &str, network: &NodeNetwork) -> Vec<Warning> {
         let problems = self.report.borrow().address_problems.clone();
         self.state.addresses.lock().warnings(&problems, node_name, network)
@@ -219,7 +226,8 @@ impl Traffic {
         self.changed.notify_one();
     }
 
-    /// Configures the DNS server, and waits for its address. `None` if the node has no such server.
+    /// Configures the DNS server, and waits for its address. Returns `None` if the node has no DNS
+    /// server.
     pub async fn start_dns(&self, config: DnsConfig) -> Result<Option<SocketAddrV4>, String> {
         let ip = config.listen_ip;
         self.state.set_dns(config);
@@ -236,7 +244,8 @@ impl Traffic {
         })
     }
 
-    /// The address to which the cluster's DNS address should lead now.
+    /// The address of the node's DNS server, to which queries for the cluster's DNS address should
+    /// be forwarded.
     pub fn dns_server(&self) -> Option<SocketAddrV4> {
         let address = self.report.borrow().dns?;
         if self.state.is_dns_disabled() { None } else { Some(address) }
@@ -268,7 +277,8 @@ impl Traffic {
         options.ingress.as_ref().map(|it| ingress_condition(&self.report.borrow(), it.ports))
     }
 
-    /// The metrics of the process. Those of a thread are among the agent's own.
+    /// The metrics of the traffic process. Returns `None` if traffic is served by a thread, whose
+    /// metrics are part of the agent's metrics.
     pub async fn metrics(&self) -> Option<String> {
         let (options, _) = self.started.get().filter(|(_, it)| *it != Launcher::Thread)?;
         kontiki_traffic::metrics(&options.data_dir).await
@@ -283,8 +293,9 @@ impl Traffic {
     }
 }
 
-/// Only the ports of Ingresses decide, because a false condition takes the node out of their
-/// statuses, and a Gateway's port may be in use on every machine.
+/// Builds the node's condition about the proxy. Only the ports for Ingresses can make it false. A
+/// false condition removes the node from the status of all Ingresses, which must not happen because
+/// a Gateway's port is in use, possibly on every machine.
 fn ingress_condition(report: &Report, node: IngressPorts) -> IngressCondition {
     let down = |reason: &'static str, message: &str| IngressCondition {
         is_true: false,
@@ -304,7 +315,8 @@ fn ingress_condition(report: &Report, node: IngressPorts) -> IngressCondition {
     }
     let open = || ports.iter().filter(|it| it.error.is_none()).map(|it| it.socket);
     let of_ingresses = [node.http, node.https].map(|it| SocketKey::wildcard(Protocol::Tcp, it));
-    // An open socket is also listed as failed if a Gateway asks for its number.
+    // A socket can be listed as both open and failed, if a Gateway asks for the same port number.
+    // It then counts as open.
     let taken: Vec<String> = ports
         .iter()
         .filter(|it| of_ingresses.contains(&it.socket) && open().all(|key| key != it.socket))

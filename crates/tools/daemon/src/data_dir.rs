@@ -1,8 +1,8 @@
 //! Makes sure that a replica, agent or gateway runs on its real data directory.
 //!
-//! While its disk is not mounted, a data directory looks like a new one, or shows an outdated copy
-//! that lies below the mount point. The evidence must therefore come from outside of the directory:
-//! from `/etc/fstab`, and from a record that an installed service keeps beside its config.
+//! While the disk of a data directory is not mounted, the directory looks new, or shows an outdated
+//! copy that lies below the mount point. The checks therefore rely on two files outside the
+//! directory: `/etc/fstab`, and a record that an installed service keeps beside its config file.
 
 #[cfg(test)]
 mod tests;
@@ -19,12 +19,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::mounts;
 
-/// The file in a node's data directory whose existence means that the node has joined a cluster.
+/// If this file exists in a node's data directory, the node has joined a cluster.
 pub const NODE_CERTIFICATE: &str = "pki/node.crt";
-/// The same for a gateway.
+/// If this file exists in a gateway's data directory, the gateway has joined a cluster.
 pub const GATEWAY_CERTIFICATE: &str = "pki/gateway.crt";
 
-/// How long a process waits for its disk. It then exits, and its service manager starts it again.
+/// How long a process waits for its disk to be mounted. After that the process exits, and its
+/// service manager starts it again.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(90);
 const MOUNT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The directory of the configs of installed services, relative to the machine's root.
@@ -37,7 +38,8 @@ const RECORD_HEADER: &str =
 #[serde(rename_all = "kebab-case")]
 struct Record {
     data_dir: PathBuf,
-    /// Covers the mounts that are not in `/etc/fstab`, such as ZFS datasets and mount units.
+    /// The mount point that held the data directory. It is recorded because some mounts are not in
+    /// `/etc/fstab`, such as ZFS datasets and systemd mount units.
     mount_point: PathBuf,
 }
 
@@ -76,7 +78,8 @@ impl DataDir {
     fn check_against(&self, mounted: &[PathBuf]) -> Result<()> {
         let real = mounts::real_path(&self.path);
         let dir = self.path.display();
-        // The root is always there, but a chroot's table does not list it.
+        // `/` never counts as missing. It is always mounted, but the mount table of a chroot does
+        // not list it.
         let is_missing = |point: &PathBuf| point.parent().is_some() && !mounted.contains(point);
         let overlaps = |point: &PathBuf| real.starts_with(point) || point.starts_with(&real);
         let expected = mounts::at_boot(&self.fstab)?;
@@ -102,16 +105,19 @@ impl DataDir {
         Ok(())
     }
 
-    /// Repeats `check_mounts` until it passes. Call it before anything uses the directory.
+    /// Repeats `check_mounts` until it passes or `MOUNT_TIMEOUT` is over. Call this before anything
+    /// uses the directory.
     pub async fn wait_for_mounts(&self) -> Result<()> {
         let Err(error) = self.check_mounts() else { return Ok(()) };
-        // Logging is set up later, by the binary that the data directory selects.
+        // Print directly, because logging is not set up yet. The data directory decides which
+        // binary runs, and that binary sets up logging.
         kontiki_io::output::warn(&format!("waiting: {error:#}"));
         let policy = Policy::within(MOUNT_TIMEOUT, MOUNT_POLL_INTERVAL);
         retry(policy, |_| true, || async { self.check_mounts() }).await
     }
 
-    /// Fails if a replica without `[join]` would found a cluster, although it has belonged to one.
+    /// Fails if this replica has belonged to a cluster, but its data directory is now empty.
+    /// Without `[join]`, the replica would otherwise found a second cluster.
     pub fn check_no_second_cluster(&self) -> Result<()> {
         if let Some((file, record)) = self.read_record()?
             && !self.path.join(IDENTITY).exists()

@@ -1,5 +1,6 @@
-//! What `kontiki server`, `agent` and `gateway` share with each other and with `kontiki install`:
-//! flags, preflight checks, the guard of the data directory, and the setup of the process.
+//! The code that `kontiki server`, `agent` and `gateway` share with each other and with `kontiki
+//! install`: flags, preflight checks, the checks of the data directory, and the setup of the
+//! process.
 
 pub mod agent;
 pub mod data_dir;
@@ -54,18 +55,19 @@ pub fn load_config<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result
     path.map_or_else(|| Ok(T::default()), kontiki_config::load)
 }
 
-/// Prepares a long-running process. It detaches from the terminal if `kontiki up` started it, and
-/// raises the limit of open files, because each connection takes one and shells and systemd default
-/// to 1,024.
+/// Prepares a long-running process. Detaches from the terminal if `kontiki up` has started the
+/// process. Also raises the limit of open files, because each connection needs a file descriptor,
+/// and shells and systemd default to 1,024.
 pub fn init() -> Result<()> {
     // After an upgrade, the process has its own session already.
     let is_detached = nix::unistd::getsid(None) == Ok(nix::unistd::getpid());
     if std::env::var_os(DETACHED).is_some() && !is_detached {
         nix::unistd::setsid().context("failed to detach from the terminal")?;
     }
-    // Service managers and logrotate send SIGHUP to ask for a reload, and reloadable files are
-    // watched anyway. Tokio's handler stays for the life of the process. Unlike ignoring the
-    // signal, child processes do not inherit it.
+    // Survive SIGHUP, which service managers and logrotate send to ask for a reload. No reload is
+    // needed, because reloadable files are watched anyway. Tokio's handler stays installed for the
+    // life of the process. A handler is used because child processes would inherit an ignored
+    // signal.
     drop(signal(SignalKind::hangup()).context("cannot handle SIGHUP")?);
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)

@@ -17,7 +17,7 @@ pub fn current() -> Result<Vec<PathBuf>> {
     Ok(points(&String::from_utf8_lossy(&table)))
 }
 
-/// The real paths of the mount points that an fstab has mounted at each boot.
+/// The mount points that an fstab file mounts at each boot, with symbolic links resolved.
 pub(crate) fn at_boot(fstab: &Path) -> Result<Vec<PathBuf>> {
     let table = match fs::read(fstab) {
         Ok(table) => table,
@@ -27,7 +27,8 @@ pub(crate) fn at_boot(fstab: &Path) -> Result<Vec<PathBuf>> {
         }
         Err(error) => return Err(error).context(format!("cannot read {}", fstab.display())),
     };
-    // Only the parent is resolved in full, because entering a dead network share would hang.
+    // Unless the mount point is a link, only its parent is resolved, because entering a dead
+    // network share would hang.
     let real = |point: PathBuf| match (point.parent(), point.file_name()) {
         (Some(parent), Some(name)) if point.read_link().is_err() => real_path(parent).join(name),
         _ => real_path(&point),
@@ -51,8 +52,8 @@ pub fn points(table: &str) -> Vec<PathBuf> {
     table.trim_start_matches('\u{feff}').lines().filter_map(point).collect()
 }
 
-/// Like `canonicalize`, for a path that need not exist. It also follows a link whose target is on a
-/// disk that is not mounted yet.
+/// Like `canonicalize`, but the path does not have to exist. This also follows a link whose target
+/// is on a disk that is not mounted yet.
 pub(crate) fn real_path(path: &Path) -> PathBuf {
     let mut path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     for _ in 0..MAX_LINKS {

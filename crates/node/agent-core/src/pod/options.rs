@@ -1,5 +1,5 @@
-//! Parses the annotations that hold a pod's options (see [`kontiki_pod_options`]). No other code of
-//! a node reads these annotations.
+//! Parses the annotations that hold a pod's options. These are Docker options for which Kubernetes
+//! has no field (see [`kontiki_pod_options`]). No other code of a node reads these annotations.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,8 +33,8 @@ pub enum Error {
 
 /// The options of one version of a pod.
 ///
-/// An invalid annotation counts as absent, except in [`Self::container`]. That error keeps all of
-/// the pod's containers from being created.
+/// Most methods treat an invalid annotation as absent. [`Self::container`] returns the error
+/// instead, which prevents all containers of the pod from being created.
 #[derive(Debug, Default)]
 pub struct ParsedOptions {
     pod: Option<Box<PodOptions>>,
@@ -54,7 +54,8 @@ impl ParsedOptions {
         }
     }
 
-    /// The pod's own options. Even empty ones make it behave as under Docker in some respects.
+    /// The options for the pod as a whole. If the annotation exists, even without any option, the
+    /// pod behaves as under Docker in some respects.
     pub fn pod(&self) -> Option<&PodOptions> {
         self.pod.as_deref()
     }
@@ -69,7 +70,8 @@ impl ParsedOptions {
         &self.lifecycles
     }
 
-    /// The options of a container, which are the defaults if the pod has none for it.
+    /// The options of a container. Returns the defaults if the annotation has no entry for the
+    /// container.
     pub fn container(&self, name: &str) -> Result<ContainerOptions, Error> {
         if let Some(error) = &self.error {
             return Err(error.clone());
@@ -90,7 +92,8 @@ fn parse_options(pod: &Pod) -> Result<Option<PodOptions>, Error> {
     };
     let options: PodOptions =
         serde_json::from_str(text).map_err(|error| Error::Syntax(Arc::new(error)))?;
-    // These become words of the pod's files in `/etc`.
+    // These names and addresses are written into the pod's files in `/etc`, so each must be a
+    // single word.
     let is_word = |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_graphic());
     let is_address = |ip: &str| ip == HOST_GATEWAY || ip.parse::<IpAddr>().is_ok();
     let names = options

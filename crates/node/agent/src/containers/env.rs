@@ -1,4 +1,5 @@
-//! A container's environment: sources, precedence and `$(VAR)` expansion as upstream has them.
+//! Builds the environment variables of a container. Sources, precedence and `$(VAR)` expansion are
+//! the same as in the kubelet.
 
 pub(crate) mod file;
 
@@ -54,8 +55,8 @@ pub fn build(
     for variable in container.env.iter().flatten() {
         builder.add_variable(variable)?;
     }
-    // The OCI runtime would refuse these too, with a message that names no variable, or that may
-    // quote a secret.
+    // The OCI runtime would refuse such variables too, but its message would not name the variable,
+    // or might quote a secret.
     for (name, value) in &builder.variables {
         if value.contains('\0') {
             return Err(Error::NulInVariable(name.clone()));
@@ -64,8 +65,9 @@ pub fn build(
             return Err(Error::VariableTooLong(name.clone(), max_string_bytes()));
         }
     }
-    // Runtimes take variables as text. This is not an error, because `envFrom` also imports keys,
-    // such as a keystore, that the program only reads from a volume.
+    // Runtimes only accept text in variables, so invalid UTF-8 has been replaced. That is only a
+    // warning, because `envFrom` also imports keys that the program only reads from a volume, such
+    // as a keystore.
     if !builder.non_utf8_keys.is_empty() {
         let message = format!(
             "Replaced bytes that are not valid UTF-8 in environment variables from {}. Mount \
@@ -87,7 +89,7 @@ struct Builder<'a> {
     env_files: EnvFiles,
     budget: &'a mut Budget,
     variables: Variables,
-    /// Describes each key whose value `text` had to change.
+    /// The keys whose values were not valid UTF-8, as descriptions for the warning.
     non_utf8_keys: BTreeSet<String>,
 }
 
@@ -109,8 +111,8 @@ impl Builder<'_> {
     /// Adds Docker-link style variables for the Services in the pod's namespace, and always for the
     /// Service `kubernetes`.
     fn add_services(&mut self, cache: &ObjectCache, options: &ParsedOptions) -> Result<(), Error> {
-        // A pod with options gets none, as under Docker. Some programs behave differently when they
-        // find the variables of the Service `kubernetes`.
+        // A pod with Docker options gets no Service variables, as under Docker. Some programs
+        // behave differently when they find the variables of the Service `kubernetes`.
         if options.pod().is_some() {
             return Ok(());
         }
@@ -251,7 +253,7 @@ mod tests {
     use super::*;
     use crate::testing::{change, default_node_info};
 
-    /// The environment of one of `n_containers` equal containers.
+    /// Builds the environment of a container in a pod that has `n_containers` identical containers.
     fn environment(container: &Value, n_containers: usize) -> Result<Variables, Error> {
         environment_with_events(container, n_containers, Arc::default())
     }

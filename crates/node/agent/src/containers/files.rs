@@ -1,4 +1,5 @@
-//! The parts of a container that come from the node's files: mounts, devices, and variables.
+//! Provides the parts of a container's spec that depend on files of the node: mounts, devices, and
+//! variables from files. This is a trait, so that hollow nodes can simulate it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +21,11 @@ pub trait ContainerFiles: Send + Sync {
         pod: &Pod,
         reference: &FileKeySelector,
     ) -> Result<Option<String>, Error>;
-    /// The devices from device plugins, and the CDI names of those from resource claims.
+    /// Returns the container's devices from device plugins, and the CDI names of its devices from
+    /// resource claims.
     fn devices(&self, pod: &Pod, container: &Container) -> (ContainerDevices, Vec<String>);
-    /// Adds volumes, the pod's own files and block devices. Returns the sources of the mounts that
-    /// the agent writes.
+    /// Adds the container's volumes, the pod's own files and block devices to `spec`. Returns the
+    /// source paths of the mounts whose files the agent writes.
     fn add_mounts(
         &self,
         spec: &mut ContainerSpec,

@@ -1,4 +1,5 @@
-//! Applies a pod's options (see [`kontiki_pod_options`]) to its containers, files and volumes.
+//! Applies a pod's Docker options (see [`kontiki_pod_options`]) to the pod's containers, files and
+//! volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,17 +21,18 @@ use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, labels, node_
 /// pod worker.
 pub const FILL_POD_UID: &str = "fill";
 
-/// The name under which the node reserves a pod's address for its successors. It contains the
-/// namespace, so that no pod can ask for an address of another one. Pods without a controller, such
-/// as those of one-off commands, have no successors.
+/// The name under which the node reserves a pod's address for the pod that will replace it. The
+/// name contains the namespace, so that no pod can claim an address from another namespace. Returns
+/// `None` for a pod that is never replaced because it has no controller, such as the pod of a
+/// one-off command.
 pub fn address_owner(pod: &Pod, options: &ParsedOptions) -> Option<String> {
     let service = options.service()?;
     let has_controller = pod.metadata.owner_references.iter().flatten().next().is_some();
     (has_controller && !pod.on_host_network()).then(|| format!("{}/{service}", pod.namespace()))
 }
 
-/// The image with its user replaced by the option `user`. The security settings are applied to the
-/// result, so that `runAsUser` and `runAsNonRoot` overrule that option.
+/// Returns the image with its user replaced by the option `user`. The security context is applied
+/// afterwards, so `runAsUser` and `runAsNonRoot` take precedence over the option.
 pub fn with_user(image: &Image, options: &ContainerOptions) -> Image {
     Image { user: options.user.clone().unwrap_or_else(|| image.user.clone()), ..image.clone() }
 }
@@ -59,7 +61,8 @@ pub fn apply(
     if pod_options.pod().is_some() {
         let check = options.health_check.inherit(&image.health_check);
         let probe = check.probe(|word| word.replace('$', "$$"));
-        // An empty label hides one that the container would inherit from its image.
+        // The label is set even if it is empty, to hide any label that the container would inherit
+        // from its image.
         let probe = probe.map(|it| it.to_string()).unwrap_or_default();
         spec.labels.insert(labels::HEALTH_CHECK.to_owned(), probe);
     }
@@ -94,7 +97,8 @@ pub fn image_probe(
     }
 }
 
-/// A message for each limit that is lower than the container asks for.
+/// Returns a warning for each ulimit that the node grants at a lower value than the container asks
+/// for.
 pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64)>) -> Vec<String> {
     let messages = spec.ulimits.iter().filter_map(|(name, wanted)| {
         let (_, limit) = granted.get(name).filter(|granted| *granted != wanted)?;
@@ -109,8 +113,8 @@ pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64
     messages.collect()
 }
 
-/// A message for each `VOLUME` of the image that has no mount, if the pod has options. Its author
-/// expects those files to be kept, as under Docker.
+/// Returns a warning for each `VOLUME` of the image at which nothing is mounted. Only pods with
+/// options get these warnings, because their authors expect the files to be kept, as under Docker.
 pub fn unmounted_volume_warnings(
     options: &ParsedOptions,
     container: &Container,
@@ -163,15 +167,16 @@ pub fn volumes_to_populate(
         container.volume_mounts.iter().flatten().filter(|mount| paths.contains(&mount.mount_path));
     let fills = mounts.filter_map(|mount| {
         let volume = pod.volume(&mount.name)?;
-        // Docker also populates a volume that is mounted read-only. Shared files are exempt here,
-        // because policies rely on `readOnly` to protect them.
+        // Docker also populates a volume that is mounted read-only. Here, read-only hostPath and
+        // NFS volumes are not populated, because policies rely on `readOnly` to protect such shared
+        // files.
         let is_shared = volume.host_path.is_some() || volume.nfs.is_some();
         let is_protected =
             is_read_only_volume(volume) || is_shared && mount.read_only == Some(true);
         let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
-        // A container inherits the labels of its image. Unless they are overridden, those labels
-        // could let it pose as a container of another pod, or name the directory that is deleted
-        // with it.
+        // A container inherits the labels of its image, so Kontiki's labels must be overridden
+        // here. Otherwise an image could make this container pose as part of another pod, or choose
+        // the directory that is deleted with the container.
         let own = [(labels::POD_UID, FILL_POD_UID), (labels::CONTAINER, labels::PAUSE)];
         let own = own.map(|(key, value)| (key, value.to_owned()));
         let labels = node.label_selector().into_iter().chain(own);

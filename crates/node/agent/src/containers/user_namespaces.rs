@@ -1,8 +1,9 @@
-//! Allocates the machine's ids to the user namespaces of pods, as a kubelet does.
+//! Allocates ranges of the machine's user and group ids to the user namespaces of pods, as a
+//! kubelet does.
 //!
-//! Each pod gets 65,536 ids, the same for users and groups. The file `userns` in the pod's
-//! directory is the only record, so an allocation survives a restart of the agent and ends with the
-//! directory.
+//! Each pod gets 65,536 ids, and the same range serves for users and groups. The only record is the
+//! file `userns` in the pod's directory. An allocation therefore survives a restart of the agent,
+//! and ends when the directory is removed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,10 +17,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 const IDS_PER_POD: u32 = 1 << 16;
-/// The blocks of `IDS_PER_POD` ids that pods may get. The first block has the machine's own users,
-/// and the last one the id 2³² - 1, which the kernel refuses.
+/// The blocks of `IDS_PER_POD` ids that pods may get. The first block is excluded because it holds
+/// the machine's own users. The last block is excluded because it holds the id 2³² - 1, which the
+/// kernel refuses.
 const ALL_BLOCKS: Range<u32> = 1..u32::MAX / IDS_PER_POD;
-/// The user whose subordinate ids, if it has any, are the only ones that pods get.
+/// If `/etc/subuid` gives subordinate ids to this user, pods only get ids from that range.
 const OWNER: &str = "kubelet";
 const FILE: &str = "userns";
 
@@ -40,7 +42,7 @@ pub enum Error {
     Path(#[from] PathError),
 }
 
-/// The content of a pod's file, in the kubelet's format.
+/// The content of the file `userns`, in the kubelet's format.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Mappings {
@@ -56,14 +58,15 @@ struct Mapping {
     length: u32,
 }
 
-/// The ids of a pod, which are allocated if it has none yet.
+/// Returns the id range of a pod, and allocates a range if the pod has none yet.
 pub fn allocate(node: &NodeInfo, pod_uid: &str) -> Result<IdRange, Error> {
     allocate_with(node, pod_uid, Path::new("/etc"))
 }
 
 /// Frees the ids of a pod that will not run again.
 pub fn release(node: &NodeInfo, pod_uid: &str) {
-    // Most pods have no such file, and one that remains is removed with the pod's directory.
+    // Errors are ignored: most pods have no such file, and a file that remains is removed with the
+    // pod's directory.
     let _ = fs::remove_file(node.pod_dir(pod_uid).join(FILE));
 }
 
@@ -96,8 +99,9 @@ fn read(pod_dir: &Path) -> Option<IdRange> {
     is_valid.then_some(IdRange { first: users.host_id, length: users.length })
 }
 
-/// The file need not be synced: after a loss of power no process has the ids, and the files in
-/// volumes have the owners that the pod sees, because their mounts are idmapped.
+/// Records a pod's range. The file is not synced, because losing it in a power failure is harmless.
+/// No process uses the ids afterwards. Files in volumes do not depend on the range either: their
+/// mounts are idmapped, so the files are stored with the owners that the pod sees.
 fn write(pod_dir: &Path, range: IdRange) -> io::Result<()> {
     let mapping = [Mapping { host_id: range.first, container_id: 0, length: range.length }];
     let json = serde_json::to_vec(&Mappings { uid_mappings: mapping, gid_mappings: mapping })?;
@@ -105,7 +109,7 @@ fn write(pod_dir: &Path, range: IdRange) -> io::Result<()> {
     fs::write(pod_dir.join(FILE), json)
 }
 
-/// Never empty.
+/// The blocks that this machine allows pods to use. The range is never empty.
 fn allowed_blocks(etc: &Path) -> Result<Range<u32>, Error> {
     let users = subordinate_blocks(&etc.join("subuid"))?;
     if users != subordinate_blocks(&etc.join("subgid"))? {

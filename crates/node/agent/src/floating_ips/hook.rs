@@ -1,6 +1,6 @@
-//! One run of the program in `floating-ip-hook`.
+//! Runs the program in `floating-ip-hook` once, with a timeout.
 //!
-//! Its output goes to the agent's log and nowhere else, because it may show the provider's
+//! The program's output only goes to the agent's log, because it may contain the provider's
 //! credentials.
 
 use std::io;
@@ -26,13 +26,14 @@ pub enum Error {
     TimedOut { program: PathBuf },
 }
 
-/// A program that leads a process group. If it still runs when this is dropped, the whole group is
-/// killed, since a script leaves the request to a child such as curl.
+/// A child process that leads a process group. Dropping this kills the whole group if the child
+/// still runs, because a script usually makes its request in another process, such as curl.
 struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // A child has an id until it is reaped, so the id cannot be another process's.
+        // `id` returns `None` once the child has been reaped, so this never signals a process that
+        // has reused the id.
         if let Some(id) = self.0.id() {
             let _ = killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL);
         }

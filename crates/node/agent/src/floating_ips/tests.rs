@@ -1,4 +1,4 @@
-//! Tests of when the hook runs, on a paused clock, and of single runs of real programs.
+//! Tests the schedule of the hook on a paused clock, and single runs of real programs.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -94,8 +94,9 @@ fn node_is_only_given_addresses_of_the_setting() {
     assert_eq!(given_to("n1", Some(&settings.to_string().into())), BTreeSet::from([ADDRESS]));
 }
 
-/// Another process writes the file. A descriptor of this one could be inherited by a concurrent
-/// fork, and the kernel refuses to run a file that is open for writing.
+/// Writes an executable script. A separate process writes the file, because a concurrent fork could
+/// inherit a file descriptor of the test process. The kernel refuses to run a file that is open for
+/// writing.
 fn script(directory: &Path, body: &str) -> PathBuf {
     let path = directory.join("hook");
     let write = r#"printf '#!/bin/bash\n%s\n' "$1" >"$0" && chmod +x "$0""#;

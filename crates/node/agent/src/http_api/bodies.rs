@@ -1,4 +1,4 @@
-//! The bodies of replicas' requests, and of their responses.
+//! Helpers to read the bodies of requests from replicas, and to build JSON responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,11 @@ use tokio::time::timeout;
 
 use super::{HttpResponse, JSON, respond};
 
-/// The largest request, the offer of an image with the most layers, takes a tenth of this.
+/// The size limit of a JSON request. The largest valid request, which offers an image with the
+/// maximum number of layers, takes a tenth of this.
 const MAX_JSON_BYTES: usize = 256 << 10;
 const JSON_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the rest of a body is read after an early response.
+/// How long the agent keeps discarding a request's body after it has responded early.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn ok(value: impl Serialize) -> HttpResponse {

@@ -1,5 +1,6 @@
-//! The images that the node holds for its cluster, as `kontiki_cluster_images::node` defines their
-//! requests. Only replicas reach these paths, through the tunnel.
+//! Serves the requests by which replicas list, store, export and remove the cluster's images on
+//! this node. `kontiki_cluster_images::node` defines the requests. Only replicas can reach these
+//! paths, through the tunnel.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Request, StatusCode};
@@ -52,11 +53,13 @@ fn refuse(error: &anyhow::Error) -> HttpResponse {
     text(StatusCode::BAD_REQUEST, format!("{error:#}\n"))
 }
 
-/// Replicas take a client error for a fault of the transfer, and a server error for the node's.
+/// The HTTP status for an error. Replicas attribute a 4xx status to the transfer, and a 5xx status
+/// to the node.
 fn status_code(error: &Error) -> StatusCode {
     match error {
         Error::NotHeld => StatusCode::NOT_FOUND,
-        // A layer that an offer has spared may have been removed since.
+        // The sender leaves out the layers that the node had when the image was offered. Such a
+        // layer may have been removed since.
         Error::InUse(_) | Error::Transfer(transfer::Error::MissingLayer(_)) => StatusCode::CONFLICT,
         Error::TooManyImages | Error::Transfer(transfer::Error::NoSpace { .. }) => {
             StatusCode::INSUFFICIENT_STORAGE

@@ -1,7 +1,9 @@
-//! The node's images, for `kontiki image`.
+//! Serves the node's images to `kontiki image`.
 //!
-//! `GET /images` lists them, `POST /images` loads an archive, `DELETE /images/NAME` removes one,
-//! and `POST /images/prune` removes those that are no longer needed.
+//! - `GET /images` lists the images.
+//! - `POST /images` loads an archive.
+//! - `DELETE /images/NAME` removes an image.
+//! - `POST /images/prune` removes the images that are no longer needed.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Request, StatusCode};

@@ -1,4 +1,5 @@
-//! `GET /keptLogs`: the logs that the node has kept of the failed and deleted pods of a namespace.
+//! Serves `GET /keptLogs`, which returns the logs that the node has kept from the failed and
+//! deleted pods of a namespace.
 
 use http::StatusCode;
 use kontiki_kept_logs::{Filter, KeptLogList};

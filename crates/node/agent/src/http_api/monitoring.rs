@@ -12,13 +12,13 @@ use tokio::time::timeout;
 
 use super::{HttpApi, HttpResponse, JSON, PROMETHEUS, respond, text};
 
-/// How long a scrape waits for disks and for the runtime's list of containers. Prometheus gives up
-/// after 10 seconds by default.
+/// How long a scrape waits for disk measurements and for the runtime's list of containers.
+/// Prometheus gives up after 10 seconds by default.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl HttpApi {
-    /// `/metrics`. Without the runtime, the agent's own metrics are all the more important, so its
-    /// failures only leave out what depends on it.
+    /// Serves `/metrics`. If the container runtime fails, only the metrics that depend on it are
+    /// left out. The agent's own metrics matter most in that situation.
     pub(super) async fn agent_metrics(&self) -> HttpResponse {
         let machine = Arc::clone(&self.machine);
         let measure = async move { machine.volume_usage().await };
@@ -58,7 +58,8 @@ impl HttpApi {
                 respond(StatusCode::OK, PROMETHEUS, metrics::cadvisor(&self.node, &usage))
             }
             _ => {
-                // The API asks this way, for `kubectl top` and HorizontalPodAutoscalers.
+                // The API server sets this parameter when it serves `kubectl top` and
+                // HorizontalPodAutoscalers.
                 let is_short = query.split('&').any(|it| it == "only_cpu_and_memory=true");
                 if !is_short {
                     match self.measure_disks(usage.clone()).await {
@@ -72,7 +73,8 @@ impl HttpApi {
         }
     }
 
-    /// Adds the disk usage of containers and volumes. The future can outlast its request.
+    /// Adds the disk usage of containers and volumes. The future borrows nothing, so it can keep
+    /// running after the request has ended.
     fn measure_disks(
         &self,
         mut usage: Usage,
@@ -87,7 +89,7 @@ impl HttpApi {
         }
     }
 
-    /// `/configz`: the agent's settings that a `KubeletConfiguration` has too.
+    /// Serves `/configz`: those settings of the agent that also exist in a `KubeletConfiguration`.
     pub(super) fn configz(&self) -> HttpResponse {
         let threshold = |threshold: Threshold| match threshold {
             Threshold::Bytes(bytes) => bytes.to_string(),

@@ -1,4 +1,6 @@
-//! The requests of `kontiki_volume_copies::standby::protocol`. They only arrive through the tunnel.
+//! Serves the requests that manage the standby copies of volumes on this node.
+//! `kontiki_volume_copies::standby::protocol` defines the requests. They only arrive from replicas,
+//! through the tunnel.
 
 use std::sync::Arc;
 
@@ -20,7 +22,8 @@ pub(super) async fn serve<B: Body>(
 ) -> HttpResponse {
     let request =
         request.map(|body| body.into_data_stream().map_err(std::io::Error::other).boxed());
-    // A task of its own, because a closed tunnel must not interrupt a change of a copy.
+    // The request runs in its own task, so that a closed tunnel cannot interrupt a change to a
+    // copy.
     let served = spawn(TaskKind::Request, async move {
         dispatch(&*volumes.context("a hollow node has no files")?, request).await
     });

@@ -1,8 +1,8 @@
-//! The files of the kept logs, and their budget.
+//! Stores the kept logs of ended pods as files, within a budget of disk space.
 //!
-//! Each pod has a file `UID.jsonl` of two lines: the pod without its logs, and an array of the
-//! logs. Only the first lines are held in memory. Files are not synced, and one that a loss of
-//! power has damaged is removed.
+//! Each pod has a file `UID.jsonl` with two lines. The first line describes the pod, and the second
+//! line is an array of its logs. Only the first line of each file is held in memory. Files are not
+//! synced to disk. A file that was damaged by a power failure is removed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -16,15 +16,16 @@ use kontiki_kept_logs::{Filter, KeptLogList, KeptPod};
 
 const NODE_BUDGET_BYTES: u64 = 64 << 20;
 const NAMESPACE_SHARE_BYTES: u64 = 16 << 20;
-/// A smaller file counts as this much, which limits the number of files and the memory for them.
+/// Every file counts as at least this large against the budget. This limits the number of files,
+/// and so the memory for their entries.
 const MIN_FILE_BYTES: u64 = 32 << 10;
 const DAY_MS: u64 = 24 * 3_600_000;
-/// How long logs are kept after their pod has ended.
+/// How long the logs of a failed pod are kept after the pod has ended.
 const FAILED_TTL_MS: u64 = 7 * DAY_MS;
 const OTHER_TTL_MS: u64 = DAY_MS;
 
 struct Entry {
-    /// Its runs have no logs.
+    /// The description of the pod, without the logs of its runs.
     pod: KeptPod,
     size_bytes: u64,
 }
@@ -69,7 +70,8 @@ impl Store {
         self.dir.join(format!("{uid}.jsonl"))
     }
 
-    /// A static pod has the same uid each time that it runs, so a later end replaces its logs.
+    /// Whether the logs of this pod should be stored. A static pod has the same uid each time it
+    /// runs, so the logs of a later run replace those of an earlier run.
     pub(super) fn wants(&self, pod: &KeptPod, now_ms: u64) -> bool {
         let stored = self.entries.get(&pod.uid);
         !is_expired(pod, now_ms) && stored.is_none_or(|it| it.pod.ended_unix_ms < pod.ended_unix_ms)
@@ -89,7 +91,8 @@ impl Store {
         Ok(())
     }
 
-    /// Includes the logs if the filter names a uid.
+    /// Lists the pods that match `filter`. The result only includes logs if the filter selects a
+    /// uid.
     pub(super) fn list(&mut self, filter: &Filter) -> io::Result<KeptLogList> {
         let matching = self.entries.values().map(|it| &it.pod).filter(|pod| filter.matches(pod));
         let mut list = KeptLogList::default();
@@ -126,8 +129,9 @@ impl Store {
         }
     }
 
-    /// `None` while the budget is met. The namespace that uses most loses a pod, so none can push
-    /// out one that uses less.
+    /// The uid of the pod whose logs should be removed next, or `None` if the store is within its
+    /// budget. The pod is taken from the namespace that uses the most space, so no namespace can
+    /// displace the logs of a namespace that uses less.
     fn next_to_remove(&self) -> Option<String> {
         let mut used: BTreeMap<&str, u64> = BTreeMap::new();
         for entry in self.entries.values() {

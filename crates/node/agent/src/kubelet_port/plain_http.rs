@@ -1,8 +1,9 @@
-//! What the kubelet port answers without TLS.
+//! Answers plain HTTP requests at the kubelet port.
 //!
-//! Monitoring charts scrape kube-proxy's `/metrics` by plain HTTP, and the controllers point them
-//! at this port. The page only says whether the node serves Services, as the port for load
-//! balancers' health checks does. Everything else needs TLS and credentials.
+//! Monitoring charts scrape kube-proxy's `/metrics` over plain HTTP, and Kontiki's controllers
+//! point those scrapes at this port. The page only reveals whether the node serves Services, which
+//! the port for load balancers' health checks reveals too. All other paths need TLS and
+//! credentials.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -23,7 +24,8 @@ use crate::http_api::{HttpResponse, PROMETHEUS, text};
 /// The first byte of a TLS handshake. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Waits for the client's first byte, without consuming it.
+/// Whether the client speaks plain HTTP instead of TLS. Waits for the first byte, without consuming
+/// it.
 pub(super) async fn is_plain(stream: &TcpStream) -> anyhow::Result<bool> {
     let mut first = [TLS_HANDSHAKE];
     timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;

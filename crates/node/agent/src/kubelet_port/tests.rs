@@ -1,4 +1,4 @@
-//! Tests of the kubelet port's guards, with a fake control plane.
+//! Tests the access checks of the kubelet port, with a fake control plane.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -34,7 +34,7 @@ use crate::network::NetworkManager;
 const ZONE: &str = "topology.kubernetes.io/zone";
 const DEFAULT_AFFINITY: Duration = Duration::from_secs(10_800);
 
-/// The SHA-256 hash of the authorities that the node should trust, if the server has sent it.
+/// The SHA-256 hash of the CAs that the node should trust, if the server has sent it.
 pub fn authorities(cache: &ObjectCache) -> Option<String> {
     let service: ServiceObject = cache.get(resources::SERVICES, "default", "kubernetes")?;
     service.metadata.annotations?.remove(AUTHORITIES_ANNOTATION)
@@ -42,12 +42,12 @@ pub fn authorities(cache: &ObjectCache) -> Option<String> {
 
 #[derive(Debug)]
 pub struct Slices<A = Ipv4Addr> {
-    /// By service, and by the slice's name.
+    /// The EndpointSlices of each Service, by the name of the slice.
     by_service: BTreeMap<ServiceName, BTreeMap<String, Slice<A>>>,
     /// The service of each slice, by namespace and name.
     services: BTreeMap<(String, String), ServiceName>,
     topology: Topology,
-    /// The Services that exceed their budget.
+    /// A warning for each Service that is too large for the node to serve in full.
     pub warnings: BTreeMap<ServiceName, Warning>,
 }
 
@@ -68,7 +68,8 @@ struct Slice<A> {
     endpoints: Vec<SliceEndpoint<A>>,
 }
 
-/// An endpoint of a slice. Its port is filled in for each port of the Service.
+/// An endpoint of an EndpointSlice. Its port is left unset here, and is filled in for each port of
+/// the Service.
 #[derive(Debug)]
 struct SliceEndpoint<A> {
     endpoint: Endpoint<A>,
@@ -119,7 +120,8 @@ impl<A: Address> Slices<A> {
         touched.into_iter().map(change).collect()
     }
 
-    /// Replaces a slice. Returns the Services that it belonged to before and belongs to now.
+    /// Replaces or removes an EndpointSlice. Returns the Services to which the slice belonged
+    /// before and after the change.
     fn set(&mut self, key: (String, String), slice: Option<&CompactSlice>) -> Vec<ServiceName> {
         let mut touched = Vec::new();
         if let Some(before) = self.services.remove(&key) {
@@ -189,7 +191,7 @@ impl<A: Address> Slices<A> {
     }
 }
 
-/// A Service whose ports have no endpoints yet.
+/// Converts a Service object. The ports of the result have no endpoints yet.
 fn convert_service<A: Address>(name: &ServiceName, object: &ServiceObject) -> Option<Service<A>> {
     let spec = object.spec.as_ref()?;
     let target = match spec.cluster_ip.as_deref() {
@@ -215,8 +217,8 @@ fn convert_service<A: Address>(name: &ServiceName, object: &ServiceObject) -> Op
     let mut service = Service {
         name: name.clone(),
         target,
-        // A load balancer in `Proxy` mode terminates connections, so its address never arrives
-        // here.
+        // A load balancer in `Proxy` mode terminates connections, so no packet for its address
+        // reaches the node.
         ingress_ips: balancer
             .into_iter()
             .flatten()
@@ -267,10 +269,10 @@ fn port<A: Address>(port: &ServicePort) -> Option<Port<A>> {
     })
 }
 
-/// The number of a port in a slice, and that slice's endpoints.
+/// The number of a port in an EndpointSlice, and the endpoints of that slice.
 type Source<'a, A> = (u16, &'a [SliceEndpoint<A>]);
 
-/// Up to `limit` endpoints of a port, which its slices contribute in equal shares.
+/// Returns up to `limit` endpoints of a port. Each EndpointSlice contributes an equal share.
 fn endpoints<A: Address>(sources: &[Source<'_, A>], limit: usize) -> Vec<Endpoint<A>> {
     let mut all: Vec<_> = sources
         .iter()
@@ -286,7 +288,7 @@ fn endpoints<A: Address>(sources: &[Source<'_, A>], limit: usize) -> Vec<Endpoin
     hints::select(all)
 }
 
-/// `None` for a port that is unset, which 0 also means.
+/// Converts a port number. Returns `None` if the port is unset or 0.
 fn port_number(port: Option<i32>) -> Option<u16> {
     u16::try_from(port?).ok().filter(|port| *port > 0)
 }
@@ -326,8 +328,8 @@ fn convert_slice<A: Address>(slice: &CompactSlice, topology: &Topology) -> Slice
             hints: Hints::new(endpoint, topology),
         });
     }
-    // A Service that exceeds its budget uses only the first endpoints. Ready and local ones come
-    // first, and the rest are in a different order on each node.
+    // A Service that exceeds its budget uses only the first endpoints. Ready and local endpoints
+    // come first. The others are in a different order on each node, to spread the load.
     endpoints.sort_by_cached_key(|SliceEndpoint { endpoint, .. }: &SliceEndpoint<A>| {
         let mut hasher = DefaultHasher::new();
         (&topology.node, endpoint.ip).hash(&mut hasher);

@@ -1,9 +1,9 @@
-//! Pod admission: decides whether this node accepts a pod, however it was bound (upstream
+//! Pod admission: decides whether this node accepts a pod that is bound to it (upstream
 //! `pkg/kubelet/lifecycle`).
 //!
-//! The scheduler makes the same checks, but pods with `spec.nodeName` bypass it, and two schedulers
-//! can overcommit a node. A pod keeps its allocation until it terminates. Pods that were started
-//! before the agent are counted without being checked again.
+//! The scheduler makes the same checks, but pods with `spec.nodeName` bypass the scheduler, and two
+//! schedulers can overcommit a node. A pod keeps its allocation until it terminates. Pods that were
+//! already running when the agent started are counted without being checked again.
 
 mod preemption;
 mod resize;
@@ -87,8 +87,8 @@ impl InsufficientResource {
 struct AllocatedResources {
     requests: Resources,
     ports: Vec<HostPort>,
-    /// The pod is being evicted. Its resources count as free for critical pods, which wait until it
-    /// has terminated.
+    /// Whether the pod is being evicted. A critical pod may be admitted with the resources of such
+    /// a pod, and then waits until that pod has terminated.
     is_evicted: bool,
     deferred_resize: Option<resize::Deferred>,
 }
@@ -161,7 +161,8 @@ impl PodAdmitter {
         allocate(&mut self.allocated.lock(), pod);
     }
 
-    /// The resources to free by preemption for a critical pod that passes all other checks.
+    /// The resources that preemption must free to admit a critical pod. The list is empty if the
+    /// pod is not critical, or would be rejected for another reason.
     pub fn insufficient_for_critical(&self, pod: &Pod) -> Vec<InsufficientResource> {
         if !is_critical(pod) || !is_new(pod) || limits::check(pod).is_err() {
             return Vec::new();
@@ -248,8 +249,9 @@ impl PodAdmitter {
             let message = format!("Pod requires node features that are not available: {names}");
             return Err(Rejection::new("PodFeatureUnsupported", message));
         }
-        // A rejection is final, so a runtime that has not answered yet causes none. If it turns out
-        // to lack the feature, it refuses to create the containers.
+        // A rejection is final, so the pod is not rejected while the runtime's support is still
+        // unknown. If the runtime turns out to lack the feature, it refuses to create the
+        // containers.
         if security::has_strict_groups(pod) && *self.strict_groups.borrow() == Some(false) {
             let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
             return Err(Rejection::new("SupplementalGroupsPolicyNotSupported", message));
@@ -297,8 +299,8 @@ fn others<'a>(
     allocations.iter().filter(move |(uid, _)| *uid != pod.uid()).map(|(_, allocated)| allocated)
 }
 
-/// The allocations that `pod` cannot take over. A critical pod may take those of pods that are
-/// being evicted.
+/// The allocations whose resources `pod` cannot use. For a critical pod, this excludes the
+/// allocations of pods that are being evicted.
 fn unavailable<'a>(
     allocations: &'a BTreeMap<String, AllocatedResources>,
     pod: &'a Pod,
@@ -307,7 +309,8 @@ fn unavailable<'a>(
     others(allocations, pod).filter(move |allocated| !(is_critical && allocated.is_evicted))
 }
 
-/// The resources that `others` leave too little of for a pod. Unknown resources are ignored.
+/// The resources of which too little is left for `pod` after subtracting the allocations in
+/// `others`. Unknown resources are ignored.
 fn insufficient<'a>(
     others: impl Iterator<Item = &'a AllocatedResources>,
     allocatable: &Capacity,
@@ -316,7 +319,7 @@ fn insufficient<'a>(
     shortfalls(others.map(|allocated| &allocated.requests), allocatable, &pod_requests(pod).0)
 }
 
-/// Like `insufficient`, for the requests of the pods.
+/// Like `insufficient`, but takes resource requests instead of pods and allocations.
 fn shortfalls<'a>(
     others: impl Iterator<Item = &'a Resources>,
     allocatable: &Capacity,
@@ -358,9 +361,9 @@ fn check_host_ports<'a>(
     pod: &Pod,
 ) -> Result<(), Rejection> {
     let ports = BTreeSet::from_iter(host_ports(pod.spec()));
-    // A pod can have thousands of ports, so a taken port is only compared with the pod's ports that
-    // can conflict: the one with the same address, the one with the wildcard address, and the one
-    // with the lowest address.
+    // A pod can have thousands of ports, so not every pair is compared. A taken port is compared
+    // with three candidates among the pod's ports: the port at the same address, the port at the
+    // wildcard address, and the port at the lowest address.
     let is_wanted = |taken: &HostPort| {
         [taken.ip.as_str(), "0.0.0.0", ""].into_iter().any(|ip| {
             let first = HostPort { ip: ip.to_owned(), ..taken.clone() };

@@ -1,4 +1,4 @@
-//! The devices of pods that were removed while no agent ran.
+//! Tests that the agent releases the devices of pods that were removed while no agent ran.
 
 use std::sync::Arc;
 

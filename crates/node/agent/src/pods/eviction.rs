@@ -35,8 +35,8 @@ const PERIOD: Duration = Duration::from_secs(10);
 
 /// The grace period of an evicted pod. It is short because the node cannot wait.
 const GRACE_S: u64 = 1;
-/// While oversized claims are the cause of disk pressure, a pod that uses less than this is not
-/// evicted. That would stop it for another's fault, and free next to nothing.
+/// While oversized claims are the cause of disk pressure, a pod that uses less disk space than this
+/// is not evicted. The pod is not at fault, and evicting it would free almost nothing.
 const NEGLIGIBLE_BYTES: u64 = 128 << 20;
 /// How many pods of one namespace are measured at once.
 const CONCURRENCY: usize = 8;
@@ -51,7 +51,7 @@ pub struct EvictionManager {
     pub pressure: Arc<NodePressure>,
     pub images: Arc<ImageManager>,
     pub volumes: Arc<VolumeManager>,
-    /// These measure `emptyDir` volumes.
+    /// The threads that measure `emptyDir` volumes.
     pub threads: NamespaceThreads<CONCURRENCY>,
 }
 
@@ -66,7 +66,8 @@ impl EvictionManager {
         );
     }
 
-    /// Memory has a loop of its own, because pods decide how long it takes to measure their files.
+    /// Evicts pods under memory pressure. This is separate from the loop for disks, because a pod
+    /// with many files can make disk measurements arbitrarily slow.
     async fn watch_memory(&self, pods: &PodManager) {
         loop {
             tokio::time::sleep(PERIOD).await;
@@ -95,8 +96,8 @@ impl EvictionManager {
         }
     }
 
-    /// Evicts pods that exceed their ephemeral storage limits. Each namespace is checked again once
-    /// its own last check has finished, however long those of the others take.
+    /// Evicts pods that exceed their ephemeral storage limits. Namespaces are checked
+    /// independently, so a namespace that is slow to measure does not delay the others.
     pub(super) async fn watch_limits(&self, pods: &PodManager) {
         let mut checks = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
@@ -138,7 +139,8 @@ impl EvictionManager {
 
     async fn evict_for_memory(&self, pods: &PodManager) {
         self.record_threshold("memory");
-        // A container that a time-out left out would seem to use no memory.
+        // Measure without a timeout, because a container that timed out would seem to use no
+        // memory.
         let Ok(usage) = stats::measure(&self.node, &*self.runtime, Duration::MAX).await else {
             return;
         };
@@ -158,7 +160,8 @@ impl EvictionManager {
         read_level: impl Fn() -> ResourceLevel,
     ) {
         self.record_threshold(read_level().resource);
-        // An oversized claim may be deleted while pods are measured, which ends the pressure.
+        // Check for oversized claims before measuring the pods too, because such a claim may be
+        // deleted in the meantime, which ends the pressure.
         let was_explained = size_limit::explains_pressure(&self.volumes).await;
         self.evict_for_claims(pods).await;
         if pods.is_evicting() {
@@ -175,7 +178,7 @@ impl EvictionManager {
             }
             all.push(Candidate::new(usage.as_ref().map_or(UNMEASURED, DiskUsage::total), pod));
         }
-        // A pod that exceeds its limit may free enough space.
+        // Evicting a pod that exceeds its own limit may already free enough space.
         if pods.is_evicting() {
             return;
         }
@@ -187,7 +190,7 @@ impl EvictionManager {
         self.evict_first(pods, rank::rank(all, level.resource), level);
     }
 
-    /// The disk usage of pods by uid; `None` for one that could not be measured in time.
+    /// The disk usage of pods by uid. It is `None` for a pod that could not be measured in time.
     async fn measure_disks(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, Option<DiskUsage>> {
         let mut all = BTreeMap::new();
         let mut measurements = Vec::new();

@@ -1,9 +1,12 @@
-//! Stops the containers of all pods when the node is stopped on purpose, as by `kontiki down`.
+//! Stops the containers of all pods when the node is stopped on purpose, for example by `kontiki
+//! down`.
 //!
-//! Unlike an eviction, a halt fails no pod: the next agent continues each pod according to its
-//! restart policy. The running agent stops the containers with their hooks, sidecars last, and
-//! while the node still serves DNS. The cleanup that follows gives any remaining container its stop
-//! signal and grace period.
+//! Unlike an eviction, a halt does not fail any pod. The next agent continues each pod according to
+//! its restart policy.
+//!
+//! A halt has two stages. First, the running agent stops the containers while the node still serves
+//! DNS. It runs their hooks, and stops sidecars last. Then the cleanup gives any remaining
+//! container its stop signal and grace period.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,8 +31,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const UNPUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl PodManager {
-    /// Stops all containers, and starts no further ones. Critical pods and CSI drivers stop last,
-    /// after the drivers have unmounted the volumes of the others.
+    /// Stops all containers, and starts no new ones. Critical pods and CSI drivers stop last, after
+    /// the drivers have unmounted the volumes of the other pods.
     pub async fn halt(&self) {
         self.is_halting.store(true, Ordering::Release);
         for is_last in [false, true] {
@@ -63,7 +66,8 @@ impl PodManager {
         false
     }
 
-    /// Lets drivers flush and release a pod's volumes. The cleanup unmounts what is left.
+    /// Asks CSI drivers to flush and release a pod's volumes. The later cleanup unmounts any volume
+    /// that remains.
     async fn unpublish_volumes(&self, uid: &str) {
         match timeout(UNPUBLISH_TIMEOUT, self.deps.environment.unpublish_volumes(uid)).await {
             Ok(Ok(())) => {}
@@ -73,7 +77,7 @@ impl PodManager {
     }
 }
 
-/// Every CSI driver mounts a part of the kubelet's directory.
+/// Whether a pod may be a CSI driver. Every CSI driver mounts a part of the kubelet's directory.
 fn may_be_driver(pod: &Pod) -> bool {
     let mut paths = pod.spec().volumes.iter().flatten().filter_map(|it| it.host_path.as_ref());
     paths.any(|it| Path::new(&it.path).starts_with(csi::ROOT))

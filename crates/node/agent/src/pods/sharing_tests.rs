@@ -1,5 +1,5 @@
-//! The namespace `red` is slow to measure or floods the runtime's events, and `blue` is still
-//! served.
+//! Tests that one namespace cannot starve another. The namespace `red` is slow to measure or floods
+//! the runtime's events, and the namespace `blue` must still be served.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +88,7 @@ async fn slow_disks_of_containers_hide_none_of_another_namespace() {
     let Node { agent, fake, pods: _pods } = Node::start(100).await;
     fake.set_measurements_hang("none");
     let mut usage = agent.sampler.take(&agent.node, &fake).await.unwrap();
-    // In one queue for the whole node, `blue` would now come last.
+    // If the whole node had a single queue, `blue` would now come last.
     usage.containers.reverse();
     fake.set_measurements_hang("red");
     let filled = agent.sampler.disks.fill_containers(&agent.node, &fake, &mut usage);
@@ -103,7 +103,7 @@ async fn flood_of_runtime_events_hides_no_exit_in_another_namespace() {
     let forwarding = spawn(TaskKind::Agent, Arc::clone(&node.pods).forward_engine_events());
     sleep(Duration::from_secs(1)).await;
     assert!(node.agent.workers.admitter.is_admitted("b"));
-    // Nothing reads the events meanwhile, so the queue overflows and loses the first one.
+    // Nothing reads the events during this loop, so the queue overflows and loses the first event.
     assert!(node.fake.finish("kontiki_main_b_", 0));
     let red = node.fake.running("kontiki_main_a0_").unwrap();
     for _ in 0..5000 {

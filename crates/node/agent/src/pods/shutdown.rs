@@ -1,6 +1,8 @@
-//! Stops pods in order when the machine shuts down, critical ones last (kubelet's graceful node
-//! shutdown). Before that, the node withdraws their endpoints and its addresses. When only the
-//! agent restarts, pods keep running.
+//! Stops pods in order when the machine shuts down (the kubelet's graceful node shutdown).
+//!
+//! First, the node takes its pods out of their Services, and gives up the pool addresses that it
+//! holds. Then it stops ordinary pods, and finally critical pods. If only the agent restarts, pods
+//! keep running.
 
 use std::time::Duration;
 
@@ -15,18 +17,19 @@ use crate::pods::PodManager;
 use crate::pods::worker::mailbox::Eviction;
 use crate::traffic::Traffic;
 
-/// The part of the grace period that is reserved for critical pods, but at most a third of it.
+/// The seconds of the grace period that are reserved for critical pods. They get at most a third of
+/// the grace period.
 const CRITICAL_S: u64 = 10;
-/// How long other nodes get to take over the addresses and to drop the endpoints, before any pod is
-/// told to end.
+/// How long other nodes get to take over this node's pool addresses and to drop its endpoints,
+/// before any pod is stopped.
 const WITHDRAWAL: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
-/// Longest wait after the grace period, for pods that have used all of it to be killed and for the
-/// last statuses to be committed.
+/// How long the agent waits after the grace period. In this time, the pods that are still running
+/// are killed, and their last statuses are committed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns when the agent can exit: it was asked to stop, and has nothing left to do. The result
-/// says whether the machine is shutting down.
+/// Waits until the agent is asked to stop. If the machine is shutting down, then also terminates
+/// the pods. Returns whether the machine is shutting down.
 pub async fn wait(
     mut shutdown: watch::Receiver<bool>,
     machine: &dyn Machine,
@@ -55,7 +58,7 @@ pub async fn wait(
 
 async fn stop_in_order(traffic: &Traffic, pods: &PodManager, grace_s: u64) {
     traffic.set_shutting_down();
-    // Critical pods stay ready, because the others may need them while they terminate.
+    // Critical pods stay ready, because other pods may need them while terminating.
     for pod in pods.active().iter().filter(|pod| !has_critical_priority(pod)) {
         pods.withdraw(pod.uid());
     }
@@ -76,7 +79,8 @@ async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
         };
         pods.evict(pod.uid(), eviction);
     }
-    // A pod unmounts its volumes after it has ended, through CSI drivers that are critical pods.
+    // Also wait for evictions to finish. A pod unmounts its volumes after its containers have
+    // ended, and needs CSI drivers for that, which are critical pods.
     while checks.next().await {
         if all().next().is_none() && !pods.is_evicting() {
             break;

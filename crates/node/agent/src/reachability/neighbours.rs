@@ -1,7 +1,9 @@
-//! Watches the machines of other nodes with echo requests, to notice within seconds that one is
-//! gone. This node then stops using that node's endpoints, with or without a control plane, and the
-//! session reports the result, so that the leader can do the same for all nodes. A node that is cut
-//! off from its neighbours leaves the pool's addresses to them.
+//! Pings a few other nodes (the neighbours), to notice within seconds that a machine is gone.
+//!
+//! This node then stops using the endpoints on the silent node, even without a control plane. The
+//! session reports the result, so that the leader can remove those endpoints for all nodes. If this
+//! node is itself cut off from its neighbours, it leaves the addresses of the load balancer pool to
+//! other nodes.
 
 mod liveness;
 
@@ -35,23 +37,24 @@ use crate::traffic::{Silence, Traffic};
 const PERIOD: Duration = Duration::from_millis(500);
 /// The number of nodes that each node watches, however large the cluster is.
 const MAX_NEIGHBOURS: usize = 16;
-/// The number of nodes that are decoded to find them.
+/// The maximum number of Nodes that are decoded while choosing the neighbours.
 const MAX_CANDIDATES: usize = 64;
-/// Neighbours are chosen again after this many rounds, and one more for each `NODES_PER_ROUND`
-/// nodes, so that the cost per round does not grow with the cluster.
+/// Neighbours are chosen again after this many rounds, plus one round for every `NODES_PER_ROUND`
+/// nodes. This keeps the cost per round constant as the cluster grows.
 const SELECTION_ROUNDS: usize = 4;
 const NODES_PER_ROUND: usize = 50;
-/// The rounds of a silence in which the neighbour's flows are deleted. The rules have normally
-/// changed by the first one.
+/// After this many rounds of silence, the unanswered conntrack flows to the neighbour's pods are
+/// deleted. The Service rules have normally been updated before the first deletion.
 const SWEEP_ROUNDS: [u32; 2] = [1, 10];
-/// The port at which a silent neighbour is tried by TCP. A refusal is an answer too, so any would
-/// do, but firewalls between nodes tend to admit the kubelet's.
+/// The port at which a silent neighbour is probed by TCP. Any port would do, because a refused
+/// connection is an answer too. Firewalls between nodes tend to admit the kubelet's port.
 const TCP_PORT: u16 = 10250;
 
 pub struct NeighbourWatcher {
     pub network: Arc<NetworkManager>,
     pub api_client: Arc<ApiClient>,
-    /// Whether CNI plugins provide the pod network, so that nodes have no bridge of ours.
+    /// Whether CNI plugins provide the pod network. If so, the bridges of other nodes are not
+    /// pinged.
     pub has_plugins: bool,
     pub report: watch::Sender<NeighbourReport>,
     pub traffic: Arc<Traffic>,
@@ -68,14 +71,15 @@ struct Neighbour {
     liveness: Liveness,
 }
 
-/// By name.
+/// The neighbours by node name.
 type Neighbours = BTreeMap<String, Neighbour>;
 
-/// Clouds often filter ICMP between machines but not inside a tunnel, so both ways are tried.
+/// The sockets that ping a neighbour's machine directly, and its bridge through the pod network.
+/// Both are needed, because clouds often filter ICMP between machines but not inside a tunnel.
 #[derive(Default)]
 struct Pingers {
     machine: Option<Pinger>,
-    /// With this node's pod CIDR.
+    /// The socket on this node's bridge, with the pod CIDR for which it was opened.
     bridge: Option<(Cidr, Pinger)>,
 }
 
@@ -96,8 +100,8 @@ impl NeighbourWatcher {
             self.open(&mut pingers);
             for _ in 0..n_rounds(n_nodes) {
                 pingers.send(&neighbours);
-                // Replies wait in the sockets, so each request gets a whole period, and a process
-                // that wakes up late still finds them.
+                // Each ping gets a whole period for its reply. Replies are queued in the sockets,
+                // so none is missed if this process wakes up late.
                 let ((), by_tcp) = tokio::join!(sleep(PERIOD), self.try_tcp(&neighbours));
                 self.evaluate(&pingers, &by_tcp, &mut neighbours);
                 self.publish(&neighbours, &mut silence);
@@ -144,13 +148,15 @@ impl NeighbourWatcher {
         }
     }
 
-    /// Without a session, the agent does not learn which nodes are no longer ready.
+    /// Whether the agent has a session. Without a session, it does not learn which nodes are no
+    /// longer ready.
     fn has_session(&self) -> bool {
         self.api_client.client().is_ok()
     }
 
-    /// The silent neighbours that the control plane calls ready, and that answer by TCP. That tells
-    /// a filter for ICMP from a partition. Takes at most a period.
+    /// Probes by TCP the silent neighbours that the control plane considers ready, and returns
+    /// those that answer. An answer shows that ICMP is filtered, and that the network is not
+    /// partitioned. Takes at most one period.
     async fn try_tcp(&self, neighbours: &Neighbours) -> BTreeSet<String> {
         let mut attempts = Vec::new();
         for (name, neighbour) in neighbours {
@@ -212,7 +218,8 @@ impl NeighbourWatcher {
             }
         }
         let nodes = BTreeSet::from_iter(report.silent.clone());
-        // A neighbour that the control plane has given up says nothing about this node.
+        // Only count neighbours that the control plane considers ready. The silence of a node that
+        // is known to be down does not indicate a fault of this node.
         let n_silent = nodes.iter().filter(|name| neighbours[*name].is_ready).count();
         let has_own_fault =
             || !self.has_session() || is_disconnected(self.network.node.ip()).unwrap_or(false);
@@ -234,8 +241,9 @@ impl NeighbourWatcher {
     }
 }
 
-/// A node is cut off if most of its neighbours are silent. A single neighbour misses this node
-/// just as well, so it takes another sign of a fault to decide between the two.
+/// Whether this node is cut off, which it is if most of its neighbours are silent. If only one
+/// neighbour is silent, the fault could be on either side. This node then only counts as cut off if
+/// it has another sign of a fault.
 fn is_cut_off(n_silent: usize, n_answering: usize, has_own_fault: impl Fn() -> bool) -> bool {
     n_silent > n_answering && (n_silent > 1 || has_own_fault())
 }
@@ -267,9 +275,10 @@ fn n_rounds(n_nodes: usize) -> u32 {
     (SELECTION_ROUNDS + n_nodes / NODES_PER_ROUND) as u32
 }
 
-/// The nodes that follow `own` on a ring and are on another machine, and the number of all nodes. A
-/// ring gives each node the same number of watchers. It is ordered by a hash, because nodes with
-/// similar names tend to fail together.
+/// Chooses the neighbours of the node `own`, and returns them with the total number of nodes. All
+/// nodes form a ring, and the neighbours are the next nodes on the ring that run on another
+/// machine. This gives each node the same number of watchers. The ring is ordered by a hash of the
+/// name, because nodes with similar names tend to fail together.
 fn successors(
     cache: &ObjectCache,
     own: &str,

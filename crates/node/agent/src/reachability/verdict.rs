@@ -1,4 +1,5 @@
-//! Decides when failed probes mean that a path is broken, and names the likely cause.
+//! Decides when failed probes mean that the path to another node's pods is broken, and names the
+//! likely cause. The result becomes the node's condition about the pod network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +8,9 @@ use kontiki_network::linux::probe::Fault;
 
 /// A path is broken after this many failed rounds in a row, if the peer has shown that it is up.
 const FAILED_ROUNDS: u32 = 3;
-/// The number of failed rounds in a row if the peer may be down. They last longer than the default
-/// grace period, after which the control plane marks a silent peer as not ready, which ends the
-/// probes to that peer.
+/// A path is broken after this many failed rounds in a row, if the peer may simply be down. These
+/// rounds last longer than the default grace period for nodes. A peer that is really down is
+/// therefore marked as not ready first, which ends the probes to it.
 const SILENT_ROUNDS: u32 = 7;
 /// A broken path counts as working after this many good rounds in a row, so that a lossy path does
 /// not update the Node all the time.
@@ -25,7 +26,8 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    /// The message names no peers or numbers, so that it does not change with the cluster.
+    /// The condition while no path is broken. Its message names no peers or numbers, so that it
+    /// does not change when nodes come and go.
     pub fn healthy() -> Self {
         Self {
             is_reachable: Some(true),
@@ -50,9 +52,9 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Whether a peer that is down, or whose agent is, cannot explain the failure for long. A
-    /// machine that has answered before is watched by its neighbours, so the control plane marks it
-    /// as not ready within seconds of its death.
+    /// Whether this failure points to the network, rather than to a peer or a peer's agent that is
+    /// down. A peer that has answered before is watched by its neighbours. If that peer had died,
+    /// the control plane would have marked it as not ready within seconds.
     fn is_conclusive(&self, has_answered: bool) -> bool {
         match self.fault {
             Fault::Mtu { .. } | Fault::LocalForwarding => true,
@@ -62,7 +64,7 @@ impl Failure {
         }
     }
 
-    /// The reason of the condition, and the cause with its remedy.
+    /// Returns the reason for the node's condition, and a message with the cause and the remedy.
     fn explain(&self) -> (&'static str, String) {
         let forwarding = |machine: &str| {
             format!(
@@ -126,9 +128,10 @@ impl Failure {
 #[derive(Debug, Default)]
 pub struct History {
     streaks: BTreeMap<String, Streak>,
-    /// The peers of the last round that have answered a probe at some time.
+    /// The peers in the last round that have answered any probe so far.
     answered: BTreeSet<String>,
-    /// The rounds by which the cluster's grace period exceeds the default.
+    /// Extra rounds to wait for a peer that may be down, if the cluster's grace period for nodes is
+    /// longer than the default.
     pub n_extra_rounds: u32,
 }
 
@@ -159,8 +162,8 @@ impl Streak {
                 self.n_conclusive >= FAILED_ROUNDS
                     || self.n_failed >= SILENT_ROUNDS.saturating_add(n_extra_rounds)
             }
-            // Packet loss makes individual diagnoses differ, which is not worth an update of the
-            // Node.
+            // The cause only changes after a new reason has been seen several times in a row.
+            // Packet loss makes single diagnoses differ, which is not worth an update of the Node.
             Some((confirmed, _)) => *confirmed != reason && n_same >= FAILED_ROUNDS,
         };
         if is_due {
@@ -170,7 +173,8 @@ impl Streak {
 }
 
 impl History {
-    /// Takes the results of a round. Peers that it does not include are forgotten.
+    /// Records the results of a round of probes. Peers that the round does not include are
+    /// forgotten.
     pub fn record(&mut self, results: impl IntoIterator<Item = (String, Option<Failure>)>) {
         let mut before = std::mem::take(&mut self.streaks);
         let answered = std::mem::take(&mut self.answered);
@@ -193,7 +197,8 @@ impl History {
         self.streaks.retain(|_, streak| streak.confirmed.is_some());
     }
 
-    /// The condition, given the `problems` that the network has found on this node.
+    /// Builds the node's condition from the broken paths, and from the `problems` that the pod
+    /// network has found on this node.
     pub fn verdict(&self, problems: &[String]) -> Reachability {
         let mut by_cause: BTreeMap<_, Vec<&str>> = BTreeMap::new();
         for (name, streak) in &self.streaks {

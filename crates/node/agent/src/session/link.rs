@@ -46,7 +46,8 @@ pub enum SessionEnd {
     /// The server did not accept the stream or send a `Welcome` in time.
     #[error("the server did not respond in time")]
     TimedOut,
-    /// The node is revoked and deleted. With a new token, it can join again.
+    /// The node's certificate has been revoked and its Node deleted. The node can join again with a
+    /// new token.
     #[error("{0}")]
     Retired(String),
     /// Trying again would not help.
@@ -63,7 +64,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Opens the stream and sends `Hello`, which asks for the feed unless the node has no network.
+    /// Opens the session's stream and sends `Hello`. The `Hello` asks for the feed of Services and
+    /// endpoints, unless the node has no network.
     pub async fn open(
         setup: &Setup,
         channel: Channel,
@@ -157,7 +159,8 @@ pub fn hello(
     }
 }
 
-/// Opens a connection for a tunnel. If that fails, returns `session`, the session's connection.
+/// Opens a separate connection for a tunnel. If that fails, falls back to `session`, which is the
+/// connection of the session.
 pub async fn tunnel(setup: Setup, server: String, session: Channel) -> Channel {
     open_for_tunnel(&setup, &server).await.unwrap_or_else(|error| {
         tracing::debug!(server, %error, "failed to open a connection for a tunnel; using the connection of the session");
@@ -174,12 +177,12 @@ async fn open_for_tunnel(setup: &Setup, server: &str) -> Result<Channel, Session
 }
 
 pub struct Server {
-    /// Its `host:port`.
+    /// The server's `host:port`.
     pub endpoint: String,
     pub channel: Channel,
     pub activity: SessionActivity,
-    /// `None` for hollow nodes: a stream of replica lists for each node would double the streams on
-    /// their shared connections.
+    /// The connection on which the agent follows the list of serving replicas. Hollow nodes have
+    /// none, because one such stream per node would double the streams on their shared connections.
     followed: Option<Box<Connection>>,
     _slot: Option<SessionSlot>,
 }
@@ -203,7 +206,7 @@ impl Server {
                 _slot: Some(slot),
             });
         }
-        // An unusable identity would fail at every replica, forever.
+        // Give up if the node's TLS identity is unusable, because every replica would fail forever.
         if let Err(fatal @ SessionEnd::Fatal(_)) = endpoint(setup, &first) {
             return Err(fatal);
         }
@@ -273,7 +276,8 @@ fn broken(status: tonic::Status) -> SessionEnd {
     if status.metadata().contains_key(NODE_RETIRED_HEADER) {
         return SessionEnd::Retired(status.message().to_owned());
     }
-    // An error of the transport, such as a refused certificate, only names its cause in its source.
+    // For a transport error, such as a refused certificate, the cause is only in the error's
+    // source.
     let reason =
         std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), root_cause);
     SessionEnd::Broken(format!("{:?}: {reason}", status.code()))

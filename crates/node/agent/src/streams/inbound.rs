@@ -159,7 +159,7 @@ mod tests {
     }
 
     impl Inbound {
-        /// A tunnel whose client has sent `chunk` a number of times, and has gone.
+        /// A tunnel whose client has sent `chunk` a number of times, and has then disconnected.
         pub(in crate::streams) fn repeating(chunk: &'static str, times: usize) -> Self {
             inbound(vec![encoded(&data_message(chunk)).into(); times])
         }

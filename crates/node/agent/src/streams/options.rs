@@ -1,5 +1,5 @@
-//! The streams that only pods with options have: commands as another user, signals, and an
-//! attachment that misses no output.
+//! Implements the stream features that only pods with Docker options have: running a command as
+//! another user, sending a signal, and attaching without missing any output.
 
 use std::sync::Arc;
 
@@ -47,8 +47,8 @@ pub(super) async fn signal(
     Ok(server.runtime.kill(&container.id, signal).await?)
 }
 
-/// The container's pod, if it has options. The label shows that it already had them when the
-/// container was created, because annotations can be added later.
+/// Returns the container's pod if the pod has options, and already had them when the container was
+/// created. Annotations can be added to a pod later, so a label of the container is checked too.
 fn pod_with_options(
     server: &StreamServer,
     pod_uid: &str,
@@ -65,8 +65,9 @@ fn forbidden(message: String) -> Failure {
     Failure::new(Reason::Forbidden, message)
 }
 
-/// The user to give to the runtime; `None` for the container's own. As for the option `user`, the
-/// security context takes precedence.
+/// Checks that a command may run as `wanted`, and returns the user to pass to the runtime. `None`
+/// means the container's own user. The security context takes precedence, as it does over the
+/// option `user`.
 fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<String>, Failure> {
     let (user, group) = match wanted.split_once(':') {
         Some((user, group)) => (user, Some(group)),
@@ -91,7 +92,7 @@ fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<Strin
     let gid = own.run_as_group.or(pod_level.run_as_group).map(|gid| gid.to_string());
     let is_own_group = group.is_none() || group == gid.as_deref();
     match own.run_as_user.or(pod_level.run_as_user) {
-        // Root has all that another user could have.
+        // A container that runs as root may use any user, because no other user has more rights.
         Some(0) => Ok(Some(wanted.to_owned())),
         Some(uid) if user == uid.to_string() && is_own_group => Ok(None),
         Some(uid) => Err(refuse(&format!(
@@ -108,7 +109,7 @@ fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<Strin
     }
 }
 
-/// Whether the container's client is to get all of its output.
+/// Whether the container waits for a client to attach, so that the client gets all of the output.
 pub(super) fn awaits_attach(server: &StreamServer, pod_uid: &str, container: &str) -> bool {
     server.cache.pods_with_options().get(pod_uid).is_some_and(|(pod, options)| {
         pod.container(container).is_some()
@@ -116,8 +117,8 @@ pub(super) fn awaits_attach(server: &StreamServer, pod_uid: &str, container: &st
     })
 }
 
-/// Attaches to a container and lets it start. If it has started already, the output comes from its
-/// log, in which standard output and standard error are one stream.
+/// Attaches to a container and lets it start. If the container has already started, the output is
+/// read from its log, which merges standard output and standard error.
 pub(super) async fn attach_from_start(
     server: &StreamServer,
     container: &Container,
@@ -144,10 +145,12 @@ pub(super) async fn attach_from_start(
             let mut session = runtime.attach(id, spec).await?;
             let live = session.streams.output;
             session.streams.output = if spec.tty {
-                // A log holds back unfinished lines, such as a prompt.
+                // With a terminal, continue with the live output after the log, because the log
+                // holds back unfinished lines such as a prompt.
                 log(false).await?.chain(live).boxed()
             } else {
-                // The attachment only carries the input, but its output must not pile up.
+                // The output comes from the log, and the attached stream only carries the input.
+                // Its output must still be read, so that it does not pile up.
                 let discarded = live.flat_map(|_| stream::empty());
                 stream::select(log(true).await?, discarded).boxed()
             };

@@ -1,4 +1,4 @@
-//! The messages to the server. Data is sent in chunks of limited size.
+//! Sends the agent's messages on a tunnel to the server. Data is split into chunks of limited size.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -58,7 +58,8 @@ impl Outbound {
         self.send(Message::Channel(end)).await
     }
 
-    /// Sends the result, unless one has been sent or the server has closed the tunnel.
+    /// Sends the final result of the tunnel, unless a result has already been sent or the server
+    /// has closed the tunnel.
     pub(super) async fn end(&self, ended: Result<(), Failure>) {
         let end = match ended {
             Ok(()) => TunnelEnd::default(),

@@ -20,9 +20,9 @@ use super::{Failure, INPUT_TIMEOUT, Inbound, StreamServer, containers};
 
 /// The timeout of upstream's dialer.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// This much input fits into the pod's receive buffer, whether the pod reads it or not.
+/// Input up to this size fits into the pod's receive buffer, even if the pod does not read it.
 const RECEIVE_BUFFER_BYTES: usize = 32 << 10;
-/// How much a pod may still send after the client has gone.
+/// How much output of a pod is read and discarded after the client has disconnected.
 const MAX_DISCARDED_BYTES: u64 = 64 << 20;
 
 pub(super) async fn forward(
@@ -72,8 +72,8 @@ fn port(port: u32) -> Result<u16, Failure> {
     })
 }
 
-/// The address of a pod, according to its status. Addresses that only this machine can reach are
-/// refused, because users may be able to write a status.
+/// The address of a pod, according to its status. Users may be able to write a status, so addresses
+/// that only this machine can reach, such as loopback, are refused.
 fn address(cache: &ObjectCache, pod_uid: &str) -> Result<IpAddr, Failure> {
     let pods = cache.pods();
     let status = pods.get(pod_uid).and_then(|pod| pod.status.as_ref());
@@ -87,7 +87,7 @@ fn address(cache: &ObjectCache, pod_uid: &str) -> Result<IpAddr, Failure> {
     Ok(address)
 }
 
-/// Upstream's `IsProxyableIP`.
+/// Whether the proxy must not connect to this address (the opposite of upstream's `IsProxyableIP`).
 fn is_refused(address: IpAddr) -> bool {
     let is_link_local = match address.to_canonical() {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
@@ -117,7 +117,8 @@ pub(super) async fn copy_streams(
         never = reading => never,
         n_written = write_all(write, inbound) => n_written,
     };
-    // If the pod wrote to a closed socket, the kernel would discard the input that it has not sent.
+    // Keep the socket open while some input may still be in transit. If the pod wrote to a closed
+    // socket, the kernel would discard the input that it has not yet delivered to the pod.
     if n_written > RECEIVE_BUFFER_BYTES {
         let mut rest = read.take(MAX_DISCARDED_BYTES);
         let mut sink = tokio::io::sink();
@@ -126,8 +127,8 @@ pub(super) async fn copy_streams(
     Ok(())
 }
 
-/// Sends what the pod writes, or discards it if the tunnel is closed: a pod that cannot write may
-/// not read either.
+/// Sends the pod's output to the client. If the tunnel is closed, keeps reading and discards the
+/// output, because a pod whose writes block may also stop reading its input.
 async fn read_all(mut stream: impl AsyncRead + Unpin, outbound: &Outbound) -> std::io::Result<()> {
     let mut buffer = BytesMut::with_capacity(TUNNEL_CHUNK_BYTES);
     while stream.read_buf(&mut buffer).await? > 0 {
@@ -138,8 +139,8 @@ async fn read_all(mut stream: impl AsyncRead + Unpin, outbound: &Outbound) -> st
     Ok(())
 }
 
-/// Writes what the client sends. When the client closes its side, closes that direction of the
-/// connection. Returns the number of bytes when the client disconnects.
+/// Writes the client's input to the pod. When the client closes its side, closes that direction of
+/// the connection. Returns the number of bytes received once the client disconnects.
 async fn write_all(stream: impl AsyncWrite + Unpin, inbound: &mut Inbound) -> usize {
     let mut stream = Some(stream);
     let mut n_bytes = 0;
@@ -154,7 +155,7 @@ async fn write_all(stream: impl AsyncWrite + Unpin, inbound: &mut Inbound) -> us
         if let Some(open) = &mut stream
             && open.write_all(&data).await.is_err()
         {
-            // The reading side notices that the pod has closed the connection.
+            // The pod has closed the connection. `read_all` notices that too, and ends the tunnel.
             stream = None;
         }
         if is_end && let Some(mut open) = stream.take() {

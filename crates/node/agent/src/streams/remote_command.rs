@@ -30,7 +30,8 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u32 = 4;
-/// Replaces `INPUT_TIMEOUT` for a terminal, whose process never sees an end of its input.
+/// Used instead of `INPUT_TIMEOUT` for a process with a terminal, because such a process never sees
+/// the end of its input.
 const TERMINAL_INPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn exec(
@@ -55,7 +56,7 @@ pub(super) async fn exec(
         argv: argv.to_vec(),
         stdin: request.stdin,
         stdout: request.stdout,
-        // A terminal has one output.
+        // A terminal merges standard error into standard output.
         stderr: request.stderr && !request.tty,
         tty: request.tty,
     };
@@ -144,8 +145,9 @@ async fn copy_streams(
     let reading = async {
         let has_input = take(inbound, stdin, size).await;
         outbound.end(Err(Failure::interrupted())).await;
-        // containerd kills a command when its session is closed, and only the end of the output
-        // shows that the command is done with its input.
+        // Keep the session open while the command may still be reading its input, because
+        // containerd kills a command when its session is closed. Only the end of the output shows
+        // that the command is done.
         if has_input {
             tokio::time::sleep(grace).await;
         }
@@ -156,7 +158,8 @@ async fn copy_streams(
     };
     let outbound_task = async {
         while let Some(chunk) = output.next().await {
-            // Without a client, output is discarded, so that the process goes on reading.
+            // If the client has disconnected, discard the output, so that the process does not
+            // block and keeps reading its input.
             let _ = match chunk.map_err(Stop::Engine)? {
                 Output::Stdout(bytes) => outbound.data(STDOUT, bytes).await,
                 Output::Stderr(bytes) => outbound.data(STDERR, bytes).await,

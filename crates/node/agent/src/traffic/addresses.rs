@@ -1,4 +1,5 @@
-//! Decides which of the pool's addresses this node may hold, and what to report about them.
+//! Decides which addresses of the load balancer pool this node may hold, and what to report about
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,7 +28,7 @@ const NOT_HELD: &str = "AddressNotHeld";
 struct Record {
     cluster_id: String,
     addresses: BTreeMap<IpAddr, Entry>,
-    /// The addresses of the Ingresses.
+    /// The addresses that the Ingresses share.
     shared: BTreeSet<IpAddr>,
 }
 
@@ -37,7 +38,7 @@ struct Entry {
     needs_proxy: bool,
     /// The oldest Service at the address.
     service: Option<Name>,
-    /// Whether the holder must run an endpoint of that Service.
+    /// Whether only a node that runs an endpoint of `service` may hold the address.
     needs_endpoint: bool,
 }
 
@@ -67,15 +68,17 @@ pub struct NodeState {
 #[derive(Default)]
 pub struct Addresses {
     pub node: NodeState,
-    /// When a session has ended, until the next complete assignment.
+    /// When the last session ended. It is reset to `None` by the next complete assignment.
     pub session_lost_at: Option<Instant>,
     record: Record,
-    /// The settings, the Node, `node` and whether the state was stale at the last update.
+    /// The inputs of the last update: the JSON of the settings, the JSON of the Node, the value of
+    /// `node`, and whether the session had been lost for too long.
     inputs: (Option<Bytes>, Option<Bytes>, NodeState, bool),
 }
 
 impl Addresses {
-    /// Returns the addresses if they may have changed. `changed` are the Services that have.
+    /// Returns the addresses if they may have changed since the last call. `changed` holds the
+    /// Services that have changed.
     pub fn update(
         &mut self,
         cache: &ObjectCache,
@@ -97,7 +100,7 @@ impl Addresses {
         (is_due && is_relevant).then(|| self.evaluate(cache, &node_name.unwrap_or_default().1))
     }
 
-    /// The Services whose endpoints decide about their addresses.
+    /// The Services whose endpoints affect whether this node may hold their addresses.
     fn services_to_inspect(&self) -> impl Iterator<Item = &Name> {
         let has_silent_nodes = !self.node.silence.nodes.is_empty();
         let entries = self.record.addresses.values();
@@ -138,7 +141,8 @@ impl Addresses {
         }
     }
 
-    /// The warnings for the announcer's `problems`, about each address's Service or else the node.
+    /// Converts the announcer's `problems` into warnings. Each warning is about the Service at the
+    /// address, or about the node if the address has no Service.
     pub fn warnings(
         &self,
         problems: &BTreeMap<IpAddr, String>,
@@ -169,8 +173,9 @@ impl Addresses {
     }
 }
 
-/// Whether this is the first node of a cluster whose nodes are all in this machine's subnets. An
-/// address outside of these is then unlikely to have a holder.
+/// Whether this node should report addresses that are outside of its subnets. If all nodes are in
+/// this machine's subnets, probably no node can hold such an address. Only the node with the lowest
+/// pod CIDR reports that.
 fn speaks_for_all(network: &NodeNetwork) -> bool {
     let is_neighbour = |interfaces: &Interfaces, ip: IpAddr| {
         !matches!(interfaces.locate(ip), Err(Unusable::NoSubnet))
@@ -181,7 +186,8 @@ fn speaks_for_all(network: &NodeNetwork) -> bool {
         })
 }
 
-/// Whatever the record says, a node holds no address outside the pool.
+/// Reads the allocator's record from the settings. Addresses that are not in the configured pool
+/// are dropped, even if the record lists them.
 fn read_record(settings: Option<&Bytes>) -> Record {
     #[derive(Deserialize)]
     struct Settings {
@@ -199,8 +205,8 @@ fn read_record(settings: Option<&Bytes>) -> Record {
 /// Where the endpoints of Services are.
 #[derive(Default)]
 struct Placement {
-    /// The Services that have a ready endpoint on this node. One that terminates but still serves
-    /// counts while no node has a ready one.
+    /// The Services that have a ready endpoint on this node. If no node has a ready endpoint, a
+    /// terminating endpoint that still serves counts too.
     served_here: BTreeSet<Name>,
     /// The Services whose ready endpoints are all on silent nodes.
     unreachable: BTreeSet<Name>,

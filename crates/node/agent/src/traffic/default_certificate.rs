@@ -1,4 +1,5 @@
-//! Judges the files of the proxy's default certificate, which the control plane cannot read.
+//! Checks the files of the proxy's default certificate, and reports the result as a node condition.
+//! The control plane cannot check them, because the files are on the node.
 
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_routes::certificate::{TlsCertificate, Validity};
@@ -12,7 +13,7 @@ pub struct CertificateCondition {
     pub message: String,
 }
 
-/// Reads the files, and so may block.
+/// Reads the certificate and builds the condition. This blocks while it reads the files.
 pub(super) fn condition(files: &CertificateFiles, now_ms: u64) -> CertificateCondition {
     let (reason, state) = match read(files) {
         Err(cause) => ("CertificateInvalid", format!("cannot be used: {cause}")),

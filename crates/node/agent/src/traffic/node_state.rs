@@ -1,4 +1,6 @@
-//! Works out what the traffic process needs to know about the node itself.
+//! Computes what the traffic process needs to know about the node itself: whether it has its
+//! Service rules, whether it is leaving the cluster or shutting down, and the floating IPs that it
+//! may receive.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,15 +20,16 @@ const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 pub struct NodeStateSource {
     pub has_hook: bool,
     pub is_shutting_down: bool,
-    /// The own Node's JSON, and whether it is being deleted.
+    /// The JSON of this node's Node object, and whether the Node is being deleted.
     node: (Option<Bytes>, bool),
-    /// The settings' JSON, and their floating IPs.
+    /// The JSON of the cluster settings, and the floating IPs in them.
     settings: (Option<Bytes>, BTreeSet<IpAddr>),
     sent: NodeState,
 }
 
 impl NodeStateSource {
-    /// Returns the state if an update has to contain it. The process assumes the default.
+    /// Returns the node's state if it has to be sent to the traffic process. After a complete
+    /// update, the process assumes the default state unless another state is sent.
     pub fn update(
         &mut self,
         cache: &ObjectCache,
@@ -52,7 +55,7 @@ impl NodeStateSource {
     }
 }
 
-/// The rule by which kube-proxy fails its health checks.
+/// Whether a Node is being deleted. kube-proxy fails its health checks by the same rule.
 fn is_being_deleted(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     node.metadata.deletion_timestamp.is_some() || taints.any(|taint| taint.key == TO_BE_DELETED)

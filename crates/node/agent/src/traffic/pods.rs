@@ -1,4 +1,5 @@
-//! Tells the traffic process which of the node's pods has which address.
+//! Collects the addresses of this node's pods for the traffic process, so that it can tell which
+//! pod a request comes from.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +14,8 @@ use kontiki_traffic::LocalPod;
 pub fn by_address(cache: &ObjectCache) -> BTreeMap<IpAddr, LocalPod> {
     let mut pods = Vec::from_iter(cache.pods_with_options().into_values());
     pods.retain(|(pod, _)| !pod.on_host_network());
-    // A pod that is being deleted may still list an address that has passed to another pod.
+    // A pod that is being deleted may still list an address that now belongs to another pod. Sort
+    // such pods first, so that the other pod's entry wins.
     pods.sort_by_key(|(pod, _)| pod.metadata.deletion_timestamp.is_none());
     let mut found = BTreeMap::new();
     for (pod, options) in pods {

@@ -12,7 +12,7 @@ use kontiki_feed::CompactSlice;
 use kontiki_pod_options::NETWORKS_ANNOTATION;
 use kontiki_traffic::{Change, Host, Kind, Name, Networks, Service, ServicePort, Slice};
 
-/// The current state of some Services.
+/// Converts the current state of the given Services into changes for the traffic process.
 pub fn changes(cache: &ObjectCache, names: &BTreeSet<Name>) -> Vec<Change> {
     let mut by_namespace: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (namespace, name) in names {
@@ -68,8 +68,9 @@ fn convert(name: &Name, object: &ServiceObject, slices: &[Arc<CompactSlice>]) ->
     })
 }
 
-/// A Service with aliases only sets `publishNotReadyAddresses` for the sake of its names. For other
-/// Services, that field also applies to the proxy, as it does in Kubernetes.
+/// Converts an EndpointSlice. A Service with aliases sets `publishNotReadyAddresses` only so that
+/// its DNS names resolve, so the proxy must not treat those endpoints as ready. For other Services,
+/// the field also applies to the proxy, as it does in Kubernetes.
 fn convert_slice(slice: &CompactSlice, has_aliases: bool) -> Slice {
     let ports = slice.header.ports.iter().filter_map(|port| {
         Some(ServicePort {

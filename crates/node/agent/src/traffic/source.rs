@@ -1,6 +1,7 @@
-//! Makes the updates for the traffic process from the cache of assigned objects. Little is kept
-//! for the process: routes, certificates and settings pass as the JSON that the agent has received,
-//! and Services are converted when they are sent.
+//! Builds the updates for the traffic process from the cache of assigned objects.
+//!
+//! This module keeps little state of its own. Routes, certificates and settings are passed on as
+//! the JSON that the agent has received, and Services are converted when they are sent.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ const PASSED_ON: [(&ResourceId, Kind); 3] =
 
 pub struct AssignedState {
     cache: Arc<ObjectCache>,
-    /// Only known after the first complete assignment. The flag says whether it has been sent.
+    /// The config of the DNS server, and whether it has been sent. It is `None` until the first
+    /// complete assignment.
     dns: Mutex<Option<(DnsConfig, bool)>>,
     /// The pods that were sent last.
     pods: Mutex<LocalPods>,
@@ -42,7 +44,8 @@ impl AssignedState {
         }
     }
 
-    /// Call this only after a complete assignment: it allows the process's state to be replaced.
+    /// Sets the config of the DNS server. Call this only after a complete assignment, because it
+    /// also allows the state of the traffic process to be replaced.
     pub fn set_dns(&self, config: DnsConfig) {
         let mut dns = self.dns.lock();
         if dns.as_ref().is_none_or(|(known, _)| *known != config) {
@@ -61,7 +64,7 @@ impl Source for AssignedState {
     }
 
     fn take_update(&self, is_complete: bool) -> Update {
-        // The delta is taken first, so whatever changes from here on is in the next one.
+        // Take the delta before reading the cache, so that any later change is in the next delta.
         let mut delta = self.cache.take_traffic_delta();
         let is_complete = is_complete || delta.complete;
         let mut changes = Vec::new();

@@ -1,4 +1,4 @@
-//! The checks of a data directory, with made-up mount tables.
+//! Tests the checks of a data directory, with made-up mount tables.
 
 use std::fs;
 

@@ -1,7 +1,8 @@
 //! Ends the process if its data directory is moved, deleted, unmounted or hidden by a mount.
 //!
-//! Open files would stay in the old directory while new ones went to the other, which damages both.
-//! A graceful shutdown would write too, so the process aborts.
+//! The process would otherwise keep writing its open files in the old directory, and create new
+//! files in the new directory. That damages both directories. The process aborts, because a
+//! graceful shutdown would write files too.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -19,19 +20,20 @@ use tokio::time::timeout;
 use super::DataDir;
 use crate::mounts;
 
-/// How often the directory is checked between changes of the mount table.
+/// The interval at which the directory is checked while the mount table does not change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while an installed service founds or joins its cluster, to record that promptly.
+/// The interval while an installed service founds or joins its cluster. It is short, so that the
+/// installation is recorded promptly.
 const JOIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl DataDir {
-    /// Creates the directory, and watches it for the life of the process. Records the installation
-    /// once the directory has `joined_file`.
+    /// Creates the directory, and watches it for the life of the process. Once `joined_file` exists
+    /// in the directory, also records the installation beside the config file.
     pub fn watch(self, joined_file: &'static str) -> Result<()> {
         files::create_private_dir(&self.path)?;
         let opened = File::open(&self.path)
             .with_context(|| format!("cannot open {}", self.path.display()))?;
-        // A thread of its own reacts at once, however busy the process is.
+        // The watch runs on its own thread, so that it reacts at once even if the process is busy.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         #[expect(deprecated, reason = "the successor is unsafe, and a `File` owns its descriptor")]
         let table = {
@@ -75,7 +77,8 @@ impl DataDir {
     }
 }
 
-/// Whether `path` no longer leads to the opened directory. An I/O error proves nothing.
+/// Whether `path` no longer leads to the opened directory. Returns `false` on an I/O error, which
+/// does not show that the directory was replaced.
 pub(super) fn is_replaced(opened: &File, path: &Path) -> bool {
     match fs::metadata(path) {
         Ok(now) => opened.metadata().is_ok_and(|it| (it.dev(), it.ino()) != (now.dev(), now.ino())),

@@ -1,5 +1,5 @@
-//! The pod CIDRs and addresses of each Node, from which routes are made. A Node is only decoded
-//! again when it has changed.
+//! Tracks the pod CIDRs and addresses of all Nodes, from which the routes between nodes are built.
+//! A Node is only decoded again when it has changed.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,7 +12,8 @@ use kontiki_network::{Address, Announcement, Cidr, ExternalAddress};
 
 use crate::network::announcements::Announcements;
 
-/// By name, with the JSON that was decoded. `None` for a node without an IPv4 pod CIDR.
+/// The addresses of each Node by name, with the JSON from which they were decoded. The addresses
+/// are `None` for a Node without an IPv4 pod CIDR.
 #[derive(Default)]
 pub struct Nodes(BTreeMap<String, (Bytes, Option<NodeAddresses>)>);
 
@@ -26,8 +27,9 @@ pub struct NodeAddresses {
 }
 
 impl NodeAddresses {
-    /// The address by which the network knows this peer. Machines behind different NAT routers may
-    /// have the same internal address, which would pass for one machine.
+    /// The address that identifies this peer in the pod network. This is normally the peer's
+    /// internal address. Machines behind different NAT routers can have the same internal address,
+    /// and would then look like one machine. Such a peer is identified by its external address.
     pub fn peer_ip(&self, own_ip: Ipv4Addr, own_externals: &[IpAddr]) -> Option<Ipv4Addr> {
         let external = self.external.map(|it| it.ip);
         let of_other_machine = external.filter(|ip| !own_externals.contains(&(*ip).into()));
@@ -66,7 +68,7 @@ fn addresses(object: &NodeObject, announcements: &Announcements) -> Option<NodeA
     })
 }
 
-/// The first text that parses as `T`, which selects an address family.
+/// Returns the first text that parses as `T`. The type `T` selects the address family.
 fn first<T: std::str::FromStr>(texts: impl IntoIterator<Item: AsRef<str>>) -> Option<T> {
     texts.into_iter().find_map(|text| text.as_ref().trim().parse().ok())
 }

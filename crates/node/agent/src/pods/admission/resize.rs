@@ -1,5 +1,5 @@
-//! Admits the resizes of running pods, and decides which deferred resize gets room first (upstream
-//! `sortPendingResizes`).
+//! Admits resizes of running pods. A resize that does not fit is deferred, and this module decides
+//! which deferred resize gets free resources first (upstream `sortPendingResizes`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,13 +10,13 @@ use kontiki_apimachinery::pod::requests::{Resources, pod_requests};
 
 use super::{AllocatedResources, InsufficientResource, PodAdmitter, allocate, shortfalls};
 
-/// A resize that waits for room.
+/// A resize that waits for resources to become free.
 pub(super) struct Deferred {
     rank: Rank,
     requests: Resources,
 }
 
-/// The lowest rank goes first.
+/// The position of a deferred resize in the queue. The lowest rank goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     priority: Reverse<i32>,
@@ -27,7 +27,8 @@ struct Rank {
 impl PodAdmitter {
     /// Changes the allocation of a running pod, or returns the first insufficient resource.
     pub fn resize(&self, pod: &Pod) -> Result<(), InsufficientResource> {
-        // The status still has the old requests, which would count if they are higher.
+        // Ignore the pod's status. It still has the old requests, which would be counted if they
+        // are higher than the new requests.
         let pod = &Pod { status: None, ..pod.clone() };
         let mut allocations = self.allocated.lock();
         let waiting = allocations.get(pod.uid()).and_then(|own| own.deferred_resize.as_ref());
@@ -50,16 +51,16 @@ impl PodAdmitter {
         Err(shortfall)
     }
 
-    /// Takes a pod out of the line of deferred resizes.
+    /// Removes a pod from the queue of deferred resizes.
     pub fn cancel_resize(&self, pod_uid: &str) {
         if let Some(own) = self.allocated.lock().get_mut(pod_uid) {
             own.deferred_resize = None;
         }
     }
 
-    /// The requests of the node's pods by uid, as they will be once those resizes that go before
-    /// `rank` and fit have been admitted. Each pod's worker retries its own resize, so the first
-    /// one to try is not necessarily the first in line.
+    /// The requests of the node's pods by uid, assuming that all deferred resizes before `rank`
+    /// that fit have been admitted. Each pod's worker retries its own resize, so the first worker
+    /// to retry is not necessarily the first in the queue.
     fn requests_after_resizes<'a>(
         &self,
         allocations: &'a BTreeMap<String, AllocatedResources>,
@@ -137,7 +138,7 @@ mod tests {
         admitter.cancel_resize("high");
         admitter.resize(&pod("low", 0, "1100m")).unwrap();
 
-        // A resize that does not fit keeps no other waiting.
+        // A resize that does not fit does not block the resizes behind it in the queue.
         admitter.resize(&pod("high", 1, "1500m")).unwrap_err();
         admitter.resize(&pod("low", 0, "1200m")).unwrap();
     }

@@ -1,6 +1,9 @@
-//! Stops the pods that must no longer use a local volume: because it exceeds its size on a low
-//! disk, or because its directory turns out to be superseded. The files stay, and the same checks
-//! keep a replacement from starting.
+//! Stops pods that must no longer use a local volume. There are two reasons:
+//!
+//! - The volume exceeds its requested size while the disk is low on space.
+//! - The volume's directory on this node has been superseded by another copy.
+//!
+//! The volume's files are kept. The same checks prevent a replacement pod from starting.
 
 use std::time::Duration;
 
@@ -13,12 +16,12 @@ use super::EvictionManager;
 use crate::metrics::eviction_signal;
 use crate::pods::PodManager;
 
-/// The interval at which the disk is checked. It is short, because a pod can write a gigabyte in
-/// it.
+/// The interval at which the disk is checked. It is short, because a pod can write a gigabyte per
+/// second.
 const PERIOD: Duration = Duration::from_secs(1);
-/// While the disk has room, pods are only checked in every n-th period.
+/// While the disk has enough free space, pods are only checked once in this many periods.
 const IDLE_PERIODS: u64 = 10;
-/// The `eviction_signal` for a superseded directory.
+/// The label `eviction_signal` in the metrics, for a pod whose volume has been superseded.
 const SUPERSEDED_SIGNAL: &str = "supersededvolume";
 
 impl EvictionManager {
@@ -40,8 +43,8 @@ impl EvictionManager {
         let Some((error, signal)) = self.violation(pod).await else {
             return;
         };
-        // A pod without a sandbox still waits for its volumes. Evicting it would only make its
-        // controller create the next one.
+        // Only stop pods that run. A pod without a sandbox is still waiting for its volumes, and
+        // evicting it would only make its controller create another pod.
         let containers = self.runtime.list(self.node.pod_label_selector(pod.uid())).await;
         if containers.is_ok_and(|all| all.iter().any(|it| it.running))
             && !pods.is_evicted(pod.uid())

@@ -28,7 +28,7 @@ impl DiskUsage {
         self.volumes.values().chain(self.containers.values()).sum()
     }
 
-    /// The eviction message, if this exceeds a limit of the pod.
+    /// Returns the eviction message if this usage exceeds a limit of the pod.
     pub(super) fn violation(&self, pod: &Pod) -> Option<String> {
         Limits::of(pod).violation(self)
     }
@@ -78,8 +78,9 @@ impl EvictionManager {
     }
 }
 
-/// The name of a container that counts for its pod. As with a kubelet, exited containers do not:
-/// the agent keeps them for their logs, and the pod cannot free their space.
+/// The name of a container, if its disk usage counts towards the usage of its pod. As with a
+/// kubelet, exited containers do not count. The agent keeps them for their logs, and the pod cannot
+/// free their space.
 fn measured_name(summary: &Summary) -> Option<&str> {
     let name = summary.labels.get(labels::CONTAINER)?.as_str();
     (summary.running && name != labels::PAUSE).then_some(name)
@@ -87,9 +88,11 @@ fn measured_name(summary: &Summary) -> Option<&str> {
 
 struct Limits {
     volumes: Vec<(String, Quantity)>,
-    /// The peak of the containers' limits over the pod's life. It is set if any container has one.
+    /// The limit of the whole pod, which is the highest total of its containers' limits during the
+    /// pod's life. It is set if any container has a limit.
     pod: Option<Quantity>,
-    /// Sidecars and regular containers. Other init containers only have the pod's limit.
+    /// The limits of sidecars and regular containers. Other init containers are only subject to the
+    /// limit of the pod.
     containers: Vec<(String, Quantity)>,
 }
 
@@ -154,7 +157,8 @@ mod tests {
         json!({"name": name, "resources": {"limits": {RESOURCE: limit}}})
     }
 
-    /// The verdict on a pod whose containers and whose volume `v` use this many MiB.
+    /// The eviction message, if any, for a pod whose containers and whose volume `v` use the given
+    /// numbers of MiB.
     fn verdict(spec: &Value, containers: &[(&str, u64)], volume: u64) -> Option<String> {
         let pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         let containers = containers.iter().map(|(name, used)| ((*name).to_owned(), used << 20));

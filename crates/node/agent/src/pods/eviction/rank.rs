@@ -7,15 +7,16 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::pod::requests::pod_requests;
 
-/// The usage of a pod that could not be measured. As with a kubelet, such a pod is the first of its
-/// priority to be evicted, so that no pod escapes by having many files.
+/// The usage that is assumed for a pod that could not be measured in time. As with a kubelet, such
+/// a pod is evicted first among the pods of its priority. A pod therefore cannot escape eviction by
+/// having many files.
 pub(super) const UNMEASURED: u64 = u64::MAX;
 
 /// A pod that can be evicted.
 #[derive(Debug)]
 pub(super) struct Candidate {
     pub pod: Arc<Pod>,
-    /// Its usage of the scarce resource, in bytes.
+    /// The pod's usage of the scarce resource, in bytes.
     pub used: u64,
 }
 
@@ -24,7 +25,7 @@ impl Candidate {
         Self { pod, used }
     }
 
-    /// Its request of a resource, in bytes.
+    /// The pod's request for a resource, in bytes.
     pub(super) fn request(&self, resource: &str) -> u64 {
         let requests = pod_requests(&self.pod).0;
         let request = match resource {
@@ -41,8 +42,8 @@ impl Candidate {
     }
 }
 
-/// Orders pods for eviction: those that exceed their request first, then by ascending priority,
-/// then by descending excess.
+/// Orders pods for eviction. Pods that exceed their request come first. Ties are broken by lower
+/// priority, and then by larger excess over the request.
 pub(super) fn rank(mut all: Vec<Candidate>, resource: &str) -> Vec<Candidate> {
     all.sort_by_key(|it| {
         let over = it.used as i128 - i128::from(it.request(resource));

@@ -1,9 +1,9 @@
-//! The checkpoint of a pod: a file that says which containers were started, how they ended, and
+//! The checkpoint of a pod: a file that records which containers were started, how they ended, and
 //! whether the pod has failed.
 //!
-//! The engine forgets containers that somebody removes, and a status may never reach the API. The
-//! file is `checkpoints/UID.json`. It lies outside the pod's directory, because it has to outlast
-//! an eviction and `kontiki down`.
+//! The agent needs this record because the engine forgets containers that somebody removes, and
+//! because a status may never reach the API. The file is `checkpoints/UID.json`. It is outside the
+//! pod's directory, because it has to survive an eviction and `kontiki down`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +25,7 @@ const EXTENSION: &str = "json";
 /// The extension of a file that is still being written.
 const PARTIAL_EXTENSION: &str = "new";
 
-/// Changes whenever the machine starts.
+/// The id of the current boot. It changes whenever the machine starts.
 static BOOT_ID: LazyLock<String> = LazyLock::new(kontiki_agent_core::machine::boot_id);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,16 +36,17 @@ pub struct Checkpoint {
     pub start_ms: Option<u64>,
     pub failure: Option<Failure>,
     attempts: Vec<Attempt>,
-    /// Only containers with a lifecycle have these. Earlier agents ignore them.
+    /// The progress of the containers that have a Docker lifecycle. Earlier agents ignore this
+    /// field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) runs: Runs,
-    /// The ids of containers that were stopped because their spec has changed, by name. Earlier
-    /// agents ignore them too.
+    /// The ids of the containers that were stopped because their spec has changed, by container
+    /// name. Earlier agents ignore this field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) replaced: BTreeMap<String, String>,
 }
 
-/// The node's decision that a pod has failed, whatever its containers do.
+/// The node's decision that a pod has failed, regardless of the state of its containers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub reason: String,
@@ -55,7 +56,7 @@ pub struct Failure {
     pub eviction_grace_s: Option<u64>,
 }
 
-/// One attempt of a container, with all that its status needs.
+/// One attempt (one start) of a container, with everything that is needed to report its status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Attempt {
     pub id: String,
@@ -81,8 +82,8 @@ enum State {
 }
 
 impl Attempt {
-    /// The container as far as it is recorded. The engine's description replaces it if the
-    /// container still exists.
+    /// Builds a container from the recorded fields. If the container still exists, the engine's
+    /// description later replaces the result.
     pub(super) fn to_container(&self) -> Container {
         let is_recursive = self.recursive_read_only.then(|| "true".to_owned());
         let known = [
@@ -110,7 +111,7 @@ impl Attempt {
 }
 
 impl Checkpoint {
-    /// `termination_messages` are by container id.
+    /// The keys of `termination_messages` are container ids.
     pub fn new(
         containers: &PodContainers,
         termination_messages: &BTreeMap<String, String>,
@@ -150,8 +151,9 @@ impl Checkpoint {
         attempts.filter_map(|it| Some((it.id.clone(), it.termination_message.clone()?))).collect()
     }
 
-    /// The ids of containers that were about to start when the machine went down. They may have run
-    /// even if the engine lists them as created, because it notes a start only afterwards.
+    /// The ids of the containers that were about to start when the machine went down. Such a
+    /// container may have run even if the engine lists it as created, because the engine records a
+    /// start only afterwards.
     pub fn interrupted_starts(&self) -> impl Iterator<Item = &str> {
         let has_rebooted = self.boot_id != *BOOT_ID;
         let attempts = self.attempts.iter();
@@ -160,7 +162,8 @@ impl Checkpoint {
             .map(|it| it.id.as_str())
     }
 
-    /// Whether the pod has neither failed nor got further than its sandbox.
+    /// Whether there is nothing to record: the pod has not failed, and has no container other than
+    /// its sandbox.
     pub fn is_empty(&self) -> bool {
         let mut attempts = self.attempts.iter();
         self.failure.is_none() && attempts.all(|it| it.container == labels::PAUSE)
@@ -203,11 +206,11 @@ impl Checkpoints {
         Some(self.dir.as_ref()?.join(format!("{pod_uid}.{EXTENSION}")))
     }
 
-    /// Reads the checkpoint of a pod. Without one, as after an upgrade, the pod's status in the API
-    /// is the only record.
+    /// Reads the checkpoint of a pod. If there is no checkpoint, for example after an upgrade, the
+    /// pod's status in the API is the only record.
     pub fn load(&self, pod_uid: &str) -> Option<Checkpoint> {
         let path = self.path(pod_uid)?;
-        // A loss of power can leave an unsynced write empty.
+        // After a power failure, a file that was not synced can be empty.
         fs::metadata(&path).ok().filter(|file| file.len() > 0)?;
         let found: Checkpoint = files::read_json(&path).ok()?;
         if found.version != VERSION {
@@ -223,7 +226,7 @@ impl Checkpoints {
         self.path(pod_uid).is_some_and(|path| path.exists())
     }
 
-    /// The uids of the pods that have a checkpoint, even a partly written one.
+    /// The uids of the pods that have a checkpoint, including partly written checkpoints.
     pub fn pods(&self) -> Vec<String> {
         let paths = self.dir.iter().flat_map(|dir| files::list(dir));
         paths.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned())).collect()

@@ -1,5 +1,7 @@
-//! What a pod has on its machine apart from containers, cgroups and its network: files, volumes and
-//! devices. The worker decides when they are set up and removed.
+//! Sets up and removes a pod's files, volumes and devices on the machine. The pod's worker decides
+//! when that happens. Containers, cgroups and the network are handled elsewhere.
+//!
+//! `PodEnvironment` is a trait, so that hollow nodes can simulate it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -40,19 +42,19 @@ pub trait PodEnvironment: Send + Sync {
     /// Sets the sysctls of the interfaces of a connected sandbox.
     fn configure_interfaces(&self, pod: &Pod, pid: u32) -> io::Result<()>;
     fn prepare_devices<'a>(&'a self, pod: &'a Pod) -> BoxFuture<'a, Result<(), devices::Error>>;
-    /// `None` if there is nothing to wait for.
+    /// Mounts the pod's NFS volumes. Returns `None` if the pod has none.
     fn mount_nfs_volumes<'a>(
         &'a self,
         pod: &'a Pod,
     ) -> Option<BoxFuture<'a, Result<(), VolumeError>>>;
-    /// `None` if there is nothing to wait for.
+    /// Mounts a container's image volumes. Returns `None` if the container has none.
     fn mount_image_volumes<'a>(
         &'a self,
         pod: &'a Pod,
         container: &'a Container,
     ) -> Option<BoxFuture<'a, Result<(), ImageError>>>;
-    /// Fetches tokens and certificates, and has CSI drivers publish their volumes. Returns whether
-    /// this has to be repeated periodically.
+    /// Fetches tokens and certificates, and asks CSI drivers to publish their volumes. Returns
+    /// whether this has to be repeated periodically.
     fn fetch_volumes<'a>(&'a self, pod: &'a Pod) -> BoxFuture<'a, Result<bool, VolumeError>>;
     /// Creates or updates the volumes that the agent provides itself.
     fn write_volumes<'a>(
@@ -62,7 +64,8 @@ pub trait PodEnvironment: Send + Sync {
         options: &'a ParsedOptions,
     ) -> BoxFuture<'a, Result<(), VolumeError>>;
     fn apply_fs_group<'a>(&'a self, pod: &'a Pod) -> BoxFuture<'a, Result<(), VolumeError>>;
-    /// Prepares the mounts, fences and devices of a container that is about to be created.
+    /// Prepares mount propagation and devices for a container that is about to be created, and
+    /// fences the pod's standby volumes.
     fn prepare_container<'a>(
         &'a self,
         pod: &'a Pod,
@@ -71,8 +74,8 @@ pub trait PodEnvironment: Send + Sync {
     ) -> BoxFuture<'a, Result<(), RuntimeError>>;
     /// Kills the processes in a container's cgroup. Returns whether there were any.
     fn kill_processes(&self, cgroup: CgroupPattern) -> BoxFuture<'_, io::Result<bool>>;
-    /// The start of what a container has left in its message file; `None` if containers have no
-    /// output at all.
+    /// Reads the first `max_bytes` of a container's termination message file. Returns `None` on a
+    /// simulated node, whose containers have no output.
     fn termination_message(
         &self,
         pod: &Pod,
@@ -84,19 +87,20 @@ pub trait PodEnvironment: Send + Sync {
         &'a self,
         pod_uid: &'a str,
     ) -> BoxFuture<'a, Result<(), devices::Error>>;
-    /// Has CSI drivers unmount their volumes, and lets those of the class `standby` move.
+    /// Asks CSI drivers to unmount the pod's volumes. Also releases volumes of the class `standby`,
+    /// so that they can move to another node.
     fn unpublish_volumes<'a>(
         &'a self,
         pod_uid: &'a str,
     ) -> BoxFuture<'a, Result<(), kontiki_agent_volumes::Error>>;
     fn release_user_namespace(&self, pod_uid: &str);
-    /// Removes the volumes of a pod whose containers stay for their logs.
+    /// Removes the volumes of a pod whose containers are kept for their logs.
     fn remove_volumes(&self, pod_uid: &str) -> io::Result<()>;
-    /// Removes all files of a pod. A failure is logged, and left to [`Self::sweep`].
+    /// Removes all files of a pod. A failure is only logged, and [`Self::sweep`] tries again later.
     fn remove_pod(&self, pod_uid: &str);
-    /// The uids of the pods for which drivers have volumes or devices.
+    /// The uids of the pods for which a CSI or DRA driver still holds volumes or devices.
     fn pods_of_drivers(&self) -> BTreeSet<String>;
-    /// Removes the files of the pods whose uids are not known.
+    /// Removes the files of all pods for whose uid `is_known` returns false.
     fn sweep(&self, is_known: &dyn Fn(&str) -> bool);
     /// Removes the files of all pods, the sockets for device plugins and the kubelet's directory.
     /// Call this after the containers are removed.

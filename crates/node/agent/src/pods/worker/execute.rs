@@ -1,4 +1,5 @@
-//! Executes the steps of a plan.
+//! Executes the steps that `plan` has computed for a pod, such as creating its sandbox or starting
+//! a container.
 
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::meta::annotation;
@@ -10,8 +11,8 @@ use super::Worker;
 use super::plan::Step;
 
 impl Worker {
-    /// Executes the steps of a plan. Until the pod runs, they belong to the trace of the request
-    /// that created it.
+    /// Executes the steps of a plan. While the pod is pending, the steps are part of the trace of
+    /// the request that created the pod.
     pub(super) async fn execute(&mut self, steps: Vec<Step>) -> Result<(), RuntimeError> {
         let is_pending = self.last.phase.as_deref() == Some(PodPhase::Pending.as_str());
         let context = if is_pending && !steps.is_empty() {
@@ -56,7 +57,8 @@ impl Worker {
                 Ok(())
             }
             Step::Replace { name, id, message } => {
-                // Saved first, so that the next agent does not take the exit for the result.
+                // Save the checkpoint before stopping the container. Otherwise the next agent could
+                // mistake this exit for the container's final result.
                 self.state.replaced.insert(name, id.clone());
                 self.save().await;
                 self.stop_container(&id, self.pod.grace_seconds(), &message);
@@ -72,8 +74,8 @@ impl Worker {
         }
     }
 
-    /// Creates a container. If the agent already created it before a restart, returns the existing
-    /// container, whatever its state.
+    /// Creates a container. If an earlier agent has already created it, returns the id of the
+    /// existing container, whatever its state.
     pub(super) async fn create(&self, spec: &ContainerSpec) -> Result<String, RuntimeError> {
         let spec = &self.provision_container(spec).await?;
         match self.deps.runtime.create(spec).await {

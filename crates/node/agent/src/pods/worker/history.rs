@@ -1,9 +1,10 @@
-//! Merges the engine's containers and the pod's status in the API into the recorded containers of a
-//! pod.
+//! Updates the record of a pod's containers from two sources: the container engine, and the pod's
+//! status in the API.
 //!
-//! An attempt only moves forward: from created to running to exited. An attempt stays in the record
-//! when the engine loses its container, and keeps its result when somebody starts that container
-//! again. Only containers with a lifecycle run several times in one attempt.
+//! An attempt is one start of a container. Its state only moves forward, from created to running to
+//! exited. An attempt stays in the record when the engine loses the container. It also keeps its
+//! result when somebody else starts the container again. Only containers with a Docker lifecycle
+//! run several times in one attempt.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +27,8 @@ pub enum Observation {
     Recorded,
     /// The container runs although its attempt is over, so somebody else has started it.
     Stray,
-    /// The container only has the labels of another one, for example from an image that was
-    /// committed from it.
+    /// The container is not the recorded one, but has the same labels. This happens if its image
+    /// was committed from the recorded container.
     Copy,
 }
 
@@ -61,7 +62,7 @@ impl PodContainers {
         observation
     }
 
-    /// Whether the engine describes another run of a current container than the recorded one.
+    /// Whether the engine reports a different run of a current container than the record does.
     pub fn was_started_again(&self, found: &Container) -> bool {
         let recorded = self.current(found.container()).filter(|it| it.id == found.id);
         recorded.is_some_and(|recorded| match recorded.state {
@@ -85,22 +86,22 @@ impl PodContainers {
         Observation::Recorded
     }
 
-    /// Ends an attempt whose result cannot be known, unless it already has a result.
+    /// Marks an attempt as ended with an unknown result, unless the attempt already has a result.
     pub fn lose(&mut self, id: &str, unix_ms: u64) {
         if let Some(recorded) = self.0.iter_mut().find(|it| it.id == id) {
             mark_lost(recorded, unix_ms);
         }
     }
 
-    /// The ids of running containers that have a successor.
+    /// The ids of running containers for which a later attempt exists.
     pub fn superseded(&self) -> Vec<String> {
         let has_successor = |it: &&Container| it.attempt() + 1 < self.next_attempt(it.container());
         let running = self.0.iter().filter(|it| it.state.is_running());
         running.filter(has_successor).map(|it| it.id.clone()).collect()
     }
 
-    /// Adds the attempts and states that are in a pod's status but not in the record. Without a
-    /// checkpoint, that is all of them.
+    /// Adds the attempts and states that the pod's status has and the record lacks. If the pod has
+    /// no checkpoint, the whole record comes from the status.
     pub fn merge_status(&mut self, status: &PodStatus) {
         for reported in container_statuses(status).filter_map(reported_attempt) {
             let is_newer = reported.attempt >= self.next_attempt(&reported.container);
@@ -115,8 +116,8 @@ impl PodContainers {
         }
     }
 
-    /// Assigns a sandbox to containers without a sandbox label: those of older agents, and those
-    /// known only from a status.
+    /// Assigns a sandbox to each container that has no sandbox label. Such a container was created
+    /// by an older agent, or is only known from a status.
     pub fn assign_sandboxes(&mut self) {
         let is_unassigned = |it: &Container| !it.is_pause() && it.sandbox_id().is_none();
         if !self.0.iter().any(is_unassigned) {
@@ -124,9 +125,9 @@ impl PodContainers {
         }
         let sandbox = self.sandbox().cloned();
         for container in self.0.iter_mut().filter(|it| is_unassigned(it)) {
-            // Every agent stops all containers before it replaces a sandbox. So times are only
-            // needed for an exited container of a pod that has had several sandboxes, about which
-            // nothing else is known.
+            // Every agent stops all containers before it replaces a sandbox, so a running container
+            // belongs to the latest sandbox. Creation times are only compared as a last resort: for
+            // an exited container of a pod that has had several sandboxes.
             let own = sandbox.as_ref().filter(|sandbox| {
                 sandbox.attempt() == 0
                     || container.state.is_running()
@@ -156,10 +157,10 @@ fn is_another_run(recorded: &Container, found: &Container) -> bool {
     };
     let found_ms = started_at(&found.state);
     if recorded.pid == 0 {
-        // The attempt is only known from a status.
+        // The attempt is only known from a status, whose times have a precision of one second.
         return whole_seconds(found_ms) != whole_seconds(started_ms);
     }
-    // A runtime that has just been restarted may not know the process yet.
+    // A runtime that has just been restarted may report the process id 0, which proves nothing.
     found_ms != started_ms || (found.state.is_running() && ![0, recorded.pid].contains(&found.pid))
 }
 

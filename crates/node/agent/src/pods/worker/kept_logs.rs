@@ -1,4 +1,5 @@
-//! Copies the ends of a pod's logs when it has failed, and before its containers are removed.
+//! Saves the last log lines of a pod's containers when the pod has failed, and before its
+//! containers are removed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -23,14 +24,15 @@ const RUN_LINES: i64 = 500;
 const RUN_BYTES: usize = 64 << 10;
 const POD_BYTES: usize = 256 << 10;
 const POD_RUNS: usize = 16;
-/// How long the reading of all logs of a pod may delay its removal.
+/// How long reading all logs of a pod may delay the pod's removal.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A crash that is longer ago than this when the pod ends does not make it a failed pod.
+/// A pod counts as failed if one of its containers crashed within this time before the pod ended.
 const RECENT_CRASH_MS: u64 = 600_000;
 
 #[derive(Default)]
 pub(super) struct LogKeeping {
-    /// Noted early, because the node loses the Namespace together with its last pod.
+    /// The uid of the pod's namespace. It is noted early, because the Namespace leaves the node's
+    /// cache together with its last pod.
     namespace_uid: Option<String>,
     /// The ids of the containers that were stopped because the pod was deleted.
     pub stopped: BTreeSet<String>,
@@ -38,7 +40,8 @@ pub(super) struct LogKeeping {
 }
 
 impl Worker {
-    /// An orphan never learns its namespace: by now, that name may belong to another team.
+    /// Notes the uid of the pod's namespace. This is skipped for a pod that is no longer assigned,
+    /// because a namespace with the same name may belong to another team by now.
     pub(super) fn note_namespace(&mut self) {
         let is_known = self.log_keeping.namespace_uid.is_some();
         if is_known || self.removed || self.deps.kept_logs.is_none() {
@@ -48,7 +51,8 @@ impl Worker {
         self.log_keeping.namespace_uid = namespace.and_then(|it| it.metadata.uid);
     }
 
-    /// Tries only once, so that a failure delays no later step again.
+    /// Saves the pod's logs. There is only one attempt, so that a failure does not also delay later
+    /// steps.
     pub(super) async fn keep_logs(&mut self) {
         if std::mem::replace(&mut self.log_keeping.is_done, true) {
             return;
@@ -84,7 +88,8 @@ impl Worker {
         kept_logs.add(pod).await
     }
 
-    /// The pod without its logs, and the container id of each run. `None` if no log is left.
+    /// Describes the pod without its logs, and returns the container id of each run. Returns `None`
+    /// if no log is left.
     fn describe(&self) -> Option<(KeptPod, Vec<&str>)> {
         let existing = self.containers.0.iter().filter(|it| self.engine_has(&it.id));
         let mut runs: Vec<(Run, &str)> =
@@ -123,14 +128,15 @@ impl Worker {
             exit_code: code,
             is_out_of_memory: oom,
             has_failed: code != 0 && !self.is_harmless_exit(found),
-            // A container that could not be started may have no such time.
+            // A container that could not be started may have no finish time.
             finished_unix_ms: finished_ms.max(found.created_ms),
             log: None,
         })
     }
 
-    /// Whether an exit is no failure whatever its code: the container was stopped with its pod, is
-    /// an ephemeral one, or has succeeded in a later attempt.
+    /// Whether an exit does not count as a failure, regardless of its exit code. This is the case
+    /// if the container was stopped together with its pod, is an ephemeral container, or has
+    /// succeeded in a later attempt.
     fn is_harmless_exit(&self, found: &Container) -> bool {
         let name = found.container();
         let stopped = &self.log_keeping.stopped;
@@ -152,13 +158,15 @@ async fn read_end(runtime: &dyn Runtime, id: &str, max_bytes: usize) -> io::Resu
     let mut end = Vec::new();
     while let Some(chunk) = chunks.next().await {
         end.extend_from_slice(&chunk.map_err(io::Error::other)?);
-        // The extra byte shows whether the rest begins with a whole line.
+        // Keep one extra byte, which shows whether the remaining text begins at the start of a
+        // line.
         end.drain(..end.len().saturating_sub(max_bytes + 1));
     }
     Ok(last_lines(&String::from_utf8_lossy(&end), max_bytes).to_owned())
 }
 
-/// The whole lines that fit into `max_bytes`, or the end of the last line if not even that fits.
+/// The last whole lines that fit into `max_bytes`. If even the last line does not fit, returns the
+/// end of that line.
 fn last_lines(text: &str, max_bytes: usize) -> &str {
     let start = text.ceil_char_boundary(text.len().saturating_sub(max_bytes));
     let (dropped, end) = text.split_at(start);

@@ -1,8 +1,9 @@
 //! Kills the processes of a container that its runtime has lost track of.
 //!
-//! When a shim dies, containerd 2 reports its containers as exited, but leaves them running. It
-//! also forgets running containers whose state it cannot load. The worker records such an end only
-//! once the container's cgroup is empty, so that no successor ever runs beside it.
+//! When a shim dies, containerd 2 reports the shim's containers as exited, but leaves them running.
+//! It also forgets running containers whose state it cannot load. The worker only records such an
+//! exit once the container's cgroup is empty, so that the old and the new container never run at
+//! the same time.
 
 use std::time::Duration;
 use std::{fs, io};
@@ -15,20 +16,21 @@ use nix::unistd::Pid;
 
 use super::Worker;
 
-/// The exit code that both runtimes report for a process whose end they have not seen.
+/// The exit code that Docker and containerd report for a process whose exit they have not seen.
 const UNKNOWN_EXIT_CODE: i32 = 255;
 const ID_DIGITS: usize = 64;
-/// How often processes are killed before the worker reports the failure and tries again.
+/// How many times SIGKILL is sent before the worker reports a failure and tries again later.
 const MAX_ROUNDS: usize = 50;
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether the runtime may report this state without having seen the container's processes end.
+/// Whether this state is an exit that the runtime may have reported without seeing the container's
+/// processes end.
 pub(super) fn is_unconfirmed_exit(state: &ContainerState) -> bool {
     matches!(state, ContainerState::Exited { code, error, .. } if *code == UNKNOWN_EXIT_CODE || !error.is_empty())
 }
 
 impl Worker {
-    /// Returns when a container has no processes.
+    /// Kills any remaining processes of a container. Only succeeds once none is left.
     pub(super) async fn kill_leftovers(&self, id: &str) -> Result<(), RuntimeError> {
         if id.len() != ID_DIGITS {
             return Ok(());
@@ -53,23 +55,24 @@ impl Worker {
     }
 }
 
-/// The parts of the path of a container's cgroup.
+/// Identifies a container's cgroup by the ids that appear in its path.
 pub struct CgroupPattern {
     container_id: String,
-    /// Set for an id that the runtime has not listed for the pod. Such an id can come from the
-    /// pod's status, where somebody may have written that of another pod's container.
+    /// If set, the cgroup must also belong to this pod. This is needed for a container id that the
+    /// runtime has not listed for the pod. Such an id can come from the pod's status, into which
+    /// somebody may have written the id of another pod's container.
     pod_uid: Option<String>,
 }
 
 impl CgroupPattern {
-    /// `cgroups` is the text of `/proc/PID/cgroup`. The names of systemd's slices have underscores
-    /// in place of dashes.
+    /// Whether a process is in this cgroup. `cgroups` is the text of `/proc/PID/cgroup`. In the
+    /// names of systemd slices, the dashes of a pod's uid are replaced by underscores.
     fn matches(&self, cgroups: &str) -> bool {
         let is_in_pod = |uid: &String| cgroups.replace('_', "-").contains(&format!("pod{uid}"));
         cgroups.contains(&self.container_id) && self.pod_uid.as_ref().is_none_or(is_in_pod)
     }
 
-    /// Returns whether there were any processes.
+    /// Kills all processes in the cgroup. Returns whether there were any.
     pub(super) fn kill_all(&self) -> io::Result<bool> {
         for round in 0..MAX_ROUNDS {
             if !self.kill_once()? {
@@ -89,7 +92,8 @@ impl CgroupPattern {
                 continue;
             };
             if self.matches(&read_process_file(pid, "cgroup")?) && !is_zombie(pid)? {
-                // The process may have ended by itself, and the next round checks the result.
+                // An error is ignored, because the process may have ended by itself. The next round
+                // checks the result.
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
                 has_processes = true;
             }
@@ -103,12 +107,13 @@ fn is_zombie(pid: i32) -> io::Result<bool> {
     Ok(status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n"))
 }
 
-/// Empty if the process has ended.
+/// Reads a file in `/proc/PID`. Returns an empty string if the process has ended.
 fn read_process_file(pid: i32, name: &str) -> io::Result<String> {
     match fs::read(format!("/proc/{pid}/{name}")) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) => match error.raw_os_error().map(Errno::from_raw) {
-            // A privileged container can nest cgroups so deeply that their path cannot be shown.
+            // `ENAMETOOLONG` occurs if a privileged container nests cgroups so deeply that the
+            // kernel cannot show their path.
             Some(Errno::ENOENT | Errno::ESRCH | Errno::ENAMETOOLONG) => Ok(String::new()),
             _ => Err(error),
         },

@@ -1,5 +1,5 @@
-//! Starts, stops and restarts containers as Docker does, if their pod asks for that (see
-//! [`Lifecycle`]). Their pod keeps its sandbox and its address throughout.
+//! Starts, stops and restarts containers as Docker does, for pods that ask for this in an
+//! annotation (see [`Lifecycle`]). The pod keeps its sandbox and its address throughout.
 //!
 //! ```text
 //!  running ─ `stopped` ─────────────────▶ Stopped ─ next generation ─▶ running
@@ -47,7 +47,8 @@ pub struct Run {
     delay_ms: u64,
     /// Whether the container has exited by itself, and its policy does not restart it.
     has_ended: bool,
-    /// The count for the pod's status. Unlike attempts, it includes starts of the same container.
+    /// The restart count in the pod's status. It differs from the number of attempts, because it
+    /// also counts restarts of the same container.
     pub restart_count: i32,
 }
 
@@ -59,13 +60,13 @@ pub enum Action {
         grace_s: Option<u64>,
     },
     Start,
-    /// Start it this long after its exit.
+    /// Start the container this long after its exit.
     Restart {
         delay_ms: u64,
     },
-    /// Leave it until a user starts it, and report this reason.
+    /// Leave the container stopped until a user starts it, and report this waiting reason.
     Hold(&'static str),
-    /// Its result is final.
+    /// The container's result is final.
     Complete,
 }
 
@@ -92,7 +93,8 @@ pub fn action(
         None | Some(ContainerState::Created) => Action::Start,
         _ if is_requested || is_replaced => Action::Start,
         _ if has_ended => Action::Hold(EXITED),
-        // A service that has ended together with its node comes back, but a task does not.
+        // The container was lost, or has ended together with its sandbox. A long-running service is
+        // restarted in that case, but a one-off task is complete.
         Some(ContainerState::Exited { code, .. })
             if may_complete && !lifecycle.restarts(*code, run.retries) =>
         {
@@ -102,8 +104,9 @@ pub fn action(
     })
 }
 
-/// Whether a container has exited for good. It has not if a user has stopped it, or if it was lost
-/// or has ended together with its sandbox.
+/// Whether a container has exited by itself, and its policy does not restart it. This is false if a
+/// user has stopped the container, if the container was lost, or if it has ended together with its
+/// sandbox.
 fn has_ended(containers: &PodContainers, name: &str, lifecycle: &Lifecycle, run: Run) -> bool {
     let is_left_alone = !lifecycle.stopped && lifecycle.generation == run.generation;
     let code = containers.current(name).filter(|it| !it.is_lost()).and_then(|it| it.exit_code());
@@ -135,7 +138,8 @@ impl Run {
 }
 
 impl Worker {
-    /// Records the containers that have exited for good, so that they stay so in a new sandbox.
+    /// Records which containers have exited for good, so that they are not started again in a new
+    /// sandbox.
     pub(super) fn note_ended_containers(&mut self) {
         if self.is_halting {
             return;
@@ -171,8 +175,8 @@ impl Worker {
     }
 
     /// Starts an exited container again, so that it keeps its files and its log. Returns `false` if
-    /// a new container is needed instead. A failed start is retried: as under Docker, only
-    /// a user may replace the container.
+    /// a new container is needed instead. If the start fails, it is retried with the same
+    /// container, because under Docker only a user can replace a container.
     pub(super) async fn start_again(&mut self, spec: &Spec) -> Result<bool, RuntimeError> {
         let reusable = self.containers.current(&spec.name).filter(|it| self.is_reusable(spec, it));
         let Some(id) = reusable.map(|found| found.id.clone()) else {
@@ -205,8 +209,9 @@ impl Worker {
             && desired_resources(&self.pod, found, &self.state).is_none()
     }
 
-    /// Accepts another run of a container that has a [`Lifecycle`], unless its result is final. The
-    /// engine decides here, because the checkpoint and the status may both describe an earlier run.
+    /// Accepts that a container with a [`Lifecycle`] has been started again, unless its result is
+    /// final. The engine's description is trusted here, because the checkpoint and the status may
+    /// both describe an earlier run.
     pub(super) fn accept_new_run(&mut self, found: &Container) {
         let name = found.container();
         let is_final = self.pod.restart_policy() != "Always"
@@ -219,7 +224,8 @@ impl Worker {
         }
     }
 
-    /// Records a container as created, so that the engine's next description of it counts.
+    /// Resets a container's recorded state to `Created`, so that the next description from the
+    /// engine replaces that state.
     fn forget_run(&mut self, id: &str) {
         if let Some(recorded) = self.containers.0.iter_mut().find(|it| it.id == id) {
             recorded.state = ContainerState::Created;

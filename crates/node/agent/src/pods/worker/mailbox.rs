@@ -1,5 +1,5 @@
-//! Messages to a pod worker. It is level-triggered: newer messages replace older ones, so the
-//! mailbox cannot grow.
+//! The mailbox through which a pod's worker receives messages. It is level-triggered: a newer
+//! message replaces an older message of the same kind, so the mailbox cannot grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,8 +109,8 @@ impl Mailbox {
         self.notify_end.notify_one();
     }
 
-    /// Called by the worker when its pod has terminated and has freed all memory and disk that it
-    /// can.
+    /// Records that the pod has terminated, and has freed as much memory and disk space as it can.
+    /// The worker calls this.
     pub fn set_settled(&self) {
         self.is_settled.store(true, Ordering::Release);
     }

@@ -1,8 +1,8 @@
-//! Holds back the containers of a pod that has network labels until the NetworkPolicies of those
-//! networks admit it.
+//! Delays the containers of a pod until the NetworkPolicies of its Compose networks admit the pod.
+//! Labels on the pod say which networks it belongs to.
 //!
-//! A policy only learns a pod's address from its status. Until then the pod's connections are
-//! dropped, and a service that fails for that reason stays exited.
+//! A policy only learns a pod's address from the pod's status. Until then, the pod's connections
+//! are dropped, and a service that fails for that reason would stay exited.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Worker {
-    /// Returns whether the container is still to be started.
+    /// Waits until the policies admit the pod. Returns whether the container should still be
+    /// started.
     pub(super) async fn await_network_policies(
         &mut self,
         spec: &Spec,
@@ -39,7 +40,8 @@ impl Worker {
             while is_pending(&cache, &pod, address) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            // The kernel's rules follow the cache with a delay. The node reports failures anyway.
+            // The kernel's rules lag behind the cache, so apply the policies now. An error is
+            // ignored here, because the node reports it elsewhere.
             let _ = network.apply_policies().await;
         };
         let waited = self.while_reconciling(spec, tokio::time::timeout(MAX_WAIT, admitted)).await;
@@ -58,7 +60,7 @@ fn is_pending(cache: &ObjectCache, pod: &Pod, address: Ipv4Addr) -> bool {
             .any(|policy| lacks_member(&policy, pod, address))
 }
 
-/// Whether this is the policy of one of the pod's networks, and does not admit the pod yet.
+/// Whether `policy` belongs to one of the pod's networks, and does not admit the pod's address yet.
 fn lacks_member(policy: &Policy, pod: &Pod, address: Ipv4Addr) -> bool {
     let mut selected = policy.pods.match_labels.iter().flatten();
     let mut peers = policy.ingress.iter().flatten().filter_map(|rule| rule.peers.as_ref());

@@ -17,7 +17,8 @@ use super::lifecycle::{Action, Runs, action};
 use super::pod_containers::{ContainerExt as _, LOST_CODE, PodContainers};
 use crate::containers::container_resources;
 
-/// First wait before a restart after the immediate one (kubelet's `backOffPeriod`).
+/// The delay before a container's second restart. The first restart is immediate (kubelet's
+/// `backOffPeriod`).
 const INITIAL_BACKOFF_MS: u64 = 10_000;
 /// Longest wait before a restart (kubelet's `MaxContainerBackOff`).
 const MAX_BACKOFF_MS: u64 = 300_000;
@@ -62,8 +63,8 @@ pub struct WorkerState {
     pub runs: Runs,
     /// Restart back-off by container name.
     pub restarts: BTreeMap<String, RestartBackoff>,
-    /// When each container was last started by this worker, by name. Like all times here, it is on
-    /// the monotonic clock.
+    /// When this worker last started each container, by name. Like all times in this struct, it is
+    /// on the monotonic clock.
     pub launched_ms: BTreeMap<String, u64>,
     /// When the last exit of each container was noticed, by name.
     pub exited_ms: BTreeMap<String, u64>,
@@ -73,19 +74,20 @@ pub struct WorkerState {
     pub volumes_retry_ms: u64,
     /// The ids of containers whose startup probe has succeeded.
     pub started: BTreeSet<String>,
-    /// The id of the container whose postStart hook is running. It counts as started after the hook
-    /// has ended.
+    /// The id of the container whose postStart hook is running. A container only counts as started
+    /// after its hook has ended.
     pub in_post_start: Option<String>,
     /// The ids of containers whose readiness probe succeeds.
     pub ready: BTreeSet<String>,
     /// Containers to stop because a probe or hook failed, by id.
     pub kill_requests: BTreeMap<String, KillRequest>,
-    /// The ids of containers that are stopped because their spec has changed, by name. Each gets
-    /// one attempt to start again, whatever its restart policy (upstream `computePodActions`).
+    /// The ids of the containers that are being stopped because their spec has changed, by name.
+    /// Each container gets one attempt to start again, regardless of its restart policy (upstream
+    /// `computePodActions`).
     pub replaced: BTreeMap<String, String>,
     /// The node has accepted a resize, and its completion has not been reported yet.
     pub is_resizing: bool,
-    /// The pod has failed, whatever its containers do: reason and message.
+    /// The reason and the message if the pod has failed, regardless of the state of its containers.
     pub failed: Option<(String, String)>,
     /// The node has rejected the pod, so it never ran here.
     pub is_rejected: bool,
@@ -96,10 +98,11 @@ pub struct WorkerState {
     pub resize: Option<Resize>,
     /// The pod has reached a terminal phase.
     pub is_terminal: bool,
-    /// The last status is final, whatever happens to the containers.
+    /// Whether the last status is final, regardless of what happens to the containers.
     pub keeps_status: bool,
-    /// All containers have stopped, but the pod's devices are still in use. This must not be
-    /// reported yet, because the control plane would reassign the devices.
+    /// Whether all containers have stopped while the pod's devices are still in use. The end of the
+    /// pod must not be reported yet, because the control plane would give the devices to another
+    /// pod.
     pub keeps_devices: bool,
 }
 
@@ -116,7 +119,7 @@ pub enum Step {
         id: String,
         reason: KillRequest,
     },
-    /// Stop a container whose spec has changed, so that a new one takes its place.
+    /// Stop a container whose spec has changed, so that a new container takes its place.
     Replace {
         name: String,
         id: String,
@@ -138,7 +141,7 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// By container name.
     pub waiting: BTreeMap<String, Waiting>,
-    /// On the monotonic clock.
+    /// When to plan again, on the monotonic clock.
     pub wake_ms: Option<u64>,
 }
 
@@ -165,8 +168,8 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
         || state.options.lifecycles().is_empty() && is_stranded(pod, pod_containers)
 }
 
-/// Whether a pod has lost its sandbox and gets no new one, because the pod never restarts and has
-/// already run (upstream `computePodActions`).
+/// Whether a pod has lost its sandbox and will not get a new sandbox. This is the case if the pod
+/// never restarts and has already run (upstream `computePodActions`).
 fn is_stranded(pod: &Pod, containers: &PodContainers) -> bool {
     let all = pod.init_containers().iter().chain(&pod.spec().containers);
     let mut own = all.filter(|spec| !is_sidecar_of(pod, spec));
@@ -180,7 +183,8 @@ fn is_stranded(pod: &Pod, containers: &PodContainers) -> bool {
         && own.any(|spec| containers.has_run(&spec.name))
 }
 
-/// A regular container may have the restart policy `Always` too, without being a sidecar.
+/// Whether a container is a sidecar. The restart policy alone does not show that, because a regular
+/// container can have the policy `Always` too.
 fn is_sidecar_of(pod: &Pod, spec: &Spec) -> bool {
     is_sidecar(spec) && pod.init_containers().iter().any(|it| it.name == spec.name)
 }
@@ -200,7 +204,8 @@ impl Planner<'_> {
             return;
         }
         let Some(sandbox) = self.containers.running_sandbox() else {
-            // Containers that still run use namespaces of the old sandbox.
+            // There is no running sandbox. Stop the remaining containers, because they use the
+            // namespaces of the old sandbox.
             self.stop_all();
             if self.now_ms < self.state.volumes_retry_ms {
                 self.plan.wake_ms = Some(self.state.volumes_retry_ms);
@@ -277,7 +282,7 @@ impl Planner<'_> {
         }
         let has_new_image =
             spec.image.is_some() && running.labels.get(labels::IMAGE) != spec.image.as_ref();
-        // Any other init container runs to its end with the old image.
+        // An init container that is not a sidecar runs to completion with the old image.
         if has_new_image && is_sidecar {
             self.replace(running, format!("Init container {name} definition changed"));
         } else if has_new_image && !is_init {
@@ -295,8 +300,8 @@ impl Planner<'_> {
         self.plan.steps.push(Step::Replace { name, id: running.id.clone(), message });
     }
 
-    /// Updates the resources of a container to its spec, by a restart if its resize policy demands
-    /// that.
+    /// Changes a container's resources to match its spec. Restarts the container if its resize
+    /// policy requires that.
     fn resize(&mut self, spec: &Spec, running: &Container) {
         let Some(desired) = desired_resources(self.pod, running, self.state) else {
             return;
@@ -353,7 +358,8 @@ impl Planner<'_> {
         true
     }
 
-    /// Init containers run again in a new sandbox, except in a pod that never restarts.
+    /// Whether an init container must not run again. Init containers normally run again in a new
+    /// sandbox, but not in a pod that never restarts.
     fn is_done_for_good(&self, init: &Spec) -> bool {
         let newest = self.containers.newest(&init.name);
         self.pod.restart_policy() == "Never" && newest.and_then(|it| it.exit_code()) == Some(0)
@@ -429,7 +435,8 @@ impl Planner<'_> {
             self.wait(spec, waiting.clone(), *at_ms);
             return;
         }
-        // A container that was created and not started (the agent died in between) is started now.
+        // If the previous agent has created the container but died before starting it, start that
+        // container now.
         let attempt = match self.containers.newest(&spec.name) {
             Some(found) if found.state == ContainerState::Created => found.attempt(),
             _ => self.containers.next_attempt(&spec.name),
@@ -447,7 +454,8 @@ fn resize_restart_message(name: &str) -> String {
     format!("Container {name} resize requires restart")
 }
 
-/// The resources that a container's resize policy only lets change by a restart.
+/// The resources that, according to the container's resize policy, can only be changed by a
+/// restart.
 pub fn resources_that_need_restart(spec: &Spec) -> impl Iterator<Item = &str> {
     let policies = spec.resize_policy.iter().flatten();
     policies
@@ -473,8 +481,8 @@ pub fn is_started(spec: &Spec, running: &Container, state: &WorkerState) -> bool
     is_probed && state.in_post_start.as_ref() != Some(&running.id)
 }
 
-/// The message of the `Killing` event after a failed probe. If nothing else is left to run, the
-/// kubelet stops the whole pod, and its message does not name the probe.
+/// The message of the `Killing` event after a failed probe. If no other container is left to run,
+/// the kubelet stops the whole pod, and its message then does not name the probe.
 pub fn probe_kill_message(pod: &Pod, containers: &PodContainers, name: &str, kind: &str) -> String {
     let restarts = |spec: &Spec, code| should_restart(spec, pod.restart_policy(), code);
     let continues = |spec: &Spec| {
@@ -498,7 +506,8 @@ impl WorkerState {
         replaced.is_some_and(|id| containers.newest(name).is_some_and(|newest| newest.id == *id))
     }
 
-    /// Records a failed start. From now on, the restart policy decides whether there is another.
+    /// Records a failed start. From now on, the restart policy decides whether the container is
+    /// started again.
     pub fn delay_start(&mut self, spec: &Spec, waiting: Waiting, retry_ms: u64) {
         self.replaced.remove(&spec.name);
         self.failed_starts.insert(spec.name.clone(), (waiting, retry_ms));

@@ -1,18 +1,18 @@
-//! The recorded containers of a pod, by container name and attempt. The engine may no longer have
-//! those that have exited.
+//! The record of a pod's containers, by container name and attempt. The record includes exited
+//! containers that the engine may no longer have.
 
 use kontiki_runtime::{Capabilities, Container, ContainerState, labels};
 
 /// The exit code that a kubelet reports for a container whose result is unknown.
 pub const LOST_CODE: i32 = 137;
-/// The kubelet's message for such a container.
+/// The message that a kubelet reports for a container whose result is unknown.
 pub const LOST_MESSAGE: &str = "The container could not be located when the pod was terminated";
 
 /// Reads Kontiki's labels of a container.
 pub trait ContainerExt {
     /// Name within the pod; `POD` for the pause container.
     fn container(&self) -> &str;
-    /// 0 for the first start.
+    /// The number of this attempt to run the container, which is 0 for the first start.
     fn attempt(&self) -> u32;
     fn is_pause(&self) -> bool;
     /// `None` until the container has exited.
@@ -71,7 +71,7 @@ impl PodContainers {
         self.attempts_of(name).max_by_key(|found| found.attempt())
     }
 
-    /// The latest attempt of a container that has exited, other than the one with the id `except`.
+    /// The latest exited attempt of a container, ignoring the attempt whose id is `except`.
     pub fn last_exited(&self, name: &str, except: Option<&str>) -> Option<&Container> {
         self.attempts_of(name)
             .filter(|found| found.exit_code().is_some() && Some(found.id.as_str()) != except)
@@ -119,8 +119,9 @@ impl PodContainers {
         self.newest(name).map_or(0, |newest| newest.attempt() + 1)
     }
 
-    /// Exited containers that can be removed: all but the last two attempts, and all but the latest
-    /// sandbox. A sandbox stays as long as its removal would take containers with it.
+    /// The ids of the exited containers that can be removed. The last two attempts of each
+    /// container and the latest sandbox are kept. An older sandbox is also kept as long as the
+    /// runtime would remove other containers together with it.
     pub fn removable(&self, runtime: Capabilities) -> Vec<String> {
         let is_needed = |sandbox: &Container| {
             runtime.removes_containers_with_sandbox

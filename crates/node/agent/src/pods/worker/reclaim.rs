@@ -1,8 +1,8 @@
-//! Frees the resources of a terminated pod, whose object may stay for days.
+//! Frees the resources of a terminated pod, whose object may stay in the API for days.
 //!
-//! As with a kubelet, every such pod loses its address, its volumes and the ids of its user
-//! namespace, and keeps its containers for their logs. An evicted pod also loses its containers,
-//! because their files may be what it was evicted for.
+//! As with a kubelet, a terminated pod loses its address, its volumes and the ids of its user
+//! namespace. Its containers are kept for their logs. The containers of an evicted pod are removed
+//! too, because their files may be the reason for the eviction.
 
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
@@ -18,10 +18,12 @@ impl Worker {
         if !self.state.is_terminal || self.is_reclaimed {
             return Ok(());
         }
-        // No step has released the address if the sandbox has ended by itself, or never started.
+        // If the sandbox has ended by itself or has never started, no earlier step has released the
+        // address.
         self.deps.network.pod_network.release(self.pod.uid());
         self.deps.environment.release_user_namespace(self.pod.uid());
-        // Its containers may be pruned, or the pod deleted while no agent runs.
+        // Save the logs of a failed pod now. Its containers may be pruned later, or the pod may be
+        // deleted while no agent runs.
         if self.last.phase() == PodPhase::Failed {
             self.keep_logs().await;
         }
@@ -31,7 +33,8 @@ impl Worker {
         {
             self.retained = self.deps.retained_pods.add(&self.pod);
         }
-        // Also after a failure: the node must be able to evict further pods.
+        // Do this even after a failure, because the node evicts no further pod until this pod has
+        // settled.
         self.mailbox.set_settled();
         self.is_reclaimed = reclaimed.is_ok();
         reclaimed

@@ -19,14 +19,15 @@ use super::plan::{Resize, WorkerState, desired_resources, resources_that_need_re
 use super::pod_containers::{ContainerExt as _, PodContainers};
 
 const DEFERRED_MS: u64 = 10_000;
-/// Pause before a resize is retried that the engine has refused.
+/// The pause before retrying a resize that the engine has refused.
 const FAILED_MS: u64 = 30_000;
 
 impl Worker {
-    /// Accepts a new version of the pod. It keeps its old resources if the new ones do not fit on
-    /// the node.
+    /// Accepts a new version of the pod. The pod keeps its old resources if the new resources do
+    /// not fit on the node.
     pub(super) fn update_pod(&mut self, pod: Arc<Pod>) {
-        // A changed image is tried at once.
+        // Forget the failed starts of containers whose image has changed, so that the new image is
+        // tried at once.
         let image = |pod: &Pod, name: &str| pod.container(name)?.image.clone();
         let old = &self.pod;
         let failed = &mut self.state.failed_starts;
@@ -64,8 +65,9 @@ impl Worker {
         self.desired = Some(pod);
     }
 
-    /// Marks the running containers that the resize to `new` must restart. The planner only sees
-    /// the resources that the runtime knows, and a memory request is not among them.
+    /// Marks the running containers that must restart for the resize to `new`. The planner cannot
+    /// find all of them, because it only sees the resources that the runtime knows, which do not
+    /// include memory requests.
     fn replace_resized_containers(&mut self, new: &Pod) {
         for status in container_statuses(&self.last) {
             let (Some(old), Some(new)) =
@@ -96,8 +98,9 @@ impl Worker {
         }
     }
 
-    /// Replaces the pod. A changed image or changed resources may fix a crashing container, so they
-    /// reset its back-off (upstream `GetBackoffKey`).
+    /// Replaces the worker's version of the pod. A changed image or changed resources may fix a
+    /// crashing container, so such a change resets the container's back-off (upstream
+    /// `GetBackoffKey`).
     fn replace_pod(&mut self, pod: Arc<Pod>) {
         let causes = |pod: &Pod, name: &str| {
             let container = pod.container(name)?;
@@ -183,7 +186,7 @@ impl Worker {
     }
 }
 
-/// Whether a container has yet to get its new resources, in place or through a restart.
+/// Whether any container is still waiting for its new resources, in place or through a restart.
 pub(super) fn is_resize_in_progress(
     pod: &Pod,
     containers: &PodContainers,
@@ -234,7 +237,8 @@ fn request<'a>(container: &'a Container, resource: &str) -> Option<&'a Quantity>
     container.resources.as_ref()?.requests.as_ref()?.get(resource)
 }
 
-/// The pod with the resources in its status, which are those allocated before the agent restarted.
+/// Returns the pod with the resources from its status instead of those from its spec. The status
+/// shows what was allocated before the agent restarted.
 pub(super) fn allocated(pod: &Arc<Pod>) -> Arc<Pod> {
     let Some(status) = &pod.status else {
         return Arc::clone(pod);

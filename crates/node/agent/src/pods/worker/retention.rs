@@ -1,8 +1,9 @@
-//! Limits the memory that the finished pods of one namespace hold in the container runtime.
+//! Limits the memory that the finished pods of one namespace occupy in the container runtime.
 //!
-//! A finished pod keeps its containers for their logs, and both runtimes keep the configuration of
-//! every container in memory. No quota counts finished pods. So a namespace that has used up its
-//! share starts no further large pods on the node until it deletes some; no log is removed.
+//! A finished pod keeps its containers for their logs, and both Docker and containerd keep the
+//! configuration of every container in memory. No quota counts finished pods. When a namespace has
+//! used up its share, the node starts no further large pods of that namespace until some finished
+//! pods are deleted. No logs are removed to make room.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::pod::PodExt as _;
 use parking_lot::Mutex;
 
-/// Smaller pods are neither counted nor held back. The garbage collector of pods limits their
-/// number.
+/// The size from which a pod counts as large. Smaller pods are neither counted nor held back,
+/// because the pod garbage collector limits their number.
 const LARGE_POD_BYTES: usize = 64 << 10;
 const NAMESPACE_SHARE_BYTES: usize = 64 << 20;
 
@@ -28,7 +29,7 @@ pub struct ShareUsedUp;
 #[derive(Clone, Default)]
 pub struct RetainedPods(Arc<Mutex<BTreeMap<String, usize>>>);
 
-/// Counts a pod until it is dropped.
+/// Counts a finished pod against the share of its namespace until this value is dropped.
 pub struct Retained {
     pods: RetainedPods,
     namespace: String,

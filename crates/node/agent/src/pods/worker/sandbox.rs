@@ -1,8 +1,9 @@
-//! The sandbox of a pod, and its connection to the network.
+//! Creates the sandbox of a pod, and connects it to the network.
 //!
-//! The pod's address is allocated before its sandbox runs. Then either the runtime runs the CNI
-//! plugins while it starts the sandbox, or the pod network does so afterwards. Either way, no
-//! container starts until the sandbox is attached, which applies NetworkPolicies and host ports.
+//! The pod's address is allocated before the sandbox runs. The CNI plugins are then run either by
+//! the runtime while it starts the sandbox, or by the pod network afterwards. In both cases, no
+//! container starts until the sandbox is attached. Attaching applies the NetworkPolicies and the
+//! host ports.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -19,8 +20,9 @@ use super::{RESYNC_PERIOD, RETRY, Worker, retention, sandbox_spec};
 use crate::containers::{etc_files, options};
 use crate::network::services::protocol;
 
-/// An agent that has just started configures the node's network while its workers already run. For
-/// this long, an unconfigured network is not reported as an error.
+/// For this long after a worker has started, an unconfigured network is not reported as an error.
+/// An agent that has just started runs its workers while it is still configuring the node's
+/// network.
 const NETWORK_GRACE_MS: u64 = 30_000;
 /// Interval at which a worker checks whether the node's network is configured.
 const NETWORK_POLL: Duration = Duration::from_millis(200);
@@ -32,7 +34,8 @@ pub(super) enum Connection {
     #[default]
     Settled,
     AwaitsNetwork,
-    /// Holds the error, which is only logged when it changes.
+    /// Connecting has failed with this error. An error is only logged when it differs from the last
+    /// error.
     Failed(String),
 }
 
@@ -87,7 +90,8 @@ impl Worker {
                 self.connection = Connection::AwaitsNetwork;
                 Ok(())
             }
-            // The node's condition reports a runtime that is down.
+            // Record no event for a runtime that is down, because the node's condition reports
+            // that.
             Err(
                 Error::Runtime(error @ RuntimeError::Unreachable(_))
                 | Error::Spec(sandbox_spec::Error::Runtime(error @ RuntimeError::Unreachable(_))),
@@ -114,7 +118,7 @@ impl Worker {
             self.reclaim_address()?;
             match self.deps.network.pod_network.allocate(self.pod.uid())? {
                 Some(address) => self.set_pod_ip(address),
-                // Another network's plugins only choose an address when the pod is connected.
+                // With external CNI plugins, the address is only chosen when the pod is connected.
                 None => (self.addresses.pod_ip, self.addresses.pod_ipv6) = (None, None),
             }
         }
@@ -122,9 +126,9 @@ impl Worker {
         Ok(self.sandbox_spec(attempt, &hostname, &handler).await?)
     }
 
-    /// Gives the pod of a service the address of its predecessor, which programs such as
-    /// nginx keep using. A controller creates the pod before that address is released, so the pod
-    /// waits, but no longer than for the node's network.
+    /// Gives the pod of a Compose service the address of the pod that it replaces, because programs
+    /// such as nginx keep using the old address. A controller creates the new pod before the old
+    /// pod has released the address, so the new pod waits, for at most `NETWORK_GRACE_MS`.
     fn reclaim_address(&self) -> Result<(), Error> {
         let network = &self.deps.network.pod_network;
         let is_pending = options::address_owner(&self.pod, &self.state.options)
@@ -135,7 +139,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Keeps the address of a service for its next pod.
+    /// Reserves the address for the next pod of the same Compose service.
     fn reserve_for_successor(&self, address: Ipv4Addr) {
         if let Some(owner) = options::address_owner(&self.pod, &self.state.options) {
             self.deps.network.pod_network.reserve(self.pod.uid(), &owner, address);
@@ -235,7 +239,7 @@ impl Worker {
             network.adopt(self.pod.uid(), address);
             network.adopt_host_ports(self.pod.uid(), host_ports(&self.pod));
         }
-        // This includes finished pods, whose Jobs may run again.
+        // Finished pods reserve their address too, because their Jobs may run again.
         if let Some(address) = self.addresses.pod_ip {
             self.reserve_for_successor(address);
         }
@@ -259,7 +263,7 @@ impl Worker {
     /// reason in `self.connection`.
     pub(super) async fn connect(&mut self) {
         if self.containers.running_sandbox().is_none() {
-            // The wait for the network continues as long as a sandbox is to be created.
+            // Keep waiting for the network as long as the pod still needs a new sandbox.
             if !self.awaits_network() || self.state.is_terminal {
                 self.connection = Connection::Settled;
             }
@@ -296,8 +300,9 @@ impl Worker {
         }
     }
 
-    /// Whether the running sandbox is connected. A sandbox with running containers was connected by
-    /// the previous agent.
+    /// Whether the running sandbox is connected. While the node's network is not configured yet, a
+    /// sandbox with running containers counts as connected, because the previous agent has
+    /// connected it.
     pub(super) fn has_network(&self) -> bool {
         self.containers.running_sandbox().is_some_and(|sandbox| {
             self.connected.as_ref() == Some(&sandbox.id)
@@ -305,8 +310,8 @@ impl Worker {
         })
     }
 
-    /// Connects the running sandbox to the network, unless that is done already. The address of a
-    /// sandbox from before a restart of the agent is in its label.
+    /// Connects the running sandbox to the network, unless it is connected already. If an earlier
+    /// agent has created the sandbox, its address is read from a label.
     async fn adopt_sandbox(&mut self) -> Result<(), Error> {
         let Some(sandbox) = self.containers.running_sandbox() else {
             return Ok(());

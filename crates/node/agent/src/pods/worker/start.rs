@@ -1,4 +1,4 @@
-//! Starts a container: provides what it needs, creates it, and runs its postStart hook.
+//! Starts a container: prepares its volumes and its image, creates it, and runs its postStart hook.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl Worker {
         if !self.fill_volumes(spec, &image, &sandbox).await {
             return Ok(());
         }
-        // Checked each time, because the engine may have been replaced or updated.
+        // Support is checked at each start, because the engine may have been replaced or updated.
         let can_recurse = recursive_read_only::is_requested(spec) && {
             let supported = self.deps.runtime.info().await?.recursive_read_only;
             supported.contains(runtime.as_str())
@@ -104,8 +104,8 @@ impl Worker {
         self.launch(spec, &container_spec).await
     }
 
-    /// Fills empty volumes from the image, if the options say so. Returns whether the container
-    /// should start now.
+    /// Copies files from the image into empty volumes, if the pod's options ask for that. Returns
+    /// whether the container should start now.
     async fn fill_volumes(&mut self, spec: &Spec, image: &Image, sandbox: &str) -> bool {
         let fills = self.deps.container_files.volumes_to_populate(
             &self.pod,
@@ -150,7 +150,8 @@ impl Worker {
         self.state.delay_start(spec, waiting, at_ms);
     }
 
-    /// Whether a container is still wanted as it was when its start was planned.
+    /// Whether a planned start should still happen. It should not if the pod is ending, a user has
+    /// stopped the container, or the container's image has changed.
     fn should_start(&self, spec: &Spec) -> bool {
         let is_changed = |current: &Spec| current.image != spec.image;
         let is_over = self.is_terminating() || self.is_halting || self.state.failed.is_some();
@@ -193,13 +194,14 @@ impl Worker {
             }
             self.refresh_volumes().await;
             self.run_probes();
-            // Not `report`, because the control plane reassigns the pod's devices when it learns
-            // that the pod has ended.
+            // Do not call `report` here. It could report that the pod has ended, and the control
+            // plane would then give the pod's devices to another pod.
             if let Err(error) = self.report_state().await {
                 tracing::warn!(%error, pod = %self.full_name(), "failed to report the status of a starting pod; retrying");
             }
         };
-        // The messages processed here may require further steps.
+        // Wake the main loop, because the messages that were processed here may require further
+        // steps.
         if needs_relist {
             mailbox.relist()
         } else {
@@ -263,7 +265,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Waits for a client to attach, if the options say so. Returns whether to start the container.
+    /// Waits for a client to attach, if the pod's options ask for that. Returns whether to start
+    /// the container.
     async fn await_attach(&self, spec: &Spec, id: &str) -> bool {
         let awaits = self.deps.runtime.capabilities().attaches_before_start
             && self.state.options.container(&spec.name).is_ok_and(|it| it.awaits_attach);
@@ -293,12 +296,12 @@ impl Worker {
         }
     }
 
-    /// Writes a created container into the checkpoint, so that it counts as having run whatever
-    /// happens next. Returns whether it may be started.
+    /// Records a created container in the checkpoint before it starts, so that it counts as having
+    /// run even if the agent crashes. Returns whether the container may be started.
     async fn record_start(&mut self, spec: &Spec, id: &str) -> Result<bool, RuntimeError> {
         self.inspect(id).await?;
         if !self.is_created(id) {
-            // The previous agent has started it, or somebody has removed it.
+            // The previous agent has already started the container, or somebody has removed it.
             return Ok(false);
         }
         let is_ephemeral = self.pod.container(&spec.name).is_none();
@@ -314,8 +317,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// Handles a container that was created, but cannot run. The engine usually keeps it as exited,
-    /// which causes restart and back-off as usual.
+    /// Handles a container that was created but cannot run. The engine usually keeps such a
+    /// container as exited, which leads to a restart with the usual back-off.
     async fn handle_start_error(
         &mut self,
         spec: &Spec,
@@ -331,8 +334,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Runs the postStart hook. Until it finishes, the container counts as being created; if it
-    /// fails, the container is stopped.
+    /// Runs the postStart hook. Until the hook finishes, the container counts as being created. If
+    /// the hook fails, the container is stopped.
     async fn run_post_start_hook(&mut self, spec: &Spec, id: &str) {
         let lifecycle = spec.lifecycle.as_ref();
         let Some(hook) = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref()) else {

@@ -27,8 +27,8 @@ use crate::containers::recursive_read_only::mount_statuses;
 
 /// The reason of a container whose result is unknown.
 const STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
-/// The longest message in a container's state. It has room for a termination message whose bytes
-/// have all been replaced because they are not UTF-8.
+/// The size limit of the message in a container's state. It leaves room for a termination message
+/// in which every byte was invalid UTF-8 and has been replaced.
 const MESSAGE_BYTES: usize = 12 << 10;
 
 pub struct StatusInputs<'a> {
@@ -87,7 +87,8 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
         status.message = Some(message.clone());
     }
     status.conditions = Some(conditions(inputs, phase, done, &inits, &containers));
-    // Only init containers keep the order of the spec.
+    // The statuses of regular and ephemeral containers are sorted by name. Only init containers
+    // keep the order of the spec.
     for statuses in [&mut containers, &mut ephemerals] {
         statuses.sort_by(|left, right| left.name.cmp(&right.name));
     }
@@ -134,8 +135,9 @@ fn rejected_status(inputs: &StatusInputs<'_>) -> PodStatus {
     }
 }
 
-/// The id of a container in its status. A container that is only known from the record keeps the id
-/// that was reported, because it may have run before the node moved to another runtime.
+/// The `containerID` in a container's status, which begins with the name of the runtime. A
+/// container that is only known from the record keeps the id that was reported earlier, because it
+/// may have run before the node switched to another runtime.
 fn status_id(inputs: &StatusInputs<'_>, found: &Container) -> String {
     let of_last_state = |status: &ContainerStatus| {
         status.last_state.as_ref()?.terminated.as_ref()?.container_id.clone()
@@ -154,8 +156,8 @@ pub fn is_evicted(status: &PodStatus) -> bool {
     status.reason.as_deref() == Some(EVICTED)
 }
 
-/// Whether a status can no longer change. The control plane may fail a pod whose containers have
-/// yet to be stopped.
+/// Whether a status can no longer change. A terminal phase is not enough, because the control plane
+/// may mark a pod as failed while its containers still run.
 pub fn is_final(status: &PodStatus) -> bool {
     status.phase().is_terminal() && !container_statuses(status).any(is_running)
 }
@@ -198,8 +200,8 @@ fn lifecycle_action(inputs: &StatusInputs<'_>, name: &str) -> Option<Action> {
     if is_ending { None } else { lifecycle::action(pod, containers, state, name) }
 }
 
-/// The state of a container that has exited because it is being replaced. It is not reported as
-/// terminated, because the API would take that for its final result.
+/// The waiting state of a container that has exited because it is being replaced. The container is
+/// not reported as terminated, because the API would treat that as its final result.
 fn awaited_replacement(inputs: &StatusInputs<'_>, name: &str) -> Option<Waiting> {
     let StatusInputs { pod, containers, state, is_terminating, .. } = *inputs;
     containers.newest(name)?.exit_code()?;
@@ -209,11 +211,12 @@ fn awaited_replacement(inputs: &StatusInputs<'_>, name: &str) -> Option<Waiting>
     is_awaited.then(|| Waiting { reason: "ContainerCreating", message: String::new() })
 }
 
-/// The image that the latest attempt of a container has run. It differs from the one in the spec
-/// until a changed image is started.
+/// The image that the latest attempt of a container has run. After the image in the spec has
+/// changed, this is the old image until the new container starts.
 fn image(spec: &Spec, newest: Option<&Container>, before: Option<&ContainerStatus>) -> String {
     let of_attempt = newest.and_then(|found| {
-        // A container that is only known from the record has no such label.
+        // A container that is only known from the record has no image label, so use its last
+        // status.
         let is_same = |it: &&ContainerStatus| {
             it.container_id.as_deref().and_then(runtime_id) == Some(found.id.as_str())
         };
@@ -227,8 +230,9 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     let held = lifecycle_action(inputs, &spec.name)
         .and_then(lifecycle::waiting)
         .or_else(|| awaited_replacement(inputs, &spec.name));
-    // A failed start that is not retried is nothing to wait for. A container with a lifecycle that
-    // has run is retried whatever the restart policy says.
+    // A container whose start has failed and will not be retried is not reported as waiting. A
+    // container with a Docker lifecycle that has already run is always retried, regardless of the
+    // restart policy.
     let has_lifecycle = inputs.state.options.lifecycles().contains_key(&spec.name);
     let is_over = newest.is_some_and(|found| {
         matches!(found.state, RuntimeState::Exited { started_ms, code, .. }
@@ -266,13 +270,14 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     if state.terminated.is_none()
         && let Some(before) = before.filter(|before| has_final_result(inputs.pod, spec, before))
     {
-        // An init container runs again in a new sandbox, but the API rejects a status that reverts
-        // its final result.
+        // An init container runs again in a new sandbox. Keep its old status, because the API
+        // rejects a status that reverts a final result.
         return before.clone();
     }
     let last_state = match last {
         Some(found) => Some(state_of(inputs, found)),
-        // The current attempt was the last state while its container waited after a failed start.
+        // After a failed start, the current attempt was reported as the last state while the
+        // container waited. Drop that entry, so that the attempt does not appear twice.
         None => before.and_then(|before| before.last_state.clone()).filter(|last| {
             let id = last.terminated.as_ref().and_then(|it| it.container_id.as_deref());
             current.is_none() || id.and_then(runtime_id) != current
@@ -280,15 +285,16 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     };
     let attempts = newest.map_or(0, |found| found.attempt() as i32);
     let restarts = inputs.state.runs.get(&spec.name).map_or(0, |run| run.restart_count);
-    // The container's actual resources. Until a resize is complete, these are the previously
-    // reported ones.
+    // The status shows the container's actual resources. Until a resize is complete, those are the
+    // resources that were reported before.
     let is_resizing_container =
         running.is_some_and(|found| desired_resources(inputs.pod, found, inputs.state).is_some());
     let reported =
         if is_resizing_container { before.and_then(|it| it.resources.clone()) } else { None };
     let allocated = newest.map(|_| spec.resources.clone().unwrap_or_default());
     let container_id = newest.map(|found| status_id(inputs, found));
-    // A container that the runtime no longer has, or cannot be asked about, keeps its user.
+    // If the runtime no longer has the container, or cannot be asked about it, keep the user that
+    // was reported before.
     let reported_user = || before.filter(|it| it.container_id == container_id)?.user.clone();
     ContainerStatus {
         user: newest.and_then(user).or_else(reported_user),
@@ -376,8 +382,8 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
     }
 }
 
-/// Upstream's `getPhase`. In addition, a terminal phase is permanent, and is not reached before the
-/// pod's devices are free.
+/// Computes the pod's phase, like upstream's `getPhase`. There are two additional rules: a terminal
+/// phase never changes, and a pod only reaches a terminal phase after its devices are free.
 fn phase(
     inputs: &StatusInputs<'_>,
     inits: &[ContainerStatus],
@@ -401,8 +407,8 @@ fn phase(
     if running == 0
         && (inputs.is_terminating || is_finished(inputs.pod, inputs.containers, inputs.state))
     {
-        // A task with a lifecycle may be a server that exits with 0 on SIGTERM. If that counted as
-        // success, its Job would not replace it after an eviction.
+        // A one-off task with a Docker lifecycle may be a server that exits with 0 on SIGTERM. If
+        // that counted as success, the Job would not replace the pod after an eviction.
         let is_interrupted = inputs.is_terminating
             && inputs.pod.restart_policy() != "Always"
             && !inputs.state.options.lifecycles().is_empty();
@@ -426,8 +432,8 @@ fn is_running(status: &ContainerStatus) -> bool {
     matches!(&status.state, Some(state) if state.running.is_some())
 }
 
-/// The conditions that the agent owns. The server keeps those of other writers, which may be newer
-/// than the cached pod.
+/// The pod conditions that the agent owns. The server keeps the conditions of other writers, which
+/// may be newer than the conditions in the cached pod.
 fn conditions(
     inputs: &StatusInputs<'_>,
     phase: PodPhase,
@@ -470,7 +476,8 @@ fn conditions(
         }
         _ => None,
     };
-    // A pod that the node ends has no deletion timestamp that would take it out of its Services.
+    // A pod that the node evicts has no deletion timestamp, so only the condition `Ready` can take
+    // it out of its Services.
     let is_leaving = inputs.state.is_withdrawn || inputs.state.eviction_grace_s.is_some();
     let leaving = is_leaving.then_some(("TerminationByKubelet", None));
     let pod_cause = cause.clone().or(leaving).or_else(|| missing_gates(inputs));
@@ -495,7 +502,7 @@ fn conditions(
 }
 
 /// Whether a pod has only failed because it was deleted before all of its containers had started.
-/// The kubelet then changes the phase, but not the conditions.
+/// In that case the kubelet changes the phase, but not the conditions.
 fn is_deleted_while_pending(inputs: &StatusInputs<'_>) -> bool {
     let mut specs = inputs.pod.spec().containers.iter();
     if !inputs.is_terminating || specs.all(|spec| inputs.containers.has_run(&spec.name)) {
@@ -553,7 +560,8 @@ fn missing_gates(inputs: &StatusInputs<'_>) -> Option<(&'static str, Option<Stri
     (!missing.is_empty()).then(|| ("ReadinessGatesNotReady", Some(missing.join(", "))))
 }
 
-/// Builds conditions whose transition time only changes with their status.
+/// Builds a pod's conditions. The transition time of a condition only changes when its status
+/// changes.
 struct Conditions<'a> {
     inputs: &'a StatusInputs<'a>,
     ours: Vec<PodCondition>,

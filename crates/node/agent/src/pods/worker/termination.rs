@@ -118,7 +118,8 @@ impl Worker {
 
     /// Starts to stop all running containers, and returns their ids.
     fn stop_running(&mut self) -> Vec<String> {
-        // A node that is short of resources or shuts down cannot wait for a deletion either.
+        // An eviction or a shutdown also limits the grace period of a deletion, because the node
+        // cannot wait longer.
         let grace_s = self.pod.grace_seconds().min(self.state.eviction_grace_s.unwrap_or(u64::MAX));
         let running: Vec<(String, String)> = self
             .containers
@@ -132,8 +133,8 @@ impl Worker {
     }
 
     /// Stops the containers of a pod that the next agent will continue. Returns `None` once no
-    /// container runs. The pod's status and checkpoint stay as they are; the cleanup records the
-    /// exit codes.
+    /// container runs. The pod's status and checkpoint are left unchanged, and the later cleanup
+    /// records the exit codes.
     pub(super) async fn halt_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
         let running = self.stop_running();
         self.interrupted.extend(running.iter().cloned());
@@ -142,8 +143,8 @@ impl Worker {
             let spec = self.pod.container(found.container());
             let would_complete = found.exit_code() == Some(0)
                 && spec.is_some_and(|spec| !should_restart(spec, policy, 0));
-            // An interrupted job has not done its work. Removing the container makes its result
-            // unknown instead of successful.
+            // An interrupted job has not done its work, even if it exits with 0. Removing the
+            // container makes its result unknown instead of successful.
             if would_complete {
                 self.deps.runtime.remove(&found.id).await?;
             }
@@ -164,7 +165,7 @@ impl Worker {
         }
         self.remove_all().await?;
         self.report(true);
-        // While the pod is still assigned, the checkpoint stays: the final status may be lost, and
+        // Keep the checkpoint while the pod is still assigned. The final status may get lost, and
         // the next agent then needs the exit codes.
         if self.removed {
             self.deps.checkpoints.remove(self.pod.uid());
@@ -175,9 +176,9 @@ impl Worker {
     /// Reports the status of the pod, and saves its record.
     pub(super) async fn report_state(&mut self) -> Result<(), RuntimeError> {
         self.note_ended_containers();
-        // The record is saved first if the pod has failed or ended: a reported failure must not be
-        // forgotten, and saving a result must not wait for drivers. Any other status is reported
-        // first, so that it does not wait for the disk.
+        // If the pod has failed or ended, save the checkpoint before reporting. A reported failure
+        // must not be forgotten, and saving a result must not wait for drivers. In all other cases,
+        // report first, so that the status does not wait for the disk.
         if self.state.failed.is_some() || !self.is_busy() {
             self.save().await;
         }
@@ -186,7 +187,7 @@ impl Worker {
         reported
     }
 
-    /// Whether a container runs or is still to run.
+    /// Whether any container of the pod is running or will run.
     fn is_busy(&self) -> bool {
         let is_over =
             || self.is_terminating() || is_finished(&self.pod, &self.containers, &self.state);
@@ -194,8 +195,8 @@ impl Worker {
     }
 
     /// Reports the status of the pod. A terminal phase is only reported after the pod's devices are
-    /// unprepared, because other pods may get them then. Unmounting the pod's volumes may take
-    /// longer; the node's status shows which are still in use.
+    /// unprepared, because other pods may get the devices as soon as it is reported. Unmounting the
+    /// pod's volumes may take longer. The node's status shows which volumes are still in use.
     async fn release_and_report(&mut self) -> Result<(), RuntimeError> {
         if self.is_busy() {
             self.report(false);
@@ -231,11 +232,11 @@ impl Worker {
         Ok(())
     }
 
-    /// Removes the containers of the pod and all else that it has on the node.
+    /// Removes the pod's containers, and everything else that the pod has on the node.
     pub(super) async fn remove_all(&mut self) -> Result<(), RuntimeError> {
         self.keep_logs().await;
-        // The list must be current: a container may have been created after the worker was told to
-        // stop.
+        // List the containers again, because a container may have been created after the worker was
+        // told to stop.
         let uid = self.pod.uid().to_owned();
         let selector = self.deps.node.pod_label_selector(&uid);
         teardown::remove_containers(&self.deps, selector).await?;
@@ -270,8 +271,8 @@ struct StopTask {
 
 /// Stops a container. The worker aborts this task when the container has exited.
 async fn stop(mut task: StopTask) {
-    // A container that is replaced, or has to wait for sidecar order or for its hook, gets a
-    // minimum time to handle its signal.
+    // In three cases, a container gets at least `MIN_GRACE` to handle its stop signal: it is being
+    // replaced, it is a sidecar that waits for other containers, or it has a preStop hook.
     let mut needs_min_grace = task.is_replaced || !*task.may_signal.borrow();
     if let Some(hook) = pre_stop(task.spec.as_ref()) {
         needs_min_grace = true;
@@ -300,7 +301,8 @@ async fn stop(mut task: StopTask) {
     }
     let lifecycle = task.spec.as_ref().and_then(|spec| spec.lifecycle.as_ref());
     let own = lifecycle.and_then(|lifecycle| lifecycle.stop_signal.as_ref());
-    // A container must not lose its grace period because the runtime is being restarted.
+    // Retry the signal while the runtime is unreachable, so that a restart of the runtime does not
+    // cost the container its graceful stop.
     while !signal(&task.deps, &task.id, own.unwrap_or(&task.stop_signal)).await {
         tokio::select! {
             biased;

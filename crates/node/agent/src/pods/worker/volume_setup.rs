@@ -19,7 +19,8 @@ use super::{RESYNC_PERIOD, Worker};
 /// The interval at which drivers update volumes whose content changes (`requiresRepublish`), and at
 /// which trust bundles and certificates are checked.
 const REPUBLISH_MS: u64 = 90_000;
-/// The first pause of a sandbox that waits for volumes. It doubles up to [`RETRY_MS`].
+/// The first pause before the volumes for a sandbox are prepared again after a failure. It doubles
+/// up to [`RETRY_MS`].
 const FIRST_PAUSE_MS: u64 = 500;
 
 #[derive(Debug, thiserror::Error)]
@@ -69,12 +70,12 @@ impl Worker {
 
     /// Prepares the volumes before a container starts. Returns whether they are ready.
     pub(super) async fn prepare_volumes(&mut self, spec: &Spec) -> bool {
-        // A debugging container may be the first to mount a volume.
+        // An ephemeral (debugging) container may be the first container to mount a volume.
         let is_debugging = self.pod.container(&spec.name).is_none();
         if self.volumes.is_ready && !is_debugging {
             return self.mount_image_volumes(spec).await;
         }
-        // The attempt for another container may just have failed.
+        // Do not try again at once if the attempt for another container has just failed.
         if !self.awaits_volumes() && self.mount_volumes(spec, RETRY_MS).await {
             return self.mount_image_volumes(spec).await;
         }
@@ -88,8 +89,9 @@ impl Worker {
         self.now_ms() < self.state.volumes_retry_ms
     }
 
-    /// Returns `false` if the container should no longer start, or after a failure, which records
-    /// an event and delays the next attempt by `pause_ms`.
+    /// Mounts the pod's volumes, and returns whether they are ready. Returns `false` if the
+    /// container should no longer start, or after a failure. A failure records an event, and delays
+    /// the next attempt by `pause_ms`.
     async fn mount_volumes(&mut self, spec: &Spec, pause_ms: u64) -> bool {
         let started = tokio::time::Instant::now();
         let prepared = match self.mount_nfs_volumes(spec).await {
@@ -107,7 +109,8 @@ impl Worker {
             };
             self.record_warning(None, reason, &error.to_string());
             self.state.volumes_retry_ms = self.now_ms() + pause_ms;
-            // The pod fails, so that its controller creates one that goes to another node.
+            // Fail the pod, so that its controller creates a new pod, which is scheduled to another
+            // node.
             if matches!(&error, Error::Mount(error) if error.is_attach_limit_exceeded())
                 && self.containers.0.is_empty()
             {
@@ -139,8 +142,8 @@ impl Worker {
         }
     }
 
-    /// Mounts the image volumes of a container. A missing image is reported like the container's
-    /// own, and does not block containers that do not mount it.
+    /// Mounts the image volumes of a container. A missing image is reported in the same way as a
+    /// missing container image. It does not block the containers that do not mount it.
     async fn mount_image_volumes(&mut self, spec: &Spec) -> bool {
         let deps = Arc::clone(&self.deps);
         let pod = Arc::clone(&self.pod);

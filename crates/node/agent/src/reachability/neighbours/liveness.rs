@@ -1,4 +1,4 @@
-//! Decides from the answers to echo requests whether a neighbour is silent.
+//! Decides from the answers to pings whether a neighbouring node is silent.
 //!
 //! ```text
 //!  Unknown ── answer ──▶ Answering ── 4 rounds without ──▶ Silent
@@ -6,11 +6,12 @@
 //!     └──────── answers by TCP for 20 rounds in a row ───────┘
 //! ```
 //!
-//! It counts rounds and not time, so a pause of this process makes no neighbour silent.
+//! The state machine counts rounds instead of time, so a pause of this process cannot make a
+//! neighbour seem silent.
 
 const SILENT_ROUNDS: u32 = 4;
 const RECOVERY_ROUNDS: u32 = 3;
-/// A silent node that answers by TCP for this many rounds has begun to filter ICMP.
+/// If a silent node answers by TCP for this many rounds in a row, it is assumed to filter ICMP.
 const CONTRADICTED_ROUNDS: u32 = 20;
 
 /// The best answer of a round.
@@ -26,15 +27,16 @@ pub enum Answer {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Liveness {
-    /// The neighbour has never answered, so its silence means nothing.
+    /// The neighbour has never answered a ping, so a missing answer does not mean that it is down.
     #[default]
     Unknown,
     Answering {
         best: Answer,
         n_missed: u32,
     },
-    /// Only answers as good as `best` end the silence: a machine that reboots answers at its own
-    /// address long before it has pods again.
+    /// The neighbour has stopped answering. Only answers that are at least as good as `best` end
+    /// this state, because a rebooting machine answers at its own address long before it has pods
+    /// again.
     Silent {
         best: Answer,
         n_rounds: u32,

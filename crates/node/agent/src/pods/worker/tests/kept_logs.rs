@@ -1,4 +1,4 @@
-//! Which logs are kept when a pod ends, and whether it counts as failed.
+//! Tests which logs are kept when a pod ends, and whether the pod counts as failed.
 
 use kontiki_agent_core::resources::Threshold;
 use kontiki_kept_logs::{Filter, KeptPod};

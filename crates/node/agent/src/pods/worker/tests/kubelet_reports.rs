@@ -1,4 +1,4 @@
-//! Details of statuses and events that must equal a kubelet's.
+//! Tests details of statuses and events that must be the same as with a kubelet.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Containers with a lifecycle stop, start and restart as under Docker.
+//! Tests that containers with a Docker lifecycle stop, start and restart as under Docker.
 
 use kontiki_pod_options::{
     DESCRIBE_IMAGE_ANNOTATION, IMAGE_DESCRIBED, LIFECYCLE_ANNOTATION, POD_ANNOTATION,
@@ -9,7 +9,7 @@ use super::*;
 use crate::Grace;
 use crate::pods::remove_everything;
 
-/// The pod of a service with this policy of Kubernetes and this lifecycle.
+/// The pod of a Compose service, with the given Kubernetes restart policy and Docker lifecycle.
 fn service(policy: &str, lifecycle: Value) -> Value {
     let mut pod = pod_of(policy, &[], &["main"]);
     pod["metadata"]["annotations"] = json!({

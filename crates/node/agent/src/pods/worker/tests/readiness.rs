@@ -1,4 +1,4 @@
-//! The node is ready only while it can start sandboxes.
+//! Tests that the node is only ready while it can start sandboxes.
 
 use super::*;
 use crate::pods::PodManager;

@@ -1,9 +1,9 @@
-//! Reclaiming the resources of terminated pods.
+//! Tests that the resources of terminated pods are reclaimed.
 
 use super::*;
 
-/// A running pod that has written a file into an `emptyDir`; also returns the data directory and
-/// that file.
+/// Starts a pod that has written a file into an `emptyDir`. Also returns the data directory and the
+/// path of that file.
 async fn writer() -> (Rig, TempDir, PathBuf) {
     let dir = TempDir::new();
     let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
@@ -59,7 +59,8 @@ async fn large_finished_pods_hold_back_only_large_pods_of_their_namespace() {
             json!({"name": uid, "namespace": namespace, "uid": uid, "annotations": annotations});
         job
     };
-    // This pod stands for the few hundred that the API's limit of annotations would need.
+    // One huge pod uses up the share. With the API's size limit for annotations, that would take a
+    // few hundred pods.
     let mut rig = Rig::new(job("red", "old", 64 << 20)).await;
     rig.advance(SECOND).await;
     let jobs = [("red", "large", 250_000), ("red", "small", 100), ("blue", "other", 250_000)];

@@ -1,4 +1,4 @@
-//! Changes of a running pod's spec, other than resizes in place.
+//! Tests changes to the spec of a running pod, other than in-place resizes.
 
 use super::restarts::with_files;
 use super::*;
