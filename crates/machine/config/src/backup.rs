@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct BackupConfig {
-    /// The absolute path of a folder, or `s3://BUCKET/PREFIX`.
+    /// The absolute path of a directory, or `s3://BUCKET/PREFIX`.
     pub to: String,
     /// Time between backups, such as `30m`, `1h` or `1d`.
     pub interval: String,

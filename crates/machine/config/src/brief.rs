@@ -6,9 +6,9 @@ use anyhow::Result;
 use serde::Serialize;
 use toml::Table;
 
-/// The TOML text of a config, without the keys that have their default values. Such a file follows
-/// the defaults of later versions, and an earlier version does not refuse it for keys that nobody
-/// has set.
+/// The TOML text of a config, without the keys that have their default values. Such a file picks up
+/// the defaults of later versions. An earlier version can also read it, because the file has no new
+/// keys unless somebody has set them.
 pub fn without_defaults<T: Serialize + Default>(config: &T) -> Result<String> {
     without_defaults_except(config, &BTreeSet::new())
 }

@@ -1,7 +1,8 @@
 //! The container runtime of a node: the key `runtime`, and its record in the data directory.
 //!
-//! One runtime cannot adopt the containers of another, so a node keeps the recorded one until it is
-//! moved. The record is empty after a purge, which leaves the choice free again.
+//! A runtime cannot adopt the containers of another runtime, so a node keeps the recorded runtime
+//! until it is switched explicitly. A purge empties the record, after which any runtime can be
+//! chosen.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -55,8 +56,9 @@ impl fmt::Display for RuntimeKind {
 }
 
 impl RuntimeKind {
-    /// The value of the key in a file that Kontiki writes. Versions that only have Docker refuse
-    /// the key, so they can run a Docker node, and cannot start on any other.
+    /// The value of the key `runtime` in a config file that Kontiki writes. For Docker, the key is
+    /// left out. Versions that only support Docker refuse the key, so they can still run a Docker
+    /// node, but cannot start on a node with another runtime.
     pub fn to_key(&self) -> Option<String> {
         (*self != Self::Docker).then(|| self.to_string())
     }
@@ -94,7 +96,8 @@ fn parse(text: &str) -> Result<RuntimeKind> {
 }
 
 impl AgentConfig {
-    /// The configured runtime, or else the recorded one, or else Docker. Fails if the two differ.
+    /// The runtime to use: the configured runtime, the recorded runtime or Docker, in this order.
+    /// Fails if the configured and the recorded runtime differ.
     pub fn runtime_kind(&self) -> Result<RuntimeKind> {
         let configured = self.runtime.as_deref().map(parse).transpose()?;
         match (configured, RuntimeKind::recorded(&self.data_dir)?) {

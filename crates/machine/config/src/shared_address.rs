@@ -31,7 +31,8 @@ impl ServerConfig {
 }
 
 fn host_and_port(text: &str, default_port: u16) -> Option<String> {
-    // An unknown scheme has no default port, which the parser would drop.
+    // Use a made-up scheme, because the parser drops a port that is the default port of a known
+    // scheme.
     let url = Url::parse(&format!("kontiki://{}", text.to_lowercase())).ok()?;
     let host = url.host_str()?;
     let port = url.port().unwrap_or(default_port);

@@ -1,6 +1,7 @@
 //! Expands `$(VAR)`, and limits the size of a container's variables and arguments.
 //!
-//! A variable can name an earlier one twice, so a few lines would otherwise fill the node's memory.
+//! The limit is needed because a variable can refer to an earlier variable twice. A few lines could
+//! otherwise fill the node's memory.
 
 use std::sync::LazyLock;
 

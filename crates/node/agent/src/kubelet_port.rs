@@ -57,7 +57,7 @@ const MAX_CONNECTIONS_PER_ADDRESS: usize = 32;
 const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How long a connection may wait for a request's headers. It exceeds Prometheus' default interval.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The time until the headers of a response.
+/// How long a request may take until the headers of its response are ready.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ends followed logs, and responses that a client does not read (kubelet's write time-out).
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
@@ -206,8 +206,8 @@ impl<R: Reviewer> Server<R> {
         refusal
     }
 
-    /// The client's certificate, or else its token. The certificate is verified for each request,
-    /// because a rotation may have removed its authority since the handshake.
+    /// The client's certificate, or its token if it has no certificate. The certificate is verified
+    /// for each request, because a rotation may have removed its CA since the handshake.
     fn credential(
         &self,
         headers: &HeaderMap,

@@ -135,7 +135,8 @@ impl NetworkManager {
         }
     }
 
-    /// Has the traffic process serve the DNS of a network, and tells the pod network where.
+    /// Asks the traffic process to serve DNS for a network, and passes the server's address to the
+    /// pod network.
     async fn start_dns(&self, network: &NodeNetwork) -> Result<()> {
         let listen_ip = self.pod_network.own_address(network);
         let ipv4 = [network.cluster_cidr, network.service_cidr].map(IpNet::from);
@@ -402,8 +403,9 @@ impl NetworkSyncer {
         let is_first = self.configured.is_none();
         let mut is_applied = false;
         let configuration = async {
-            // The first configuration replaces the previous agent's rule for DNS. Later ones go on
-            // without a new address, because they also connect the other nodes.
+            // The first configuration needs the DNS server's address, because it replaces the
+            // previous agent's rule for DNS. Later configurations continue even without a new
+            // address, because they also connect the other nodes.
             let dns = network.start_dns(&desired).await;
             if dns.is_ok() || !is_first {
                 let outcome = network.pod_network.configure(desired.clone()).await;
@@ -419,7 +421,8 @@ impl NetworkSyncer {
         if is_first || is_unready || matches!(outcome, Ok(()) | Err(Error::NoCniConfig(_))) {
             self.network.set_error(outcome.as_ref().err());
         }
-        // `check` restores this network, so it must be the kernel's even if DNS has failed.
+        // `check` restores `self.configured`, so it must match the kernel's state even if DNS has
+        // failed.
         if is_applied {
             self.configured = Some(desired);
         }

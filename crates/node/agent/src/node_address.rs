@@ -1,4 +1,5 @@
-//! Keeps the node's addresses in line with the machine's, unless they are configured.
+//! Detects the node's addresses and follows changes to the addresses of the machine, unless the
+//! addresses are configured.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

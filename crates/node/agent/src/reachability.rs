@@ -180,8 +180,8 @@ fn ensure_unused(cache: &ObjectCache, address: Ipv4Addr) -> Result<(), Error> {
     Ok(())
 }
 
-/// Chooses peers by rendezvous hashing. So each node has a sample of its own, which hardly changes
-/// when others come and go.
+/// Chooses the peers to probe by rendezvous hashing. Each node thus has a different sample, which
+/// hardly changes when other nodes come and go.
 fn sample(cache: &ObjectCache, own: &str, path_to: impl Fn(Cidr) -> Option<Path>) -> Sample {
     let nodes = cache.list_json(resources::NODES).into_iter();
     let mut nodes: Vec<_> = nodes.filter(|((_, name), _)| name != own).collect();

@@ -1,5 +1,5 @@
-//! The taints and roles with which a node registers. They only take effect when its Node is
-//! created, so an administrator's later edits stay.
+//! Parses the taints and roles with which a node registers. They only take effect when the Node
+//! object is created, so that later edits by an administrator are kept.
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_agent_core::cache::ObjectCache;

@@ -26,13 +26,13 @@ pub struct Args {
     /// Address at which other nodes reach this one [default: detected]
     #[arg(long)]
     node_address: Option<Ipv4Addr>,
-    /// How pods reach those on other machines: vxlan, routes or wireguard [default: vxlan]
+    /// How pods reach pods on other machines: vxlan, routes or wireguard [default: vxlan]
     #[arg(long, value_name = "BACKEND")]
     pod_network: Option<String>,
-    /// MTU of pods [default: that of the machine's link, less what a tunnel takes]
+    /// MTU of pods [default: the MTU of the machine's link, minus the overhead of a tunnel]
     #[arg(long)]
     mtu: Option<u32>,
-    /// The same for IPv6, in dual-stack clusters [default: detected]
+    /// IPv6 address at which other nodes reach this one, in dual-stack clusters [default: detected]
     #[arg(long)]
     node_ipv6_address: Option<Ipv6Addr>,
     /// Interface whose addresses the node uses and follows [default: that of the default route]
@@ -113,14 +113,14 @@ pub fn merge(args: Args, mut config: AgentConfig) -> AgentConfig {
 
 #[derive(Debug, clap::Args)]
 struct IngressArgs {
-    /// Addresses of load balancers whose X-Forwarded-* headers Ingresses and Gateways believe;
+    /// Address of a load balancer whose X-Forwarded-* headers Ingresses and Gateways trust;
     /// repeatable
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     ingress_trusted_proxies: Vec<String>,
-    /// PEM certificate for the hosts of Ingresses and Gateways that have none
+    /// PEM certificate for Ingress and Gateway hosts that have no certificate of their own
     #[arg(long, value_name = "FILE")]
     ingress_default_cert_file: Option<PathBuf>,
-    /// Private key of that certificate
+    /// Private key for --ingress-default-cert-file
     #[arg(long, value_name = "FILE")]
     ingress_default_key_file: Option<PathBuf>,
 }

@@ -10,10 +10,10 @@ pub struct NodeArgs {
     /// containerd [default: as before, or else docker; `install` chooses builtin without Docker]
     #[arg(long)]
     runtime: Option<RuntimeKind>,
-    /// Taint that the node has from its registration; repeatable
+    /// Taint that the node gets when it first registers; repeatable
     #[arg(long = "taint", value_name = "KEY[=VALUE]:EFFECT")]
     taints: Vec<String>,
-    /// Role that the node has from its registration, such as worker; repeatable
+    /// Role that the node gets when it first registers, such as worker; repeatable
     #[arg(long = "role", value_name = "NAME")]
     roles: Vec<String>,
     /// Address of the node of type ExternalIP; repeatable

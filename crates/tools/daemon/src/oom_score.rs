@@ -1,7 +1,8 @@
 //! Protects a long-running process from the kernel's OOM killer, as a kubelet protects itself.
 //!
-//! The process does this itself instead of its unit, because an upgrade does not replace units.
-//! Containers do not inherit the adjustment: the engine starts them with their own adjustment.
+//! The process sets its own OOM score adjustment instead of relying on its systemd unit, because an
+//! upgrade does not replace units. Containers do not inherit the adjustment, because the engine
+//! starts them with their own value.
 
 use std::path::Path;
 use std::{fs, io};

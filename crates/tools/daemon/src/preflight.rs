@@ -1,9 +1,9 @@
-//! Preflight checks: finds addresses, networks and log filters that cannot work, before a process
-//! starts with them.
+//! Preflight checks, which find addresses, networks and log filters that cannot work, before a
+//! process starts with them.
 //!
-//! Some of these settings cannot be changed in a running cluster. So a data directory that has been
-//! used without ever passing the checks only logs its problems and starts anyway. Once its config
-//! has passed, problems are errors.
+//! Some of these settings cannot be changed in a running cluster. If a data directory has been used
+//! without ever passing the checks, the process therefore only logs the problems and starts anyway.
+//! Once a config has passed the checks, any later problem is an error.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

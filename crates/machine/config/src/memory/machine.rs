@@ -1,7 +1,8 @@
-//! The share of a machine's memory that belongs to its replicas.
+//! Computes the share of a machine's memory that belongs to the control-plane replicas on it.
 //!
-//! A replica and a node recognise each other by their data directories, so that both compute the
-//! same share, whichever starts first. A config key would have to be added during an upgrade.
+//! A replica and a node on the same machine find each other by their data directories, so both
+//! compute the same share, whichever starts first. A config key is not used for this, because an
+//! upgrade would have to add the key.
 
 use std::fs;
 use std::path::{Path, PathBuf};

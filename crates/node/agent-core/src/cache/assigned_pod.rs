@@ -38,8 +38,8 @@ pub(super) fn decode(
             return previous.filter(|pod| pod.metadata.uid.as_ref() == Some(&change.uid));
         }
     };
-    // Any user can set this annotation, and a static pod preempts others and is never evicted. The
-    // kubelet overwrites it too.
+    // Any user can set this annotation to pose as a static pod, which preempts other pods and is
+    // never evicted. Overwrite the annotation, as the kubelet does.
     if static_pod_uid(&pod).is_none()
         && let Some(source) = pod.metadata.annotations.as_mut().and_then(|all| all.get_mut(SOURCE))
     {

@@ -1,4 +1,5 @@
-//! The ConfigMaps and Secrets of one pod, each decoded once however often the pod names it.
+//! Looks up the ConfigMaps and Secrets of one pod. Each object is decoded only once, even if the
+//! pod refers to it many times.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

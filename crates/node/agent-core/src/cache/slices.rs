@@ -1,6 +1,6 @@
-//! The EndpointSlices as this node uses them: endpoints on silent nodes are not ready, unless their
-//! Service would have no ready endpoint left. So a node that wrongly takes all others for silent
-//! still serves every Service.
+//! The EndpointSlices as this node uses them. Endpoints on silent nodes are marked as not ready,
+//! unless their Service would have no ready endpoint left. A node that wrongly considers all other
+//! nodes silent therefore still serves every Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -82,7 +82,8 @@ pub fn oom_score(node: &NodeInfo, pod: &Pod, container: &Container) -> i64 {
 }
 
 /// The memory request that decides a container's OOM score. A sidecar serves the regular
-/// containers, so the kernel must not kill it before the one of them that requests least.
+/// containers, so the kernel must not kill the sidecar before the regular container with the
+/// smallest request.
 fn protected_memory(pod: &Pod, container: &Container) -> i128 {
     let memory = |it: &Container| request(pod, it, "memory", memory_bytes).unwrap_or(0);
     let least =

@@ -1,5 +1,5 @@
-//! The links by which log collectors (Fluent Bit, Promtail, Vector) find the output of containers,
-//! as a kubelet makes them:
+//! Creates the symbolic links through which log collectors (Fluent Bit, Promtail, Vector) find the
+//! output of containers, as a kubelet does:
 //!
 //! ```text
 //! /var/log/containers/POD_NAMESPACE_CONTAINER-ID.log
@@ -9,8 +9,8 @@
 //!
 //! containerd writes the file in `/var/log/pods` itself, so only the first link is needed there.
 //!
-//! Other agents on this machine, and even a kubelet, may use the same directories. Without knowing
-//! whose a link is, only links that lead nowhere are removed.
+//! Other agents on this machine, and even a kubelet, may use the same directories. The agent cannot
+//! tell who owns a link, so it only removes dangling links.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;

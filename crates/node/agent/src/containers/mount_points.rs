@@ -70,10 +70,14 @@ impl Source<'_> {
     }
 }
 
-/// Creates one mount point out of real directories. A symbolic link in the path is replaced and
-/// never followed: the volume's own links lead into a set of files that the next update deletes,
-/// along with any mount in that set, and other links could lead out of the volume. Pods cannot add
-/// a link meanwhile, because they only get these volumes read-only.
+/// Creates one mount point, using only real directories. A symbolic link in the path is replaced
+/// and never followed, for two reasons:
+///
+/// - The volume's own links lead into a set of files that the next update deletes, along with any
+///   mount in that set.
+/// - Other links could lead out of the volume.
+///
+/// Pods cannot add a link in the meantime, because these volumes are read-only for them.
 fn create_one(root: &Path, within: &Path, is_dir: bool) -> io::Result<()> {
     let depth = within.iter().count();
     if depth > MAX_DEPTH {

@@ -1,5 +1,5 @@
-//! A hollow agent without a connection, whose caller delivers its messages. The simulation runs it
-//! with its own clock and randomness.
+//! A hollow agent without a connection to a server. The caller delivers the agent's messages
+//! instead. The simulation tests run this agent with their own clock and randomness.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::session::assignments::AssignmentUpdate;
 use crate::session::link;
 use crate::setup::Setup;
 
-/// Dropping it stops the agent; containers keep running.
+/// Dropping this stops the agent. Its containers keep running.
 pub struct Unconnected {
     setup: Setup,
     agent: Components,

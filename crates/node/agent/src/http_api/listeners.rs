@@ -11,7 +11,8 @@ use serde_json::json;
 
 use super::{HttpApi, HttpResponse, JSON, respond, text};
 
-/// The most sockets of each address family. Workers that share a port have one each.
+/// The maximum number of sockets that are listed for each address family. Worker processes that
+/// share a port have one socket each.
 const MAX_LISTENERS: usize = 4096;
 /// The state `TCP_LISTEN` in the kernel's tables.
 const LISTEN: &str = "0A";

@@ -51,7 +51,7 @@ enum Entry {
     File(File, u64),
 }
 
-/// Opens a path as if the access log's folder, if there is one, were mounted in `root`.
+/// Opens a path as if the directory of the access log, if it exists, were mounted in `root`.
 fn find(root: &Path, access_log: &Path, relative: &str) -> nix::Result<Entry> {
     if !access_log.exists() {
         return open(root, relative);

@@ -98,7 +98,7 @@ type Key = ([u8; 32], &'static str, &'static [&'static str]);
 pub(super) struct AccessControl<R> {
     node_name: String,
     reviewer: Arc<R>,
-    /// Each with the time at which it expires.
+    /// The cached decisions, each with the time at which it expires.
     decisions: Mutex<BTreeMap<Key, (Instant, Decision)>>,
     reviews: Semaphore,
 }

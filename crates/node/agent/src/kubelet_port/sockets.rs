@@ -1,7 +1,8 @@
-//! The sockets of the kubelet port: one number, at each of the node's addresses.
+//! The listening sockets of the kubelet port, which uses the same port number at each of the node's
+//! addresses.
 //!
-//! Unless the number is configured, it is 10250, or another one if that is taken. The choice is
-//! saved, so that the nodes of one machine do not swap their ports when they restart.
+//! Unless a port is configured, the agent uses 10250, or a spare port if 10250 is taken. The choice
+//! is saved, so that the nodes on one machine do not swap their ports when they restart.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -14,8 +15,8 @@ use std::task::Poll;
 use tokio::net::{TcpListener, TcpStream};
 
 const DEFAULT_PORT: u16 = 10250;
-/// These lie below the ranges of NodePorts and of outgoing connections, so that nothing takes a
-/// port while its agent restarts.
+/// The ports to try if the default port is taken. They lie below the ranges of NodePorts and of
+/// outgoing connections, so that nothing takes a port while its agent restarts.
 const SPARE_PORTS: Range<u16> = 10400..10656;
 /// The file in the data directory that holds the chosen port.
 const FILE: &str = "kubelet-port";
@@ -115,7 +116,7 @@ impl Sockets {
 }
 
 /// Listens at an address. If the machine does not have that address, NAT forwards it to an unknown
-/// one, so the socket listens at all of them.
+/// local address, so the socket listens at all addresses.
 async fn bind(ip: IpAddr, port: u16) -> Result<TcpListener, BindError> {
     let address = SocketAddr::new(ip, port);
     let bound = match TcpListener::bind(address).await {

@@ -1,9 +1,9 @@
-//! TLS of the kubelet port.
+//! TLS for the kubelet port.
 //!
-//! The serving certificate is self-signed, like a kubelet's by default, and monitoring charts do
-//! not verify it. The cluster's authority must not sign it: a node reports its own name and
-//! addresses, and could claim those of a replica. Client certificates are optional, and must come
-//! from the cluster's authority.
+//! The serving certificate is self-signed, as a kubelet's is by default, and monitoring charts do
+//! not verify it. The cluster's CA must not sign it, because a node reports its own name and
+//! addresses, and could claim those of a replica. Client certificates are optional, and must be
+//! signed by the cluster's CA.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) struct Tls {
 
 #[derive(Clone)]
 struct Current {
-    /// The authorities that `verifier` trusts.
+    /// The CAs that `verifier` trusts.
     ca_pem: Bytes,
     verifier: Arc<dyn ClientCertVerifier>,
     config: Arc<ServerConfig>,
@@ -49,7 +49,7 @@ impl Tls {
         Ok(self.current(now_ms)?.config)
     }
 
-    /// Whether one of the cluster's current authorities has signed a client's certificate.
+    /// Whether one of the cluster's current CAs has signed a client's certificate.
     pub(super) fn trusts(
         &self,
         leaf: &CertificateDer<'_>,

@@ -1,5 +1,5 @@
-//! A container runtime that counts and times the calls of another one. The names of operations are
-//! those of the kubelet, where it has them.
+//! Wraps a container runtime to count and time its calls. Operations have the same names as in the
+//! kubelet's metrics, where the kubelet has them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
-//! Static pods: manifests in a directory of the machine, which run independently of the control
-//! plane (upstream `pkg/kubelet/config`, `pkg/kubelet/pod`).
+//! Static pods, which are defined by manifests in a directory of the machine and run independently
+//! of the control plane (upstream `pkg/kubelet/config`, `pkg/kubelet/pod`).
 //!
-//! Each is represented in the API by a mirror pod with a different uid. Statuses are reported for
-//! the mirror pod, and streams for it are served from the static pod.
+//! Each static pod is represented in the API by a mirror pod with a different uid. Statuses are
+//! reported for the mirror pod, and streams to the mirror pod are served from the static pod.
 
 mod manifest;
 mod mirror_pods;
@@ -37,8 +37,8 @@ pub async fn watch(
         let found = manifest::read(&node, pod_kind, &mut logged_errors);
         let is_some = !found.is_empty();
         let before = cache.replace_static_pods(found);
-        // Also without a change: a pod whose manifest came back while it was terminating can start
-        // only now.
+        // Notify the pod manager even if nothing has changed. A pod whose manifest came back while
+        // it was terminating may only be able to start now.
         if is_some || !before.is_empty() {
             pods.assigned(ChangedResources { pods: true, ..ChangedResources::default() });
         }

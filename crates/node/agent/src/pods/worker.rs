@@ -254,8 +254,8 @@ impl Worker {
                 Ok(None) => return,
                 Err(error) => {
                     tracing::warn!(%error, pod = %self.full_name(), "failed to reconcile a pod; retrying");
-                    // Only a deletion interrupts this pause: the containers of the failed attempt
-                    // cause events too.
+                    // Only the end of the pod interrupts this pause. Other messages must not,
+                    // because the containers of the failed attempt cause engine events too.
                     tokio::select! {
                         biased;
                         () = self.mailbox.wait_for_end() => {}
@@ -416,7 +416,7 @@ impl Worker {
         self.state.started.remove(id);
     }
 
-    /// `activeDeadlineSeconds`, as long as the pod is active.
+    /// Fails the pod if it has been active for longer than `activeDeadlineSeconds`.
     fn check_deadline(&mut self) {
         if self.until_deadline().is_zero() && self.state.failed.is_none() {
             let message = "Pod was active on the node longer than the specified deadline";

@@ -1,14 +1,16 @@
-//! Detects that replicas accept the node's sessions, but no complete assignment arrives.
+//! Detects that replicas accept the node's sessions, but never send a complete assignment.
 //!
-//! Such a node still sends heartbeats, so it stays ready. It must not become NotReady either: the
-//! cause may affect all nodes, whose pods would then be evicted and leave their Services.
+//! Such a node still sends heartbeats, so it stays ready, and reports the problem in a separate
+//! condition. It must not become NotReady, because the cause may affect all nodes. All pods would
+//! then be evicted and leave their Services.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Longer than a replica needs to serve the agents of another replica that has failed.
+/// How long the node waits for a complete assignment. This is longer than a replica needs to take
+/// over the agents of a failed replica.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct StallDetector {

@@ -9,7 +9,7 @@ use kontiki_proto::node::FeedEndpoint;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     pub node: String,
-    /// Its zone; empty for none.
+    /// The node's zone. It is empty if the node has none.
     pub zone: String,
 }
 

@@ -1,4 +1,4 @@
-//! Reads a manifest and turns it into a pod.
+//! Reads the manifests of static pods, and turns each into a pod.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -6,9 +6,9 @@ use kontiki_runtime::Error as RuntimeError;
 
 use super::{RETRY, WorkerDeps};
 
-/// Runs a hook, and runs it again as long as the runtime is unreachable: that is no failure of the
-/// hook, and Kubernetes delivers hooks at least once. The caller gives up when the container's
-/// grace period is over, or when it should no longer start.
+/// Runs a hook, and repeats it for as long as the runtime is unreachable. An unreachable runtime is
+/// not a failure of the hook, and Kubernetes delivers hooks at least once. The caller gives up when
+/// the container's grace period is over, or when the container should no longer start.
 pub(super) async fn run_hook(
     deps: &WorkerDeps,
     spec: &Spec,

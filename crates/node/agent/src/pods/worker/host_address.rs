@@ -1,4 +1,4 @@
-//! Gives a running pod the node's present addresses, as a kubelet does with each status.
+//! Updates a running pod with the node's current addresses, as a kubelet does with each status.
 
 use kontiki_agent_core::pod::PodExt as _;
 

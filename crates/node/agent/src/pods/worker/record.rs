@@ -181,8 +181,9 @@ impl Worker {
         }
     }
 
-    /// Kills a container that runs although its attempt is over. It gets no grace period, because
-    /// its successor may be running, or it may be one that must run only once.
+    /// Kills a container that runs although its attempt is over. The container gets no grace
+    /// period, because a newer attempt may already be running, or because the container must run
+    /// only once.
     async fn kill_stray(&self, id: &str) -> Result<(), RuntimeError> {
         let found = self.containers.get(id).filter(|found| !found.is_pause());
         let name = found.map(|found| found.container());

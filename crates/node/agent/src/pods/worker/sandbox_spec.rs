@@ -1,7 +1,7 @@
-//! Describes the sandbox of a pod to the runtime, and has the runtime start and stop it.
+//! Builds the spec of a pod's sandbox, and asks the runtime to start and stop the sandbox.
 //!
-//! Every sandbox is stopped through the runtime, even after its process has ended, because that is
-//! when a CRI runtime releases its network.
+//! Every sandbox is stopped through the runtime, even if its process has already ended, because a
+//! CRI runtime only releases the sandbox's network at that point.
 
 use kontiki_agent_cgroups as cgroups;
 use kontiki_agent_core::pod::PodExt as _;

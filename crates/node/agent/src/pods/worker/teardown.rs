@@ -1,5 +1,5 @@
-//! Removes containers and sandboxes. Before `kontiki down` does so, it updates the checkpoints,
-//! because containers may have exited since the agent stopped.
+//! Removes containers and sandboxes. Before `kontiki down` removes them, this module also updates
+//! the checkpoints, because containers may have exited since the agent stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! A wall clock that is set back or forward.
+//! Tests pod workers while the wall clock is set back or forward.
 
 use kontiki_agent_core::node_pressure::{self, NodePressure};
 use kontiki_agent_core::resources::{Threshold, Thresholds};

@@ -1,4 +1,5 @@
-//! A user removes, restarts or copies a pod's containers with `docker` commands, without the agent.
+//! Tests what happens if a user removes, restarts or copies a pod's containers with `docker`
+//! commands, bypassing the agent.
 
 use super::*;
 use crate::pods::worker::pod_containers::ContainerExt as _;

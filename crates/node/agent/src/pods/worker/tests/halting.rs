@@ -1,4 +1,4 @@
-//! The node is stopped on purpose, and started again.
+//! Tests pods on a node that is stopped on purpose and started again.
 
 use super::restarts::{assign, with_files};
 use super::*;

@@ -1,4 +1,4 @@
-//! Pods on a node whose address changes.
+//! Tests pods on a node whose address changes.
 
 use super::*;
 

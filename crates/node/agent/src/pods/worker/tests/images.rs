@@ -1,4 +1,4 @@
-//! Which pods may use the images that are on the node, and which images are removed.
+//! Tests which pods may use the images that are on the node, and which images are removed.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Pods that a kubelet runs although the engine would refuse them, and probes that cannot be run.
+//! Tests pods that a kubelet runs although the engine would refuse them, and probes that cannot be
+//! run.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Critical pods on a full node.
+//! Tests that critical pods preempt other pods on a full node.
 
 use kontiki_agent_core::cache::ChangedResources;
 use kontiki_base::resources;

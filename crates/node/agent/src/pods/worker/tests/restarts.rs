@@ -1,4 +1,5 @@
-//! The agent restarts, with or without the engine's containers, a checkpoint and a current status.
+//! Tests restarts of the agent, with and without each of these: the engine's containers, a
+//! checkpoint, and a current status.
 
 use kontiki_agent_core::cache::ChangedResources;
 use kontiki_base::resources;

@@ -1,4 +1,4 @@
-//! The runtime goes away and returns, while its containers keep running.
+//! Tests that pods survive an outage of the runtime during which their containers keep running.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Sandboxes, on a runtime like Docker and on one like containerd.
+//! Tests sandboxes on two fake runtimes, which behave like Docker and like containerd.
 
 use kontiki_runtime::ContainerUser;
 use kontiki_runtime::labels::kubernetes;

@@ -1,4 +1,4 @@
-//! Containers that cannot start yet, or never will.
+//! Tests containers that cannot start yet, or will never start.
 
 use super::*;
 
