@@ -1,6 +1,7 @@
 //! Expands `$(VAR)`, and limits the size of a container's variables and arguments.
 //!
-//! A variable can name an earlier one twice, so a few lines would otherwise fill the node's memory.
+//! The limit is needed because a variable can refer to an earlier variable twice. A few lines could
+//! otherwise fill the node's memory.
 
 use std::sync::LazyLock;
 
@@ -20,11 +21,11 @@ const STRING_OVERHEAD_BYTES: usize = 9;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("an argument exceeds the kernel's limit of {0} bytes; put it into a file")]
+    #[error("an argument exceeds the kernel's limit of {0} bytes. Put the value into a file.")]
     ArgumentTooLong(usize),
     #[error(
-        "the container's environment variables and arguments exceed {0} bytes; put large values \
-         into files, or set enableServiceLinks to false if the namespace has many Services"
+        "the container's environment variables and arguments exceed {0} bytes. Put large values \
+         into files, or set enableServiceLinks to false if the namespace has many Services."
     )]
     EnvironmentTooLarge(usize),
 }

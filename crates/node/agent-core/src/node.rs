@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
+use kontiki_config::AgentConfig;
 use kontiki_proto::node::Welcome;
 use kontiki_runtime::labels;
 use sha2::{Digest as _, Sha256};
@@ -57,10 +58,13 @@ pub struct NodeAddresses {
 
 /// The facts about this node. Only its addresses change while the agent runs.
 pub struct NodeInfo {
+    /// The config file, with the flags applied. Components read their keys directly from it.
+    pub config: Arc<AgentConfig>,
     pub name: String,
     pub cluster_id: String,
     pub addresses: watch::Sender<NodeAddresses>,
-    /// The addresses of type `ExternalIP`, which the machine may have or NAT may forward to it.
+    /// The node's addresses of type `ExternalIP`. Each is either an address of the machine, or is
+    /// forwarded to the machine by NAT.
     pub external_addresses: Vec<IpAddr>,
     /// Total resources of the node (`status.capacity`).
     pub capacity: Capacity,
@@ -71,14 +75,6 @@ pub struct NodeInfo {
     pub image_gc: ImageGc,
     /// Pulled images that are unused for this long are removed (kubelet's `imageMaximumGCAge`).
     pub max_unused_image_age: Option<std::time::Duration>,
-    /// DNS names by which pods reach this machine.
-    pub host_gateway_names: Vec<String>,
-    pub unsafe_sysctls: Vec<String>,
-    /// The configured `host-gateway`; see [`Self::host_gateway`].
-    pub host_gateway: Option<IpAddr>,
-    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
-    /// path means none.
-    pub resolv_conf: Option<PathBuf>,
     pub clock: SharedClock,
     pub random: Arc<dyn Random>,
     pub data_dir: PathBuf,
@@ -98,7 +94,7 @@ impl NodeInfo {
 
     /// The address at which pods reach the developer's machine, as with Docker's `host-gateway`.
     pub fn host_gateway(&self) -> IpAddr {
-        self.host_gateway.unwrap_or_else(|| self.ip().into())
+        self.config.host_gateway.unwrap_or_else(|| self.ip().into())
     }
 
     pub fn label_selector(&self) -> Vec<(&'static str, String)> {
@@ -125,8 +121,8 @@ impl NodeInfo {
     }
 }
 
-/// A short name for an agent that is unique on its machine, and safe in the names of files and
-/// units.
+/// A short id of this agent that is unique on the machine. It is safe to use in the names of files
+/// and systemd units.
 pub fn owner_id(node: &NodeInfo) -> String {
     let digest = Sha256::digest(format!("{}/{}", node.cluster_id, node.name));
     hex::encode(&digest[..6])

@@ -22,7 +22,7 @@ use crate::resources::{Capacity, ImageGc, Thresholds};
 
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// A node with two CPUs, whose data directory is the empty path unless it is given one.
+/// A node with two CPUs. Without `data_dir`, the node's data directory is the empty path.
 pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
     let capacity = Capacity {
         cpu_milli: 2000,
@@ -31,6 +31,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         pods: 110,
     };
     NodeInfo {
+        config: Arc::default(),
         name: "n1".into(),
         cluster_id: "c".into(),
         addresses: tokio::sync::watch::Sender::new(NodeAddresses {
@@ -43,10 +44,6 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         thresholds: Thresholds::default(),
         image_gc: ImageGc::DiskUsage,
         max_unused_image_age: None,
-        host_gateway_names: Vec::new(),
-        unsafe_sysctls: Vec::new(),
-        host_gateway: None,
-        resolv_conf: None,
         clock,
         random: Arc::new(SeededRandom::new(1)),
         machine_id: "n1".into(),

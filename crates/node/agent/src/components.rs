@@ -1,7 +1,8 @@
-//! Builds the components of an agent, and hands each of them the others that it uses.
+//! Builds the components of an agent, and connects each component to the others that it uses.
 //!
-//! This is the only place that tells real nodes from hollow ones. A hollow node gets simulated
-//! implementations, and lacks the parts and the background tasks that need a machine.
+//! This is the only place that chooses between the parts of a real node and of a hollow (simulated)
+//! node. A hollow node gets simulated implementations, and lacks the parts and the background tasks
+//! that need a machine.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,21 +31,23 @@ use kontiki_agent_volumes::tokens::TokenManager;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_config::ImageGc;
 use kontiki_internal_proto::node::NeighbourReport;
 use kontiki_network::PodNetwork;
 use kontiki_network::hollow::Hollow;
 use kontiki_network::linux::Linux;
+use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::Runtime;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster_id::ClusterIdStore;
-use crate::config::{AgentConfig, NetworkConfig};
 use crate::containers::files::ContainerFiles;
 use crate::containers::log_links::{self, LogLinks};
 use crate::error::Error;
 use crate::http_api::HttpApi;
 use crate::kept_logs::KeptLogs;
+use crate::kubelet_port::KubeletPortDeps;
 use crate::machine::{LocalMachine, Machine};
 use crate::metrics::{self, InstrumentedRuntime};
 use crate::network::{self, NetworkManager};
@@ -59,14 +62,18 @@ use crate::reachability::neighbours::NeighbourWatcher;
 use crate::reachability::{NetworkProbe, Reachability};
 use crate::sandbox_check::{self, SandboxCheck, SandboxCheckDeps};
 use crate::session::SessionDeps;
+use crate::setup::Setup;
 use crate::simulated::Simulated;
 use crate::start_gates::StartGates;
 use crate::streams::StreamServer;
 use crate::traffic::Traffic;
 use crate::{floating_ips, hollow_host, node_address, runtime_warnings};
 
-/// Builds a component from clones of the named variables, or of the named fields of `self`. State
-/// that it owns follows a `;`.
+/// Builds a component whose fields are clones of the variables with the same names.
+///
+/// - `wire! { Component: a, b }` clones the variables `a` and `b`.
+/// - `wire! { Component: a; c: value }` also sets the field `c`, for state that is not shared.
+/// - `wire! { Component: from => a, b }` clones `from.a` and `from.b`.
 macro_rules! wire {
     ($component:ident: $from:ident => $($field:ident),*) => { $component { $($field: $from.$field.clone()),* } };
     ($component:ident: $($shared:ident),* $(; $($owned:ident: $value:expr),*)?) => {
@@ -75,7 +82,8 @@ macro_rules! wire {
 }
 
 pub enum NodeKind {
-    /// `log_dir` holds the links for log collectors.
+    /// A node on a real machine. `log_dir` holds the links through which log collectors find the
+    /// logs of containers.
     Real {
         log_dir: PathBuf,
         cgroups: cgroups::Host,
@@ -96,8 +104,8 @@ struct Implementations {
     cgroup_host: Option<cgroups::Host>,
 }
 
-/// The result of the wiring, for the entry points of the crate and for tests. No component refers
-/// to it.
+/// All components of an agent, connected to each other. The crate's entry points and tests use this
+/// struct. No component may refer to it.
 pub struct Components {
     pub node: Arc<NodeInfo>,
     pub runtime: Arc<dyn Runtime>,
@@ -140,30 +148,26 @@ impl Implementations {
 }
 
 impl Components {
-    pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
-        let pod_network: Arc<dyn PodNetwork> = match &config.network {
-            NetworkConfig::Linux { backend, mtu, plugins, localhost, lan_access } => {
-                let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone())
-                    .with_backend(*backend)
-                    .with_lan_access(*lan_access)
-                    .with_data_dir(&node.data_dir);
-                Arc::new(if *localhost { network.with_localhost() } else { network })
-            }
-            NetworkConfig::Hollow => Arc::new(Hollow::with(hollow_host::pods(node.ip()))),
+    pub fn from_setup(setup: &Setup, node: NodeInfo) -> Self {
+        let pod_network: Arc<dyn PodNetwork> = if setup.is_hollow() {
+            Arc::new(Hollow::with(hollow_host::pods(node.ip())))
+        } else {
+            Arc::new(linux_network(setup, &node))
         };
-        let mut runtime = Arc::clone(&config.runtime);
-        let kind = if is_hollow(config) {
+        let mut runtime = Arc::clone(&setup.runtime);
+        let kind = if setup.is_hollow() {
             NodeKind::Hollow
         } else {
             runtime = Arc::new(InstrumentedRuntime(runtime));
-            let cgroups = cgroups::Host::detect(config.reserved_pids);
+            let cgroups = cgroups::Host::detect(setup.parsed.reserved_pids);
             NodeKind::Real { log_dir: log_links::ROOT.into(), cgroups }
         };
-        let credential_sources = config.credential_sources.clone();
+        let credential_sources = setup.credential_sources.clone();
         Self::new(node, runtime, pod_network, credential_sources, csi::ROOT.into(), kind)
     }
 
-    /// `kubelet_dir` holds the sockets and mounts of CSI drivers.
+    /// Builds and connects all components. `kubelet_dir` holds the sockets and mounts of CSI
+    /// drivers.
     pub fn new(
         node: NodeInfo,
         runtime: Arc<dyn Runtime>,
@@ -254,7 +258,7 @@ impl Components {
         let kubelet_port = watch::Sender::new(0);
         let http_api = Arc::new(wire! {
             HttpApi: node, runtime, images, cache, pressure, sampler, exit_counts, machine, csi, data_dir, kept_logs, traffic, network, kubelet_port;
-            backups: chosen.backups, standby: chosen.standby, config: Default::default()
+            backups: chosen.backups, standby: chosen.standby, setup: Default::default()
         });
         let streams = Arc::new(
             wire! { StreamServer: node, runtime, cache, pod_network, http_api, start_gates },
@@ -294,18 +298,18 @@ impl Components {
     }
 
     /// Creates the kubelet's metrics, and lets the monitoring endpoints describe the configuration.
-    /// Hollow nodes do without both, because they share a process and its metrics.
-    pub fn enable_monitoring(&self, config: &AgentConfig) {
-        if !is_hollow(config) {
+    /// Does nothing on a hollow node, because hollow nodes share one process and its metrics.
+    pub fn enable_monitoring(&self, setup: &Setup) {
+        if !setup.is_hollow() {
             metrics::initialize();
-            self.streams.http_api.config.get_or_init(|| Box::new(config.clone()));
+            self.streams.http_api.setup.get_or_init(|| Box::new(setup.clone()));
         }
     }
 
     /// Starts the agent's background tasks, which run until the result is dropped.
     pub fn start_tasks(
         &self,
-        config: &AgentConfig,
+        setup: &Setup,
         pods: &Arc<PodManager>,
         network_changed: &Arc<Notify>,
     ) -> Vec<AbortOnDropHandle<()>> {
@@ -321,10 +325,15 @@ impl Components {
                 registries::follow(Arc::clone(&self.images)),
             )),
         ];
-        if !is_hollow(config) {
-            tasks.extend(self.manage_machine(config, pods));
-            tasks.extend(self.watch_machine(config, pods));
-            tasks.extend(floating_ips::start(config, self));
+        if !setup.is_hollow() {
+            tasks.extend(self.manage_machine(setup, pods));
+            tasks.extend(self.watch_machine(setup, pods));
+            tasks.extend(floating_ips::start(
+                &setup.config,
+                Arc::clone(&self.cache),
+                Arc::clone(&self.traffic),
+                self.status.floating_ip_hook.clone(),
+            ));
         }
         let sweep = self.workers.kept_logs.clone().map(KeptLogs::sweep_periodically);
         tasks.extend(sweep.map(|it| AbortOnDropHandle::new(spawn(TaskKind::Housekeeping, it))));
@@ -333,19 +342,15 @@ impl Components {
 
     /// Starts the tasks for eviction, kubelet plugins, static pods, image archives, standby volumes
     /// and cgroups.
-    fn manage_machine(
-        &self,
-        config: &AgentConfig,
-        pods: &Arc<PodManager>,
-    ) -> [AbortOnDropHandle<()>; 7] {
+    fn manage_machine(&self, setup: &Setup, pods: &Arc<PodManager>) -> [AbortOnDropHandle<()>; 7] {
         let static_pods = static_pods::watch(
             Arc::clone(&self.node),
             Arc::clone(&self.cache),
             Arc::clone(&self.api_client),
             Arc::clone(pods),
-            config.static_pods.clone(),
+            setup.pod_kind,
         );
-        let warnings = config.runtime_warnings.clone();
+        let warnings = setup.runtime_warnings.clone();
         let images = Arc::clone(&self.images);
         let archives = runtime_warnings::restart_on_warning(warnings, move || {
             archives::watch(Arc::clone(&images))
@@ -367,13 +372,9 @@ impl Components {
 
     /// Starts the tasks that check the runtime, follow the machine's addresses, probe the pod
     /// network and record usage.
-    fn watch_machine(
-        &self,
-        config: &AgentConfig,
-        pods: &Arc<PodManager>,
-    ) -> [AbortOnDropHandle<()>; 5] {
+    fn watch_machine(&self, setup: &Setup, pods: &Arc<PodManager>) -> [AbortOnDropHandle<()>; 5] {
         let addresses = node_address::follow(
-            config.clone(),
+            Arc::clone(&setup.config),
             Arc::clone(&self.network),
             Arc::clone(&self.events),
             Arc::clone(pods),
@@ -392,7 +393,7 @@ impl Components {
         );
         self.status.reachability.send_replace(Some(Reachability::healthy()));
         let warnings =
-            runtime_warnings::record(config.runtime_warnings.clone(), Arc::clone(&self.events));
+            runtime_warnings::record(setup.runtime_warnings.clone(), Arc::clone(&self.events));
         [
             sandbox_check::start(self.sandbox_check_deps()),
             AbortOnDropHandle::new(spawn(TaskKind::Agent, warnings)),
@@ -402,21 +403,22 @@ impl Components {
         ]
     }
 
-    /// Starts to watch other machines, unless the node is hollow. Returns the reports for sessions,
-    /// and the task.
+    /// Starts the task that pings neighbouring nodes, unless this node is hollow. Returns a
+    /// receiver of the reports, which sessions send to the control plane, and the task.
     pub fn watch_neighbours(
         &self,
-        config: &AgentConfig,
+        setup: &Setup,
         network_changed: Arc<Notify>,
     ) -> (watch::Receiver<NeighbourReport>, Option<AbortOnDropHandle<()>>) {
         let (report, reports) = watch::channel(NeighbourReport::default());
-        let NetworkConfig::Linux { plugins, .. } = &config.network else {
+        if setup.is_hollow() {
             return (reports, None);
-        };
+        }
         let watcher = NeighbourWatcher {
             network: Arc::clone(&self.network),
             api_client: Arc::clone(&self.api_client),
-            has_plugins: plugins.is_some(),
+            // `linux_network` configures CNI on every real node.
+            has_plugins: true,
             report,
             traffic: Arc::clone(&self.traffic),
             on_endpoints_changed: Box::new(move || network_changed.notify_one()),
@@ -458,60 +460,70 @@ impl Components {
         }
     }
 
+    pub fn kubelet_port_deps(&self) -> KubeletPortDeps {
+        let Self { api_client, status, events, .. } = self;
+        let http_api = &self.streams.http_api;
+        wire! { KubeletPortDeps: http_api, api_client, status, events }
+    }
+
     pub fn session_deps(&self) -> SessionDeps {
         wire! { SessionDeps: self => node, cache, outbox, tokens, api_client, network, traffic, status, streams }
     }
 }
 
-fn is_hollow(config: &AgentConfig) -> bool {
-    config.network == NetworkConfig::Hollow
+/// The pod network of a real node, which uses the machine's bridge, routes and nftables.
+fn linux_network(setup: &Setup, node: &NodeInfo) -> Linux {
+    let config = &setup.config;
+    let cni = Cni::new(&config.data_dir, config.cni_config_dir.as_deref(), &config.cni_bin_dir);
+    let network = Linux::new(&node.cluster_id, &node.name, config.mtu, Some(cni))
+        .with_backend(setup.parsed.backend)
+        .with_lan_access(config.lan_access)
+        .with_data_dir(&node.data_dir);
+    if config.localhost_ports { network.with_localhost() } else { network }
 }
 
-pub fn cluster_id_store(config: &AgentConfig) -> ClusterIdStore {
-    if is_hollow(config) {
-        ClusterIdStore::Fixed(config.host.as_ref().map(|host| host.cluster_id().to_owned()))
+pub fn cluster_id_store(setup: &Setup) -> ClusterIdStore {
+    if setup.is_hollow() {
+        ClusterIdStore::Fixed(setup.hollow_host.as_ref().map(|host| host.cluster_id().to_owned()))
     } else {
-        ClusterIdStore::Directory(config.data_dir.clone())
+        ClusterIdStore::Directory(setup.config.data_dir.clone())
     }
 }
 
-/// Completes the configuration with the addresses and the capacity of the machine.
+/// Collects the facts about the node from its setup and its machine.
 pub async fn node_info(
-    config: &AgentConfig,
+    setup: &Setup,
     cluster_id: String,
     clock: SharedClock,
     random: Arc<dyn Random>,
 ) -> Result<NodeInfo, Error> {
-    let is_hollow = is_hollow(config);
-    let capacity = config.capacity.unwrap_or_else(|| machine::capacity(&config.data_dir));
+    let is_hollow = setup.is_hollow();
+    let capacity = setup.capacity.unwrap_or_else(|| machine::capacity(&setup.config.data_dir));
     Ok(NodeInfo {
-        name: config.node_name.clone(),
+        config: Arc::clone(&setup.config),
+        name: setup.config.node_name.clone(),
         cluster_id,
-        addresses: watch::Sender::new(node_address::initial(config).await?),
-        external_addresses: config.external_addresses.clone(),
+        addresses: watch::Sender::new(node_address::initial(&setup.config).await?),
+        external_addresses: setup.parsed.external_addresses.clone(),
         capacity,
-        allocatable: allocatable(capacity, config, is_hollow),
-        thresholds: config.thresholds,
-        image_gc: config.image_gc,
-        max_unused_image_age: config.max_unused_image_age,
-        host_gateway_names: config.host_gateway_names.clone(),
-        unsafe_sysctls: config.unsafe_sysctls.clone(),
-        host_gateway: config.host_gateway,
-        resolv_conf: config.resolv_conf.clone(),
+        allocatable: allocatable(capacity, setup),
+        thresholds: setup.parsed.thresholds,
+        image_gc: setup.config.image_gc.unwrap_or(ImageGc::DiskUsage),
+        max_unused_image_age: setup.parsed.max_unused_image_age,
         clock,
         random,
-        data_dir: config.data_dir.clone(),
-        machine_id: if is_hollow { config.node_name.clone() } else { machine::machine_id() },
+        data_dir: setup.config.data_dir.clone(),
+        machine_id: if is_hollow { setup.config.node_name.clone() } else { machine::machine_id() },
         has_apparmor: is_hollow || machine::has_apparmor(),
     })
 }
 
-/// The resources of the node that pods can use: its capacity, minus what is reserved for the
-/// system, minus what must stay free.
-fn allocatable(capacity: Capacity, config: &AgentConfig, hollow: bool) -> Capacity {
-    let least = |part: Threshold, size: u64| if hollow { 0 } else { part.resolve(size) };
-    let reserved = config.reserved;
-    let thresholds = config.thresholds;
+/// The resources that pods can use: the node's capacity, minus the reservation for the system,
+/// minus the eviction thresholds.
+fn allocatable(capacity: Capacity, setup: &Setup) -> Capacity {
+    let least = |part: Threshold, size: u64| if setup.is_hollow() { 0 } else { part.resolve(size) };
+    let reserved = setup.parsed.reserved;
+    let thresholds = setup.parsed.thresholds;
     let memory = capacity.memory_bytes;
     let disk = capacity.ephemeral_storage_bytes;
     Capacity {

@@ -1,5 +1,5 @@
-//! Serves the HTTP paths of a kubelet that clients reach through the node proxy, and in part at
-//! the kubelet port. Exec and attach go through the API instead.
+//! Serves the HTTP API of a kubelet. Clients reach all paths through the API server's node proxy,
+//! and some paths also at the kubelet port. Exec and attach are not served here: see `streams`.
 
 mod bodies;
 mod cluster_images;
@@ -39,10 +39,10 @@ use kontiki_runtime::Runtime;
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::config::AgentConfig;
 use crate::kept_logs::KeptLogs;
 use crate::machine::Machine;
 use crate::network::NetworkManager;
+use crate::setup::Setup;
 use crate::traffic::Traffic;
 
 const JSON: &str = "application/json";
@@ -70,7 +70,7 @@ pub struct HttpApi {
     pub network: Arc<NetworkManager>,
     pub kubelet_port: watch::Sender<u16>,
     /// Unset on a hollow node.
-    pub config: OnceLock<Box<AgentConfig>>,
+    pub setup: OnceLock<Box<Setup>>,
 }
 
 impl HttpApi {

@@ -28,6 +28,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kontiki_agent_core::api_client::ApiClient;
+use kontiki_agent_core::events::EventRecorder;
 use kontiki_base::limits::HANDSHAKE_TIMEOUT;
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
@@ -40,9 +42,9 @@ use tokio_util::task::AbortOnDropHandle;
 use self::access::{AccessControl, Credential, Decision, Reviewer};
 use self::sockets::Sockets;
 use self::tls::Tls;
-use crate::components::Components;
-use crate::config::AgentConfig;
 use crate::http_api::{HttpApi, HttpResponse, is_below, text};
+use crate::node_status::StatusReporter;
+use crate::setup::Setup;
 
 /// Interval at which the sockets follow the node's addresses, and the certificate is checked.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -55,7 +57,7 @@ const MAX_CONNECTIONS_PER_ADDRESS: usize = 32;
 const MAX_HEAD_BYTES: usize = 64 << 10;
 /// How long a connection may wait for a request's headers. It exceeds Prometheus' default interval.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The time until the headers of a response.
+/// How long a request may take until the headers of its response are ready.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ends followed logs, and responses that a client does not read (kubelet's write time-out).
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
@@ -71,21 +73,28 @@ const SERVED_PATHS: [&str; 7] = [
     "/containerLogs",
 ];
 
+/// The components that the kubelet port uses.
+pub struct KubeletPortDeps {
+    pub http_api: Arc<HttpApi>,
+    pub api_client: Arc<ApiClient>,
+    pub status: Arc<StatusReporter>,
+    pub events: Arc<EventRecorder>,
+}
+
 /// Opens the port, unless it is turned off, and serves it until the result is dropped.
-pub async fn start(config: &AgentConfig, agent: &Components) -> Option<AbortOnDropHandle<()>> {
-    if config.kubelet_port == Some(0) {
+pub async fn start(setup: &Setup, deps: KubeletPortDeps) -> Option<AbortOnDropHandle<()>> {
+    let KubeletPortDeps { http_api, api_client, status, events } = deps;
+    if setup.config.kubelet_port == Some(0) {
         return None;
     }
     let server = Arc::new(Server {
-        api: Arc::clone(&agent.streams.http_api),
-        tls: Tls::new(config.node_name.clone(), config.tls.clone()),
-        access: AccessControl::new(config.node_name.clone(), Arc::clone(&agent.api_client)),
+        api: http_api,
+        tls: Tls::new(setup.config.node_name.clone(), setup.tls.clone()),
+        access: AccessControl::new(setup.config.node_name.clone(), api_client),
         connections: Arc::default(),
     });
-    let mut sockets = Sockets::new(config.kubelet_port, &config.data_dir);
-    let status = Arc::clone(&agent.status);
-    let events = Arc::clone(&agent.events);
-    let external = config.external_addresses.clone();
+    let mut sockets = Sockets::new(setup.config.kubelet_port, &setup.config.data_dir);
+    let external = setup.parsed.external_addresses.clone();
     // The first status of the node already names the port.
     let _ = sockets.follow(status.node.ip().into(), &external).await;
     status.kubelet_port.send_replace(sockets.port());
@@ -105,7 +114,9 @@ pub async fn start(config: &AgentConfig, agent: &Components) -> Option<AbortOnDr
                     others.extend(status.network.node_ipv6().map(IpAddr::from));
                     let outcome = sockets.follow(status.node.ip().into(), &others).await;
                     let error = outcome.err().map(|error| error.to_string());
-                    if let Some(message) = error.as_ref().filter(|_| error != last_error) {
+                    if let Some(message) = &error
+                        && error != last_error
+                    {
                         tracing::warn!("{message}");
                         events.node_warning("KubeletPortUnavailable", message);
                     }
@@ -195,8 +206,8 @@ impl<R: Reviewer> Server<R> {
         refusal
     }
 
-    /// The client's certificate, or else its token. The certificate is verified for each request,
-    /// because a rotation may have removed its authority since the handshake.
+    /// The client's certificate, or its token if it has no certificate. The certificate is verified
+    /// for each request, because a rotation may have removed its CA since the handshake.
     fn credential(
         &self,
         headers: &HeaderMap,
@@ -217,8 +228,8 @@ impl<R: Reviewer> Server<R> {
 fn not_served(is_read: bool) -> HttpResponse {
     let code = if is_read { StatusCode::NOT_FOUND } else { StatusCode::METHOD_NOT_ALLOWED };
     let message = format!(
-        "this port only serves GET requests for {}; use the Kubernetes API for exec, attach, \
-         port-forward and anything else\n",
+        "this port only serves GET requests for {}. Use the Kubernetes API for exec, attach, \
+         port-forward and anything else.\n",
         SERVED_PATHS.join(", ")
     );
     text(code, message)

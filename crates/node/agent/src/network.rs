@@ -117,7 +117,7 @@ impl NetworkManager {
 
     /// The node's IPv6 address, if the cluster is dual-stack.
     pub fn node_ipv6(&self) -> Option<Ipv6Addr> {
-        self.node.ipv6().filter(|_| self.is_dual_stack())
+        if self.is_dual_stack() { self.node.ipv6() } else { None }
     }
 
     pub async fn apply_policies(&self) -> Result<()> {
@@ -135,18 +135,20 @@ impl NetworkManager {
         }
     }
 
-    /// Has the traffic process serve the DNS of a network, and tells the pod network where.
+    /// Asks the traffic process to serve DNS for a network, and passes the server's address to the
+    /// pod network.
     async fn start_dns(&self, network: &NodeNetwork) -> Result<()> {
         let listen_ip = self.pod_network.own_address(network);
         let ipv4 = [network.cluster_cidr, network.service_cidr].map(IpNet::from);
         let ipv6 = network.ipv6.iter().flat_map(|it| [it.cluster_cidr, it.service_cidr]);
         let host = self.node.host_gateway();
+        let host_names = self.node.config.host_gateway_names.iter().flatten();
         let config = DnsConfig {
             listen_ip,
             service_ip: network.dns_ip,
             domain: network.domain.clone(),
             networks: ipv6.map(IpNet::from).chain(ipv4).collect(),
-            hosts: self.node.host_gateway_names.iter().map(|it| (it.clone(), host)).collect(),
+            hosts: host_names.map(|it| (it.clone(), host)).collect(),
         };
         let server = self.traffic.start_dns(config).await;
         let server = server
@@ -287,7 +289,7 @@ impl NetworkSyncer {
     /// The time of the first assignment, as long as the node has no pod CIDR.
     fn without_addresses(&self) -> Option<Instant> {
         let is_missing = self.configured.is_none() && self.network.pod_network.carries_traffic();
-        self.assigned.filter(|_| is_missing)
+        if is_missing { self.assigned } else { None }
     }
 
     /// If a check is due, applies changes of the machine's network and restores configuration that
@@ -371,9 +373,11 @@ impl NetworkSyncer {
         let before = self.features.replace(features);
         if before.is_some() && was_built_in != pod_network.is_built_in() {
             let message = if was_built_in {
-                "The built-in pod network is turned off. Its pods have lost their network; delete them"
+                "The built-in pod network is turned off. The pods that used it have lost their \
+                 network. Delete those pods."
             } else {
-                "The built-in pod network is turned on. Delete the pods that another one has connected"
+                "The built-in pod network is turned on. Delete the pods that were connected by \
+                 another pod network."
             };
             tracing::warn!("{message}");
             events.node_warning("PodNetworkChanged", message);
@@ -399,8 +403,9 @@ impl NetworkSyncer {
         let is_first = self.configured.is_none();
         let mut is_applied = false;
         let configuration = async {
-            // The first configuration replaces the previous agent's rule for DNS. Later ones go on
-            // without a new address, because they also connect the other nodes.
+            // The first configuration needs the DNS server's address, because it replaces the
+            // previous agent's rule for DNS. Later configurations continue even without a new
+            // address, because they also connect the other nodes.
             let dns = network.start_dns(&desired).await;
             if dns.is_ok() || !is_first {
                 let outcome = network.pod_network.configure(desired.clone()).await;
@@ -416,7 +421,8 @@ impl NetworkSyncer {
         if is_first || is_unready || matches!(outcome, Ok(()) | Err(Error::NoCniConfig(_))) {
             self.network.set_error(outcome.as_ref().err());
         }
-        // `check` restores this network, so it must be the kernel's even if DNS has failed.
+        // `check` restores `self.configured`, so it must match the kernel's state even if DNS has
+        // failed.
         if is_applied {
             self.configured = Some(desired);
         }

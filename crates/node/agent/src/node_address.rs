@@ -1,4 +1,5 @@
-//! Keeps the node's addresses in line with the machine's, unless they are configured.
+//! Detects the node's addresses and follows changes to the addresses of the machine, unless the
+//! addresses are configured.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -7,9 +8,9 @@ use std::time::Duration;
 use kontiki_agent_core::cache::ChangedResources;
 use kontiki_agent_core::events::EventRecorder;
 use kontiki_agent_core::node::NodeAddresses;
+use kontiki_config::AgentConfig;
 use kontiki_network::linux::host::{AddressDetector, has_address};
 
-use crate::config::AgentConfig;
 use crate::error::Error;
 use crate::network::NetworkManager;
 use crate::pods::PodManager;
@@ -24,7 +25,7 @@ const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// its name may be wrong.
 pub async fn initial(config: &AgentConfig) -> Result<NodeAddresses, Error> {
     let mut detector = AddressDetector::new(config.node_interface.clone());
-    if config.node_ip.is_none() || config.node_ipv6.is_none() {
+    if config.node_address.is_none() || config.node_ipv6_address.is_none() {
         poll(&mut detector).await;
     }
     let none = NodeAddresses { ip: NO_ADDRESS, ipv6: None };
@@ -38,20 +39,22 @@ pub async fn initial(config: &AgentConfig) -> Result<NodeAddresses, Error> {
 fn log_first_address(ip: Ipv4Addr) {
     if ip == NO_ADDRESS {
         tracing::warn!(
-            "this machine has no IPv4 address but loopback; LoadBalancer Services get no address until it has one"
+            "this machine has no IPv4 address other than loopback. LoadBalancer Services get no \
+             address until the machine has one."
         );
     } else if has_address(ip.into()) {
         tracing::info!(address = %ip, "using the node address");
     } else {
         tracing::warn!(
-            "node-address {ip} is not an address of this machine; unless NAT forwards it here, correct or remove the setting"
+            "node-address {ip} is not an address of this machine. Unless NAT forwards that \
+             address to this machine, correct or remove the setting."
         );
     }
 }
 
 /// Updates the node's addresses, its network and its pods, until the agent stops.
 pub async fn follow(
-    config: AgentConfig,
+    config: Arc<AgentConfig>,
     network: Arc<NetworkManager>,
     events: Arc<EventRecorder>,
     pods: Arc<PodManager>,
@@ -96,7 +99,7 @@ fn choose_addresses(
     last: NodeAddresses,
 ) -> NodeAddresses {
     NodeAddresses {
-        ip: config.node_ip.or(detector.ipv4()).unwrap_or(last.ip),
-        ipv6: config.node_ipv6.or(detector.ipv6()).or(last.ipv6),
+        ip: config.node_address.or(detector.ipv4()).unwrap_or(last.ip),
+        ipv6: config.node_ipv6_address.or(detector.ipv6()).or(last.ipv6),
     }
 }

@@ -1,7 +1,7 @@
 //! Builds the Node object that the agent registers, and reports changes of its status.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,25 +28,24 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::config::AgentConfig;
-use crate::error::Error;
 use crate::floating_ips::HookState;
 use crate::machine::Machine;
 use crate::network::NetworkManager;
 use crate::reachability::Reachability;
 use crate::sandbox_check::SandboxCheck;
+use crate::setup::Setup;
 use crate::traffic::{AddressCondition, CertificateCondition, IngressCondition, Traffic};
 
 /// Interval between health checks.
 const PERIOD: Duration = Duration::from_secs(10);
-/// If the engine takes longer to answer, it counts as down. This is well below the time after which
-/// the control plane considers a silent node lost, since nothing is reported before the engine has
-/// answered.
+/// The engine counts as down if it takes longer than this to answer. The agent reports nothing
+/// until the engine has answered, so this must be well below the time after which the control plane
+/// considers a silent node lost.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A file system that hangs must not hold up the node's status.
+/// The timeout for reading files, so that a hanging file system cannot delay the node's status.
 const FILE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the node stays ready after the runtime's last answer, as with a kubelet. A restart of
-/// the runtime would otherwise take all pods of the node out of service.
+/// How long the node stays ready after the last answer of the runtime, as with a kubelet. Without
+/// this delay, a restart of the runtime would take all pods of the node out of service.
 const RUNTIME_GRACE: Duration = Duration::from_secs(30);
 /// Images are listed only at every sixth check, because they seldom change.
 const IMAGES_EVERY: u64 = 6;
@@ -101,8 +100,8 @@ impl StatusReporter {
             }
         };
         let (memory_pressure, disk_pressure) = self.machine.pressure();
-        // A full disk fails sandboxes too, but its taint already keeps new pods away, and the
-        // running ones should keep serving.
+        // Sandboxes also fail on a full disk, but that must not make the node unready. The taint
+        // for disk pressure already keeps new pods away, and the running pods should keep serving.
         if not_ready.is_none() && !disk_pressure {
             not_ready = self.sandbox_check.problem(ENGINE_TIMEOUT).await;
         }
@@ -134,11 +133,11 @@ impl StatusReporter {
         self.health(Info::default(), None).await
     }
 
-    pub async fn run(self: Arc<Self>, config: AgentConfig, mut last: Health) {
+    pub async fn run(self: Arc<Self>, setup: Setup, mut last: Health) {
         // The first status was sent before the agent knew that the cluster uses IPv6 too.
         if last.ipv6 != self.network.node_ipv6() {
             last.ipv6 = self.network.node_ipv6();
-            self.report(&config, &last);
+            self.report(&setup, &last);
         }
         let mut shutdown = self.is_shutting_down.subscribe();
         let mut network = self.network.error.subscribe();
@@ -183,18 +182,18 @@ impl StatusReporter {
                 if let Some(reason) = &now.not_ready {
                     tracing::warn!(reason, "node is not ready");
                 }
-                self.report(&config, &now);
+                self.report(&setup, &now);
                 last = now;
             }
         }
     }
 
-    fn report(&self, config: &AgentConfig, health: &Health) {
-        let status = self.status(config, health, self.node.now_ms());
+    fn report(&self, setup: &Setup, health: &Health) {
+        let status = self.status(setup, health, self.node.now_ms());
         self.outbox.put_node(Bytes::from(status.to_string()));
     }
 
-    pub fn object(&self, config: &AgentConfig, health: &Health, now_ms: u64) -> Value {
+    pub fn object(&self, setup: &Setup, health: &Health, now_ms: u64) -> Value {
         let mut labels = serde_json::Map::new();
         for (name, value) in [
             ("kubernetes.io/hostname", self.node.name.as_str()),
@@ -205,7 +204,7 @@ impl StatusReporter {
         ] {
             labels.insert(name.to_owned(), value.into());
         }
-        for (name, value) in &config.labels {
+        for (name, value) in &setup.parsed.labels {
             labels.insert(name.clone(), value.clone().into());
         }
         json!({
@@ -213,11 +212,11 @@ impl StatusReporter {
             "kind": "Node",
             "metadata": { "name": self.node.name, "labels": labels, "annotations": self.network.annotations() },
             "spec": {},
-            "status": self.status(config, health, now_ms),
+            "status": self.status(setup, health, now_ms),
         })
     }
 
-    pub fn status(&self, config: &AgentConfig, health: &Health, now_ms: u64) -> Value {
+    pub fn status(&self, setup: &Setup, health: &Health, now_ms: u64) -> Value {
         let mut addresses = vec![json!({ "type": "InternalIP", "address": health.ip.to_string() })];
         let ipv6 = health.ipv6.map(|ip| ip.to_string());
         addresses.extend(ipv6.map(|ip| json!({ "type": "InternalIP", "address": ip })));
@@ -237,7 +236,7 @@ impl StatusReporter {
                 "containerRuntimeVersion": health.info.version,
                 "kernelVersion": or_default(&health.info.kernel_version, "unknown"),
                 "kubeProxyVersion": "",
-                "kubeletVersion": format!("{VERSION}-kontiki.{}", config.version),
+                "kubeletVersion": format!("{VERSION}-kontiki.{}", setup.version),
                 "machineID": self.node.machine_id,
                 "operatingSystem": "linux",
                 "osImage": or_default(&health.info.os_image, "Linux"),
@@ -257,29 +256,11 @@ impl StatusReporter {
     }
 }
 
-/// Checks the config key `node-external-addresses`, and removes duplicates, which would make the
-/// Node invalid.
-pub fn external_addresses(configured: &[IpAddr]) -> Result<Vec<IpAddr>, Error> {
-    let mut addresses = Vec::new();
-    for ip in configured.iter().map(IpAddr::to_canonical) {
-        let is_link_local = match ip {
-            IpAddr::V4(ip) => ip.is_link_local(),
-            IpAddr::V6(ip) => ip.is_unicast_link_local(),
-        };
-        if is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() {
-            return Err(Error::InvalidExternalAddress(ip));
-        }
-        if !addresses.contains(&ip) {
-            addresses.push(ip);
-        }
-    }
-    Ok(addresses)
-}
-
-/// The features that the agent has, of those that Kubernetes expects a node to declare.
+/// The features from Kubernetes' list of declared node features that this agent supports.
 pub const KUBERNETES_FEATURES: &[&str] = &[kontiki_declared_features::INIT_CONTAINER_RESIZE];
 
-/// Kubernetes' features and Kontiki's own. The list has to be sorted.
+/// The Node's `status.declaredFeatures`: features of Kubernetes and of Kontiki. The list has to be
+/// sorted.
 fn declared_features(runtime: &dyn Runtime) -> Vec<&'static str> {
     let mut features = KUBERNETES_FEATURES.to_vec();
     features.push(kontiki_pod_options::LIFECYCLE_FEATURE);
@@ -323,7 +304,8 @@ fn largest(mut images: Vec<Image>) -> Vec<Image> {
     images
 }
 
-/// Quantities in canonical form, so that they do not change when others write the object.
+/// Formats resources as canonical quantities, so that their text does not change when another
+/// client writes the Node.
 fn resources(amount: &Capacity) -> Value {
     let bytes =
         |size: u64, format: Format| Quantity::from_units(size.cast_signed(), format).to_string();
@@ -351,13 +333,14 @@ fn runtime_handlers(info: &Info) -> Vec<Value> {
     info.runtimes.iter().map(handler).collect()
 }
 
-/// The Node's `status.features`. The server removes the stored ones for an empty object, and keeps
-/// them for `None`, which means that the runtime has not answered yet.
+/// The Node's `status.features`. An empty object makes the server remove the stored features.
+/// `None` means that the runtime has not answered yet, and makes the server keep them.
 fn features(strict_groups: Option<bool>) -> Option<Value> {
     Some(if strict_groups? { json!({"supplementalGroupsPolicy": true}) } else { json!({}) })
 }
 
-/// Conditions; the server keeps the transition times of those that did not change.
+/// The Node's conditions. The server keeps the stored transition time of each condition that has
+/// not changed.
 fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -> Value {
     let now = rfc3339(now_ms);
     let condition = |kind: &str, is_true: bool, reason: &str, message: &str| {
@@ -450,18 +433,6 @@ mod tests {
         assert_eq!(features(Some(true)), Some(json!({"supplementalGroupsPolicy": true})));
         assert_eq!(features(Some(false)), Some(json!({})));
         assert_eq!(features(None), None);
-    }
-
-    #[test]
-    fn external_addresses_must_be_reachable() {
-        let check = |texts: &[&str]| {
-            external_addresses(&texts.iter().map(|it| it.parse().unwrap()).collect::<Vec<_>>())
-        };
-        let distinct = check(&["203.0.113.1", "::ffff:203.0.113.1", "2001:db8::1"]).unwrap();
-        assert_eq!(distinct.len(), 2);
-        for address in ["127.0.0.1", "0.0.0.0", "169.254.0.1", "fe80::1", "224.0.0.1"] {
-            assert!(check(&[address]).is_err(), "{address}");
-        }
     }
 
     #[tokio::test]

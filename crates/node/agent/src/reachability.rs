@@ -44,7 +44,10 @@ pub struct NetworkProbe {
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("pod {0} has the address that probes use; delete it, and its replacement gets another")]
+    #[error(
+        "pod {0} has the address that probes use. Delete the pod, so that its replacement gets \
+         another address."
+    )]
     AddressInUse(String),
     #[error(transparent)]
     Network(#[from] kontiki_network::Error),
@@ -84,7 +87,7 @@ impl NetworkProbe {
                     history = History::default();
                 }
                 // This is no problem, so it gets no event.
-                let unknown = Some(Reachability::not_probed("CNI plugins provide it"));
+                let unknown = Some(Reachability::not_probed("CNI plugins provide the network"));
                 self.reachability.send_if_modified(|current| {
                     std::mem::replace(current, unknown.clone()) != unknown
                 });
@@ -103,7 +106,7 @@ impl NetworkProbe {
         let NetworkManager { node, cache, pod_network, .. } = &*self.network;
         let own = cache.get(resources::NODES, "", &node.name).and_then(member);
         let sample = sample(cache, &node.name, |pods| pod_network.path_to(pods));
-        let pod_cidr = own.filter(|_| sample.has_remote_nodes).map(|it| it.pod_cidr);
+        let pod_cidr = if sample.has_remote_nodes { own.map(|it| it.pod_cidr) } else { None };
         if let Some(unused) = slot.take_if(|it| Some(it.pod_cidr()) != pod_cidr) {
             unused.detach(pod_network.as_ref());
             *history = History::default();
@@ -177,8 +180,8 @@ fn ensure_unused(cache: &ObjectCache, address: Ipv4Addr) -> Result<(), Error> {
     Ok(())
 }
 
-/// Chooses peers by rendezvous hashing. So each node has a sample of its own, which hardly changes
-/// when others come and go.
+/// Chooses the peers to probe by rendezvous hashing. Each node thus has a different sample, which
+/// hardly changes when other nodes come and go.
 fn sample(cache: &ObjectCache, own: &str, path_to: impl Fn(Cidr) -> Option<Path>) -> Sample {
     let nodes = cache.list_json(resources::NODES).into_iter();
     let mut nodes: Vec<_> = nodes.filter(|((_, name), _)| name != own).collect();

@@ -1,7 +1,8 @@
 //! Protects a long-running process from the kernel's OOM killer, as a kubelet protects itself.
 //!
-//! The process does this itself instead of its unit, because an upgrade does not replace units.
-//! Containers do not inherit the adjustment: the engine starts them with their own adjustment.
+//! The process sets its own OOM score adjustment instead of relying on its systemd unit, because an
+//! upgrade does not replace units. Containers do not inherit the adjustment, because the engine
+//! starts them with their own value.
 
 use std::path::Path;
 use std::{fs, io};
@@ -15,7 +16,8 @@ pub fn protect_from_oom_killer() {
     if let Err(error) = lower_adjustment(Path::new("/proc/self/oom_score_adj")) {
         tracing::info!(
             %error,
-            "cannot protect this process from the OOM killer; that needs CAP_SYS_RESOURCE"
+            "cannot protect this process from the OOM killer without the capability \
+             CAP_SYS_RESOURCE"
         );
     }
 }

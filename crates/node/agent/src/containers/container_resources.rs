@@ -82,11 +82,13 @@ pub fn oom_score(node: &NodeInfo, pod: &Pod, container: &Container) -> i64 {
 }
 
 /// The memory request that decides a container's OOM score. A sidecar serves the regular
-/// containers, so the kernel must not kill it before the one of them that requests least.
+/// containers, so the kernel must not kill the sidecar before the regular container with the
+/// smallest request.
 fn protected_memory(pod: &Pod, container: &Container) -> i128 {
     let memory = |it: &Container| request(pod, it, "memory", memory_bytes).unwrap_or(0);
-    let least = pod.spec().containers.iter().map(memory).min();
-    memory(container).max(least.filter(|_| is_sidecar(container)).unwrap_or(0))
+    let least =
+        if is_sidecar(container) { pod.spec().containers.iter().map(memory).min() } else { None };
+    memory(container).max(least.unwrap_or(0))
 }
 
 pub fn pause_oom_score() -> i64 {

@@ -11,14 +11,18 @@ use serde_json::json;
 
 use super::{HttpApi, HttpResponse, JSON, respond, text};
 
-/// The most sockets of each address family. Workers that share a port have one each.
+/// The maximum number of sockets that are listed for each address family. Worker processes that
+/// share a port have one socket each.
 const MAX_LISTENERS: usize = 4096;
 /// The state `TCP_LISTEN` in the kernel's tables.
 const LISTEN: &str = "0A";
 
 pub(super) async fn serve(api: &HttpApi, pod_uid: &str) -> HttpResponse {
     let Some(pid) = sandbox_pid(api, pod_uid).await else {
-        return text(StatusCode::NOT_FOUND, "no such pod has a network of its own here\n");
+        return text(
+            StatusCode::NOT_FOUND,
+            "this node runs no pod with this uid that has its own network\n",
+        );
     };
     match tokio::task::spawn_blocking(move || read(pid)).await {
         Ok(Ok(listeners)) => respond(StatusCode::OK, JSON, json!(listeners).to_string()),

@@ -12,13 +12,13 @@ use tokio::time::timeout;
 
 use super::{HttpApi, HttpResponse, JSON, PROMETHEUS, respond, text};
 
-/// How long a scrape waits for disks and for the runtime's list of containers. Prometheus gives up
-/// after 10 seconds by default.
+/// How long a scrape waits for disk measurements and for the runtime's list of containers.
+/// Prometheus gives up after 10 seconds by default.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl HttpApi {
-    /// `/metrics`. Without the runtime, the agent's own metrics are all the more important, so its
-    /// failures only leave out what depends on it.
+    /// Serves `/metrics`. If the container runtime fails, only the metrics that depend on it are
+    /// left out. The agent's own metrics matter most in that situation.
     pub(super) async fn agent_metrics(&self) -> HttpResponse {
         let machine = Arc::clone(&self.machine);
         let measure = async move { machine.volume_usage().await };
@@ -28,8 +28,7 @@ impl HttpApi {
             self.traffic.metrics(),
         );
         let mut body = METRICS.render();
-        let (version, identity) =
-            self.config.get().map(|it| (it.version.as_str(), &it.tls)).unzip();
+        let (version, identity) = self.setup.get().map(|it| (it.version.as_str(), &it.tls)).unzip();
         body.push_str(&agent::process(&self.node, version, identity));
         body.push_str(&self.exit_counts.render());
         if let Ok(Ok(listed)) = listed {
@@ -59,7 +58,8 @@ impl HttpApi {
                 respond(StatusCode::OK, PROMETHEUS, metrics::cadvisor(&self.node, &usage))
             }
             _ => {
-                // The API asks this way, for `kubectl top` and HorizontalPodAutoscalers.
+                // The API server sets this parameter when it serves `kubectl top` and
+                // HorizontalPodAutoscalers.
                 let is_short = query.split('&').any(|it| it == "only_cpu_and_memory=true");
                 if !is_short {
                     match self.measure_disks(usage.clone()).await {
@@ -73,7 +73,8 @@ impl HttpApi {
         }
     }
 
-    /// Adds the disk usage of containers and volumes. The future can outlast its request.
+    /// Adds the disk usage of containers and volumes. The future borrows nothing, so it can keep
+    /// running after the request has ended.
     fn measure_disks(
         &self,
         mut usage: Usage,
@@ -88,7 +89,7 @@ impl HttpApi {
         }
     }
 
-    /// `/configz`: the agent's settings that a `KubeletConfiguration` has too.
+    /// Serves `/configz`: those settings of the agent that also exist in a `KubeletConfiguration`.
     pub(super) fn configz(&self) -> HttpResponse {
         let threshold = |threshold: Threshold| match threshold {
             Threshold::Bytes(bytes) => bytes.to_string(),
@@ -104,7 +105,7 @@ impl HttpApi {
             "port": *self.kubelet_port.borrow(),
             "maxPods": self.node.capacity.pods,
             "imageMaximumGCAge": go_duration(self.node.max_unused_image_age.unwrap_or_default()),
-            "allowedUnsafeSysctls": self.node.unsafe_sysctls,
+            "allowedUnsafeSysctls": self.node.config.allowed_unsafe_sysctls,
             "evictionHard": {
                 "memory.available": threshold(self.node.thresholds.memory),
                 "nodefs.available": threshold(self.node.thresholds.disk),
@@ -114,16 +115,15 @@ impl HttpApi {
         let cluster = self.network.settings();
         settings["clusterDomain"] = cluster.domain.into();
         settings["clusterDNS"] = cluster.dns.iter().map(ToString::to_string).collect();
-        if let Some(config) = self.config.get() {
-            settings["shutdownGracePeriod"] = format!("{}s", config.shutdown_grace_s).into();
+        if let Some(setup) = self.setup.get() {
+            settings["shutdownGracePeriod"] =
+                format!("{}s", setup.config.shutdown_grace_period).into();
             settings["systemReserved"] = json!({
-                "cpu": format!("{}m", config.reserved.cpu_milli),
-                "memory": config.reserved.memory_bytes.to_string(),
-                "ephemeral-storage": config.reserved.ephemeral_storage_bytes.to_string(),
+                "cpu": format!("{}m", setup.parsed.reserved.cpu_milli),
+                "memory": setup.parsed.reserved.memory_bytes.to_string(),
+                "ephemeral-storage": setup.parsed.reserved.ephemeral_storage_bytes.to_string(),
             });
-            if let Some(static_pods) = &config.static_pods {
-                settings["staticPodPath"] = static_pods.dir.display().to_string().into();
-            }
+            settings["staticPodPath"] = setup.config.static_pod_dir().display().to_string().into();
         }
         respond(StatusCode::OK, JSON, json!({"kubeletconfig": settings}).to_string())
     }

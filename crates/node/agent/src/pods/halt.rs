@@ -1,9 +1,12 @@
-//! Stops the containers of all pods when the node is stopped on purpose, as by `kontiki down`.
+//! Stops the containers of all pods when the node is stopped on purpose, for example by `kontiki
+//! down`.
 //!
-//! Unlike an eviction, a halt fails no pod: the next agent continues each pod according to its
-//! restart policy. The running agent stops the containers with their hooks, sidecars last, and
-//! while the node still serves DNS. The cleanup that follows gives any remaining container its stop
-//! signal and grace period.
+//! Unlike an eviction, a halt does not fail any pod. The next agent continues each pod according to
+//! its restart policy.
+//!
+//! A halt has two stages. First, the running agent stops the containers while the node still serves
+//! DNS. It runs their hooks, and stops sidecars last. Then the cleanup gives any remaining
+//! container its stop signal and grace period.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,6 +17,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::pod::{PodExt as _, has_critical_priority};
 use kontiki_agent_volumes::csi;
+use kontiki_base::retry::Policy;
 use kontiki_runtime::{Error as RuntimeError, Runtime, labels};
 use tokio::time::{sleep, timeout};
 
@@ -27,8 +31,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const UNPUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl PodManager {
-    /// Stops all containers, and starts no further ones. Critical pods and CSI drivers stop last,
-    /// after the drivers have unmounted the volumes of the others.
+    /// Stops all containers, and starts no new ones. Critical pods and CSI drivers stop last, after
+    /// the drivers have unmounted the volumes of the other pods.
     pub async fn halt(&self) {
         self.is_halting.store(true, Ordering::Release);
         for is_last in [false, true] {
@@ -41,13 +45,8 @@ impl PodManager {
                     grace_s = entry.pod.grace_seconds().max(grace_s);
                 }
             }
-            let stopping = async {
-                while self.running_uids().iter().any(|uid| uids.contains(uid)) {
-                    sleep(POLL).await;
-                }
-            };
             let limit = Duration::from_secs(grace_s).saturating_add(KILL_TIMEOUT);
-            if timeout(limit, stopping).await.is_err() {
+            if !self.wait_until_stopped(&uids, limit).await {
                 tracing::warn!("some pods have not stopped within their grace periods");
             }
             let running = self.running_uids();
@@ -56,7 +55,19 @@ impl PodManager {
         }
     }
 
-    /// Lets drivers flush and release a pod's volumes. The cleanup unmounts what is left.
+    /// Waits for the workers of these pods to finish. Returns `false` if `limit` passes first.
+    async fn wait_until_stopped(&self, uids: &[String], limit: Duration) -> bool {
+        let mut checks = Policy::within(limit, POLL).start();
+        while checks.next().await {
+            if !self.running_uids().iter().any(|uid| uids.contains(uid)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Asks CSI drivers to flush and release a pod's volumes. The later cleanup unmounts any volume
+    /// that remains.
     async fn unpublish_volumes(&self, uid: &str) {
         match timeout(UNPUBLISH_TIMEOUT, self.deps.environment.unpublish_volumes(uid)).await {
             Ok(Ok(())) => {}
@@ -66,7 +77,7 @@ impl PodManager {
     }
 }
 
-/// Every CSI driver mounts a part of the kubelet's directory.
+/// Whether a pod may be a CSI driver. Every CSI driver mounts a part of the kubelet's directory.
 fn may_be_driver(pod: &Pod) -> bool {
     let mut paths = pod.spec().volumes.iter().flatten().filter_map(|it| it.host_path.as_ref());
     paths.any(|it| Path::new(&it.path).starts_with(csi::ROOT))
@@ -88,8 +99,10 @@ pub(super) async fn stop_remaining(deps: &WorkerDeps) -> Result<(), RuntimeError
 
 async fn stop(runtime: &Arc<dyn Runtime>, id: &str) -> Result<(), RuntimeError> {
     let container = runtime.inspect(id).await?;
-    let uid = container.labels.get(labels::POD_UID);
-    let Some(uid) = uid.filter(|_| !container.is_pause()) else {
+    if container.is_pause() {
+        return Ok(());
+    }
+    let Some(uid) = container.labels.get(labels::POD_UID) else {
         return Ok(());
     };
     let grace = Duration::from_secs(pod_from_labels(uid, &container.labels).grace_seconds());

@@ -1,32 +1,35 @@
-//! Stops pods in order when the machine shuts down, critical ones last (kubelet's graceful node
-//! shutdown). Before that, the node withdraws their endpoints and its addresses. When only the
-//! agent restarts, pods keep running.
+//! Stops pods in order when the machine shuts down (the kubelet's graceful node shutdown).
+//!
+//! First, the node takes its pods out of their Services, and gives up the pool addresses that it
+//! holds. Then it stops ordinary pods, and finally critical pods. If only the agent restarts, pods
+//! keep running.
 
 use std::time::Duration;
 
 use kontiki_agent_core::outbox::Outbox;
 use kontiki_agent_core::pod::{PodExt as _, has_critical_priority};
 use kontiki_agent_core::task::stopped;
+use kontiki_base::retry::Policy;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::machine::Machine;
 use crate::pods::PodManager;
 use crate::pods::worker::mailbox::Eviction;
 use crate::traffic::Traffic;
 
-/// The part of the grace period that is reserved for critical pods, but at most a third of it.
+/// The seconds of the grace period that are reserved for critical pods. They get at most a third of
+/// the grace period.
 const CRITICAL_S: u64 = 10;
-/// How long other nodes get to take over the addresses and to drop the endpoints, before any pod is
-/// told to end.
+/// How long other nodes get to take over this node's pool addresses and to drop its endpoints,
+/// before any pod is stopped.
 const WITHDRAWAL: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
-/// Longest wait after the grace period, for pods that have used all of it to be killed and for the
-/// last statuses to be committed.
+/// How long the agent waits after the grace period. In this time, the pods that are still running
+/// are killed, and their last statuses are committed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns when the agent can exit: it was asked to stop, and has nothing left to do. The result
-/// says whether the machine is shutting down.
+/// Waits until the agent is asked to stop. If the machine is shutting down, then also terminates
+/// the pods. Returns whether the machine is shutting down.
 pub async fn wait(
     mut shutdown: watch::Receiver<bool>,
     machine: &dyn Machine,
@@ -44,16 +47,18 @@ pub async fn wait(
     tracing::info!("the machine is shutting down; terminating its pods");
     is_shutting_down.send_replace(true);
     stop_in_order(traffic, pods, grace_s).await;
-    let deadline = Instant::now() + FLUSH_TIMEOUT;
-    while (pods.is_evicting() || !outbox.is_empty()) && Instant::now() < deadline {
-        tokio::time::sleep(POLL).await;
+    let mut checks = Policy::within(FLUSH_TIMEOUT, POLL).start();
+    while checks.next().await {
+        if !pods.is_evicting() && outbox.is_empty() {
+            break;
+        }
     }
     true
 }
 
 async fn stop_in_order(traffic: &Traffic, pods: &PodManager, grace_s: u64) {
     traffic.set_shutting_down();
-    // Critical pods stay ready, because the others may need them while they terminate.
+    // Critical pods stay ready, because other pods may need them while terminating.
     for pod in pods.active().iter().filter(|pod| !has_critical_priority(pod)) {
         pods.withdraw(pod.uid());
     }
@@ -64,7 +69,7 @@ async fn stop_in_order(traffic: &Traffic, pods: &PodManager, grace_s: u64) {
 }
 
 async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
-    let deadline = Instant::now() + Duration::from_secs(grace_s);
+    let mut checks = Policy::within(Duration::from_secs(grace_s), POLL).start();
     let all = || pods.active().into_iter().filter(|pod| has_critical_priority(pod) == critical);
     for pod in all() {
         let eviction = Eviction {
@@ -74,9 +79,12 @@ async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
         };
         pods.evict(pod.uid(), eviction);
     }
-    // A pod unmounts its volumes after it has ended, through CSI drivers that are critical pods.
-    while (all().next().is_some() || pods.is_evicting()) && Instant::now() < deadline {
-        tokio::time::sleep(POLL).await;
+    // Also wait for evictions to finish. A pod unmounts its volumes after its containers have
+    // ended, and needs CSI drivers for that, which are critical pods.
+    while checks.next().await {
+        if all().next().is_none() && !pods.is_evicting() {
+            break;
+        }
     }
 }
 

@@ -1,8 +1,8 @@
-//! Static pods: manifests in a directory of the machine, which run independently of the control
-//! plane (upstream `pkg/kubelet/config`, `pkg/kubelet/pod`).
+//! Static pods, which are defined by manifests in a directory of the machine and run independently
+//! of the control plane (upstream `pkg/kubelet/config`, `pkg/kubelet/pod`).
 //!
-//! Each is represented in the API by a mirror pod with a different uid. Statuses are reported for
-//! the mirror pod, and streams for it are served from the static pod.
+//! Each static pod is represented in the API by a mirror pod with a different uid. Statuses are
+//! reported for the mirror pod, and streams to the mirror pod are served from the static pod.
 
 mod manifest;
 mod mirror_pods;
@@ -14,8 +14,8 @@ use std::time::Duration;
 use kontiki_agent_core::api_client::ApiClient;
 use kontiki_agent_core::cache::{ChangedResources, ObjectCache};
 use kontiki_agent_core::node::NodeInfo;
+use kontiki_scheme::kind::Kind;
 
-use crate::config::StaticPodConfig;
 use crate::pods::PodManager;
 
 /// Interval at which the directory is scanned.
@@ -27,18 +27,18 @@ pub async fn watch(
     cache: Arc<ObjectCache>,
     api_client: Arc<ApiClient>,
     pods: Arc<PodManager>,
-    config: Option<StaticPodConfig>,
+    pod_kind: Option<&'static Kind>,
 ) {
-    let Some(config) = config else {
+    let Some(pod_kind) = pod_kind else {
         return;
     };
     let mut logged_errors = BTreeMap::new();
     loop {
-        let found = manifest::read(&node, &config, &mut logged_errors);
+        let found = manifest::read(&node, pod_kind, &mut logged_errors);
         let is_some = !found.is_empty();
         let before = cache.replace_static_pods(found);
-        // Also without a change: a pod whose manifest came back while it was terminating can start
-        // only now.
+        // Notify the pod manager even if nothing has changed. A pod whose manifest came back while
+        // it was terminating may only be able to start now.
         if is_some || !before.is_empty() {
             pods.assigned(ChangedResources { pods: true, ..ChangedResources::default() });
         }

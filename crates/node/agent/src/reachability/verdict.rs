@@ -1,4 +1,5 @@
-//! Decides when failed probes mean that a path is broken, and names the likely cause.
+//! Decides when failed probes mean that the path to another node's pods is broken, and names the
+//! likely cause. The result becomes the node's condition about the pod network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +8,9 @@ use kontiki_network::linux::probe::Fault;
 
 /// A path is broken after this many failed rounds in a row, if the peer has shown that it is up.
 const FAILED_ROUNDS: u32 = 3;
-/// The number of failed rounds in a row if the peer may be down. They last longer than the default
-/// grace period, after which the control plane marks a silent peer as not ready, which ends the
-/// probes to that peer.
+/// A path is broken after this many failed rounds in a row, if the peer may simply be down. These
+/// rounds last longer than the default grace period for nodes. A peer that is really down is
+/// therefore marked as not ready first, which ends the probes to it.
 const SILENT_ROUNDS: u32 = 7;
 /// A broken path counts as working after this many good rounds in a row, so that a lossy path does
 /// not update the Node all the time.
@@ -25,7 +26,8 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    /// The message names no peers or numbers, so that it does not change with the cluster.
+    /// The condition while no path is broken. Its message names no peers or numbers, so that it
+    /// does not change when nodes come and go.
     pub fn healthy() -> Self {
         Self {
             is_reachable: Some(true),
@@ -50,9 +52,9 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Whether a peer that is down, or whose agent is, cannot explain the failure for long. A
-    /// machine that has answered before is watched by its neighbours, so the control plane marks it
-    /// as not ready within seconds of its death.
+    /// Whether this failure points to the network, rather than to a peer or a peer's agent that is
+    /// down. A peer that has answered before is watched by its neighbours. If that peer had died,
+    /// the control plane would have marked it as not ready within seconds.
     fn is_conclusive(&self, has_answered: bool) -> bool {
         match self.fault {
             Fault::Mtu { .. } | Fault::LocalForwarding => true,
@@ -62,24 +64,24 @@ impl Failure {
         }
     }
 
-    /// The reason of the condition, and the cause with its remedy.
+    /// Returns the reason for the node's condition, and a message with the cause and the remedy.
     fn explain(&self) -> (&'static str, String) {
         let forwarding = |machine: &str| {
             format!(
-                "a firewall on {machine} probably drops forwarded packets; \
-                 allow forwarding from and to the pod network (cluster-cidr) there"
+                "a firewall on {machine} probably drops forwarded packets. In that firewall, \
+                 allow forwarding from and to the pod network (cluster-cidr)."
             )
         };
         let path = self.path;
         match &self.fault {
             Fault::Mtu { lost_bytes, passing_bytes } => {
                 let remedy = match passing_bytes {
-                    Some(bytes) => format!("set mtu = {bytes} in the agents' config"),
-                    None => "lower mtu in the agents' config".to_owned(),
+                    Some(bytes) => format!("In the agents' config, set mtu = {bytes}."),
+                    None => "In the agents' config, lower mtu.".to_owned(),
                 };
                 let cause = format!(
-                    "small packets arrive by {path}, but those of {lost_bytes} bytes are lost, \
-                     so the MTU is too large for the network; {remedy}"
+                    "small packets arrive by {path}, but those of {lost_bytes} bytes are lost, so \
+                     the MTU is too large for the network. {remedy}"
                 );
                 ("MTUTooLarge", cause)
             }
@@ -87,8 +89,8 @@ impl Failure {
             Fault::RemoteForwarding => ("PeerForwardingDropped", forwarding("the other side")),
             Fault::Detour { interface } => {
                 let cause = format!(
-                    "a route of another program sends the packets to {interface}; \
-                     exclude the pod network (cluster-cidr) from that VPN or routing rule"
+                    "a route of another program sends the packets to {interface}. Exclude the pod \
+                     network (cluster-cidr) from that VPN or routing rule."
                 );
                 ("RouteOverridden", cause)
             }
@@ -97,21 +99,24 @@ impl Failure {
                     Some(port) => (
                         "TunnelBlocked",
                         format!(
-                            "nothing gets through the tunnel, so UDP port {port} is probably blocked; \
-                             open it between the nodes, in their firewalls and the cloud's"
+                            "nothing gets through the tunnel, so UDP port {port} is probably \
+                             blocked. Open this port between the nodes, both in the firewalls of \
+                             the nodes and in the cloud's firewall."
                         ),
                     ),
                     None => (
                         "SourceAddressesFiltered",
-                        "the network probably drops packets with the source addresses of pods, as those of clouds do; \
-                         replace pod-network = \"routes\" with \"vxlan\", or turn off that filter"
+                        "the network probably drops packets with the source addresses of pods, as \
+                         cloud networks do. Replace pod-network = \"routes\" with \"vxlan\", or \
+                         turn off that filter."
                             .to_owned(),
                     ),
                 };
                 let hint = if *node_answers {
                     ""
                 } else {
-                    " (the other side's node address does not answer pings either, so check that too)"
+                    " The address of the other node does not answer pings either, so check that \
+                     address too."
                 };
                 (reason, cause + hint)
             }
@@ -123,9 +128,10 @@ impl Failure {
 #[derive(Debug, Default)]
 pub struct History {
     streaks: BTreeMap<String, Streak>,
-    /// The peers of the last round that have answered a probe at some time.
+    /// The peers in the last round that have answered any probe so far.
     answered: BTreeSet<String>,
-    /// The rounds by which the cluster's grace period exceeds the default.
+    /// Extra rounds to wait for a peer that may be down, if the cluster's grace period for nodes is
+    /// longer than the default.
     pub n_extra_rounds: u32,
 }
 
@@ -146,7 +152,8 @@ impl Streak {
         let (reason, cause) = failure.explain();
         let (last, n_same) = self.last_reason;
         let n_same = if last == reason { n_same } else { 0 }.saturating_add(1);
-        (self.n_failed, self.n_good) = (self.n_failed.saturating_add(1), 0);
+        self.n_failed = self.n_failed.saturating_add(1);
+        self.n_good = 0;
         self.last_reason = (reason, n_same);
         let is_conclusive = failure.is_conclusive(has_answered);
         self.n_conclusive = if is_conclusive { self.n_conclusive.saturating_add(1) } else { 0 };
@@ -155,8 +162,8 @@ impl Streak {
                 self.n_conclusive >= FAILED_ROUNDS
                     || self.n_failed >= SILENT_ROUNDS.saturating_add(n_extra_rounds)
             }
-            // Packet loss makes individual diagnoses differ, which is not worth an update of the
-            // Node.
+            // The cause only changes after a new reason has been seen several times in a row.
+            // Packet loss makes single diagnoses differ, which is not worth an update of the Node.
             Some((confirmed, _)) => *confirmed != reason && n_same >= FAILED_ROUNDS,
         };
         if is_due {
@@ -166,7 +173,8 @@ impl Streak {
 }
 
 impl History {
-    /// Takes the results of a round. Peers that it does not include are forgotten.
+    /// Records the results of a round of probes. Peers that the round does not include are
+    /// forgotten.
     pub fn record(&mut self, results: impl IntoIterator<Item = (String, Option<Failure>)>) {
         let mut before = std::mem::take(&mut self.streaks);
         let answered = std::mem::take(&mut self.answered);
@@ -189,7 +197,8 @@ impl History {
         self.streaks.retain(|_, streak| streak.confirmed.is_some());
     }
 
-    /// The condition, given the `problems` that the network has found on this node.
+    /// Builds the node's condition from the broken paths, and from the `problems` that the pod
+    /// network has found on this node.
     pub fn verdict(&self, problems: &[String]) -> Reachability {
         let mut by_cause: BTreeMap<_, Vec<&str>> = BTreeMap::new();
         for (name, streak) in &self.streaks {
@@ -205,15 +214,15 @@ impl History {
             Some(((reason, _), _)) => reason,
             None => return Reachability::healthy(),
         };
-        let paths = causes.iter().map(|((_, cause), names)| {
-            format!("cannot reach the pods of {}: {cause}", names.join(", "))
-        });
-        let problems = problems.iter().map(|it| it.trim_end_matches('.').into());
-        Reachability {
-            is_reachable: Some(false),
-            reason,
-            message: problems.chain(paths).collect::<Vec<String>>().join("; "),
+        let problems: Vec<&str> = problems.iter().map(|it| it.trim_end_matches('.')).collect();
+        let mut message = problems.join("; ");
+        for ((_, cause), names) in &causes {
+            if !message.is_empty() {
+                message = format!("{}. This node also ", message.trim_end_matches('.'));
+            }
+            message.push_str(&format!("cannot reach the pods of {}: {cause}", names.join(", ")));
         }
+        Reachability { is_reachable: Some(false), reason, message }
     }
 }
 

@@ -20,10 +20,10 @@ use kontiki_proto::node::{Heartbeat, StatusBatch, Welcome};
 use tokio::time::Instant;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::config::AgentConfig;
 use crate::error::Error;
 use crate::hollow_host::SessionSlot;
 use crate::node_status::{Health, StatusReporter};
+use crate::setup::Setup;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait until a server accepts the stream of a session.
@@ -46,7 +46,8 @@ pub enum SessionEnd {
     /// The server did not accept the stream or send a `Welcome` in time.
     #[error("the server did not respond in time")]
     TimedOut,
-    /// The node is revoked and deleted. With a new token, it can join again.
+    /// The node's certificate has been revoked and its Node deleted. The node can join again with a
+    /// new token.
     #[error("{0}")]
     Retired(String),
     /// Trying again would not help.
@@ -63,9 +64,10 @@ pub struct Link {
 }
 
 impl Link {
-    /// Opens the stream and sends `Hello`, which asks for the feed unless the node has no network.
+    /// Opens the session's stream and sends `Hello`. The `Hello` asks for the feed of Services and
+    /// endpoints, unless the node has no network.
     pub async fn open(
-        config: &AgentConfig,
+        setup: &Setup,
         channel: Channel,
         activity: SessionActivity,
         status: &StatusReporter,
@@ -73,7 +75,7 @@ impl Link {
         running_pod_uids: Vec<String>,
         feed: FeedRequest,
     ) -> Result<Self, SessionEnd> {
-        let mut hello = hello(config, status, health, running_pod_uids);
+        let mut hello = hello(setup, status, health, running_pod_uids);
         hello.feed = (!hello.without_network).then_some(feed);
         // Boxed, so that the future's memory is freed once the session is open.
         let opening = Box::pin(session::open(channel.clone(), hello));
@@ -138,35 +140,36 @@ impl Link {
 
 /// The first message of a session, with the Node object and the running pods.
 pub fn hello(
-    config: &AgentConfig,
+    setup: &Setup,
     status: &StatusReporter,
     health: &Health,
     running_pod_uids: Vec<String>,
 ) -> Hello {
-    let object = status.object(config, health, status.node.now_ms());
+    let object = status.object(setup, health, status.node.now_ms());
     Hello {
         node_name: status.node.name.clone(),
         boot_id: machine::boot_id(),
         node_json: Bytes::from(object.to_string()),
         running_pod_uids,
-        agent_version: config.version.clone(),
-        serves_ingress: config.ingress.is_some(),
+        agent_version: setup.version.clone(),
+        serves_ingress: setup.parsed.ingress.is_some(),
         without_network: !status.network.pod_network.carries_traffic(),
         feed: None,
-        registration: Some(config.registration.clone()),
+        registration: Some(setup.parsed.registration.clone()),
     }
 }
 
-/// Opens a connection for a tunnel. If that fails, returns `session`, the session's connection.
-pub async fn tunnel(config: AgentConfig, server: String, session: Channel) -> Channel {
-    open_for_tunnel(&config, &server).await.unwrap_or_else(|error| {
-        tracing::debug!(server, %error, "failed to open a connection for a tunnel; using the session's");
+/// Opens a separate connection for a tunnel. If that fails, falls back to `session`, which is the
+/// connection of the session.
+pub async fn tunnel(setup: Setup, server: String, session: Channel) -> Channel {
+    open_for_tunnel(&setup, &server).await.unwrap_or_else(|error| {
+        tracing::debug!(server, %error, "failed to open a connection for a tunnel; using the connection of the session");
         session
     })
 }
 
-async fn open_for_tunnel(config: &AgentConfig, server: &str) -> Result<Channel, SessionEnd> {
-    let endpoint = endpoint(config, server)?
+async fn open_for_tunnel(setup: &Setup, server: &str) -> Result<Channel, SessionEnd> {
+    let endpoint = endpoint(setup, server)?
         .initial_stream_window_size(TUNNEL_WINDOW_BYTES)
         .initial_connection_window_size(TUNNEL_WINDOW_BYTES)
         .max_frame_size(TUNNEL_FRAME_BYTES);
@@ -174,26 +177,26 @@ async fn open_for_tunnel(config: &AgentConfig, server: &str) -> Result<Channel, 
 }
 
 pub struct Server {
-    /// Its `host:port`.
+    /// The server's `host:port`.
     pub endpoint: String,
     pub channel: Channel,
     pub activity: SessionActivity,
-    /// `None` for hollow nodes: a stream of replica lists for each node would double the streams on
-    /// their shared connections.
+    /// The connection on which the agent follows the list of serving replicas. Hollow nodes have
+    /// none, because one such stream per node would double the streams on their shared connections.
     followed: Option<Box<Connection>>,
     _slot: Option<SessionSlot>,
 }
 
 impl Server {
-    pub async fn connect(config: &AgentConfig) -> Result<Self, SessionEnd> {
-        let first = config
+    pub async fn connect(setup: &Setup) -> Result<Self, SessionEnd> {
+        let first = setup
             .replicas
             .candidates()
             .into_iter()
             .next()
             .ok_or_else(|| SessionEnd::Broken("no replica is known".into()))?;
-        if let Some(host) = &config.host {
-            let connect = || endpoint(config, &first).map(|it| it.connect_lazy());
+        if let Some(host) = &setup.hollow_host {
+            let connect = || endpoint(setup, &first).map(|it| it.connect_lazy());
             let (channel, slot) = host.join(&first, connect)?;
             return Ok(Self {
                 endpoint: first,
@@ -203,13 +206,13 @@ impl Server {
                 _slot: Some(slot),
             });
         }
-        // An unusable identity would fail at every replica, forever.
-        if let Err(fatal @ SessionEnd::Fatal(_)) = endpoint(config, &first) {
+        // Give up if the node's TLS identity is unusable, because every replica would fail forever.
+        if let Err(fatal @ SessionEnd::Fatal(_)) = endpoint(setup, &first) {
             return Err(fatal);
         }
-        let dial = |server: String| async move { open(endpoint(config, &server)?).await };
+        let dial = |server: String| async move { open(endpoint(setup, &server)?).await };
         // Boxed, so that its memory is freed while the session lasts.
-        let connection = Box::pin(config.replicas.connect(dial))
+        let connection = Box::pin(setup.replicas.connect(dial))
             .await
             .map_err(|error| SessionEnd::Broken(error.to_string()))?;
         Ok(Self {
@@ -225,12 +228,12 @@ impl Server {
     /// with another replica.
     pub async fn while_serving<T>(
         mut self,
-        config: &AgentConfig,
+        setup: &Setup,
         session: impl Future<Output = Result<T, SessionEnd>>,
     ) -> Result<T, SessionEnd> {
         let following = async {
             match &mut self.followed {
-                Some(connection) => Box::pin(config.replicas.follow(connection)).await,
+                Some(connection) => Box::pin(setup.replicas.follow(connection)).await,
                 None => std::future::pending().await,
             }
         };
@@ -239,12 +242,12 @@ impl Server {
             ended = session => ended,
             failure = following => Err(SessionEnd::Broken(failure.to_string())),
         };
-        ended.inspect_err(|_| config.replicas.report_failure(&self.endpoint))
+        ended.inspect_err(|_| setup.replicas.report_failure(&self.endpoint))
     }
 }
 
-fn endpoint(config: &AgentConfig, server: &str) -> Result<Endpoint, SessionEnd> {
-    let tls = config.tls.tls();
+fn endpoint(setup: &Setup, server: &str) -> Result<Endpoint, SessionEnd> {
+    let tls = setup.tls.tls();
     let tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(&tls.ca_pem))
         .identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem))
@@ -273,7 +276,8 @@ fn broken(status: tonic::Status) -> SessionEnd {
     if status.metadata().contains_key(NODE_RETIRED_HEADER) {
         return SessionEnd::Retired(status.message().to_owned());
     }
-    // An error of the transport, such as a refused certificate, only names its cause in its source.
+    // For a transport error, such as a refused certificate, the cause is only in the error's
+    // source.
     let reason =
         std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), root_cause);
     SessionEnd::Broken(format!("{:?}: {reason}", status.code()))

@@ -1,5 +1,5 @@
-//! The streams that only pods with options have: commands as another user, signals, and an
-//! attachment that misses no output.
+//! Implements the stream features that only pods with Docker options have: running a command as
+//! another user, sending a signal, and attaching without missing any output.
 
 use std::sync::Arc;
 
@@ -47,26 +47,27 @@ pub(super) async fn signal(
     Ok(server.runtime.kill(&container.id, signal).await?)
 }
 
-/// The container's pod, if it has options. The label shows that it already had them when the
-/// container was created, because annotations can be added later.
+/// Returns the container's pod if the pod has options, and already had them when the container was
+/// created. Annotations can be added to a pod later, so a label of the container is checked too.
 fn pod_with_options(
     server: &StreamServer,
     pod_uid: &str,
     container: &Container,
 ) -> Result<Arc<Pod>, Failure> {
-    let pod = server.cache.pods_with_options().remove(pod_uid);
-    pod.filter(|(_, options)| options.pod().is_some())
-        .map(|(pod, _)| pod)
-        .filter(|_| container.labels.contains_key(labels::HEALTH_CHECK))
-        .ok_or_else(|| forbidden(EXEC_REFUSAL.to_owned()))
+    let was_created_with_options = container.labels.contains_key(labels::HEALTH_CHECK);
+    match server.cache.pods_with_options().remove(pod_uid) {
+        Some((pod, options)) if options.pod().is_some() && was_created_with_options => Ok(pod),
+        _ => Err(forbidden(EXEC_REFUSAL.to_owned())),
+    }
 }
 
 fn forbidden(message: String) -> Failure {
     Failure::new(Reason::Forbidden, message)
 }
 
-/// The user to give to the runtime; `None` for the container's own. As for the option `user`, the
-/// security context takes precedence.
+/// Checks that a command may run as `wanted`, and returns the user to pass to the runtime. `None`
+/// means the container's own user. The security context takes precedence, as it does over the
+/// option `user`.
 fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<String>, Failure> {
     let (user, group) = match wanted.split_once(':') {
         Some((user, group)) => (user, Some(group)),
@@ -80,7 +81,9 @@ fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<Strin
         return Err(Failure::new(Reason::BadRequest, message));
     }
     let refuse = |why: &str| forbidden(format!("cannot run a command as {wanted}: {why}"));
-    let spec = pod.container(container).ok_or_else(|| refuse("the container is no service"))?;
+    let spec = pod.container(container).ok_or_else(|| {
+        refuse("the container is not a regular container or an init container of the pod")
+    })?;
     let own = spec.security_context.clone().unwrap_or_default();
     let pod_level = pod.spec().security_context.clone().unwrap_or_default();
     if own.run_as_non_root.or(pod_level.run_as_non_root) == Some(true) && !is_non_root(user) {
@@ -89,12 +92,12 @@ fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<Strin
     let gid = own.run_as_group.or(pod_level.run_as_group).map(|gid| gid.to_string());
     let is_own_group = group.is_none() || group == gid.as_deref();
     match own.run_as_user.or(pod_level.run_as_user) {
-        // Root has all that another user could have.
+        // A container that runs as root may use any user, because no other user has more rights.
         Some(0) => Ok(Some(wanted.to_owned())),
         Some(uid) if user == uid.to_string() && is_own_group => Ok(None),
         Some(uid) => Err(refuse(&format!(
-            "the pod's spec confines the container to user {uid}; to allow others, give the \
-             service's `user` by name, or move it into the image"
+            "the pod's spec confines the container to user {uid}. To allow other users, set the \
+             service's `user` to a name instead of a number, or set the user in the image."
         ))),
         None => match &gid {
             None => Ok(Some(wanted.to_owned())),
@@ -106,7 +109,7 @@ fn allowed_user(pod: &Pod, container: &str, wanted: &str) -> Result<Option<Strin
     }
 }
 
-/// Whether the container's client is to get all of its output.
+/// Whether the container waits for a client to attach, so that the client gets all of the output.
 pub(super) fn awaits_attach(server: &StreamServer, pod_uid: &str, container: &str) -> bool {
     server.cache.pods_with_options().get(pod_uid).is_some_and(|(pod, options)| {
         pod.container(container).is_some()
@@ -114,8 +117,8 @@ pub(super) fn awaits_attach(server: &StreamServer, pod_uid: &str, container: &st
     })
 }
 
-/// Attaches to a container and lets it start. If it has started already, the output comes from its
-/// log, in which standard output and standard error are one stream.
+/// Attaches to a container and lets it start. If the container has already started, the output is
+/// read from its log, which merges standard output and standard error.
 pub(super) async fn attach_from_start(
     server: &StreamServer,
     container: &Container,
@@ -142,11 +145,14 @@ pub(super) async fn attach_from_start(
             let mut session = runtime.attach(id, spec).await?;
             let live = session.streams.output;
             session.streams.output = if spec.tty {
-                // A log holds back unfinished lines, such as a prompt.
+                // With a terminal, continue with the live output after the log, because the log
+                // holds back unfinished lines such as a prompt.
                 log(false).await?.chain(live).boxed()
             } else {
-                // The attachment only carries the input, but its output must not pile up.
-                stream::select(log(true).await?, live.filter(|_| future::ready(false))).boxed()
+                // The output comes from the log, and the attached stream only carries the input.
+                // Its output must still be read, so that it does not pile up.
+                let discarded = live.flat_map(|_| stream::empty());
+                stream::select(log(true).await?, discarded).boxed()
             };
             Ok(session)
         }

@@ -55,7 +55,7 @@ impl Worker {
             let started = plan::is_started(spec, running, &self.state);
             let of_image = image_probe(&self.state.options, &running.labels);
             for kind in ProbeKind::ALL {
-                let of_image = of_image.as_ref().filter(|_| kind == ProbeKind::Readiness);
+                let of_image = if kind == ProbeKind::Readiness { of_image.as_ref() } else { None };
                 let key = (running.id.clone(), kind);
                 // The startup probe runs first. The others start when it has succeeded.
                 let due = (kind == ProbeKind::Startup) != started;
@@ -71,7 +71,8 @@ impl Worker {
         for ((id, kind), container, state, probe) in missing {
             let was_ready = kind == ProbeKind::Readiness && self.state.ready.contains(&id);
             let started_ms = match (self.state.launched_ms.get(&container.name), state) {
-                // The clock may have been set since the engine noted the start.
+                // Compute the start from the monotonic clock, because the wall clock may have been
+                // changed since the engine recorded the start.
                 (Some(at_ms), _) => self.unix_ms().saturating_sub(self.now_ms() - at_ms),
                 (None, kontiki_runtime::ContainerState::Running { started_ms }) => started_ms,
                 (None, _) => 0,

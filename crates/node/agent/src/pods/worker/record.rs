@@ -173,20 +173,23 @@ impl Worker {
     /// Ends an attempt with an unknown result, unless the attempt already has a result.
     fn lose(&mut self, id: &str) {
         self.forget(id);
-        let unfinished = self.containers.get(id).filter(|_| !self.has_exited(id));
-        if let Some(found) = unfinished.cloned() {
+        if !self.has_exited(id)
+            && let Some(found) = self.containers.get(id).cloned()
+        {
             self.note_exit(&found);
             self.containers.lose(id, self.unix_ms());
         }
     }
 
-    /// Kills a container that runs although its attempt is over. It gets no grace period, because
-    /// its successor may be running, or it may be one that must run only once.
+    /// Kills a container that runs although its attempt is over. The container gets no grace
+    /// period, because a newer attempt may already be running, or because the container must run
+    /// only once.
     async fn kill_stray(&self, id: &str) -> Result<(), RuntimeError> {
         let found = self.containers.get(id).filter(|found| !found.is_pause());
         let name = found.map(|found| found.container());
         let subject = name.map_or("the sandbox".to_owned(), |name| format!("container {name}"));
-        let message = format!("Stopping {subject}: it had ended, and was started outside Kontiki");
+        let message =
+            format!("Stopping {subject}: it had already ended, and was started outside Kontiki");
         self.record_warning(name, "Killing", &message);
         let runtime = &self.deps.runtime;
         let killed = if self.is_sandbox(id) {
@@ -232,8 +235,10 @@ impl Worker {
     }
 
     pub(super) async fn try_save(&mut self) -> Result<(), PathError> {
-        let path = self.deps.checkpoints.path(self.pod.uid());
-        let Some(path) = path.filter(|_| !self.removed && !self.state.keeps_status) else {
+        if self.removed || self.state.keeps_status {
+            return Ok(());
+        }
+        let Some(path) = self.deps.checkpoints.path(self.pod.uid()) else {
             return Ok(());
         };
         let start_ms = self.last.start_time.as_ref().map(time::unix_ms);

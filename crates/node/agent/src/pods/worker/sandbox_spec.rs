@@ -1,7 +1,7 @@
-//! Describes the sandbox of a pod to the runtime, and has the runtime start and stop it.
+//! Builds the spec of a pod's sandbox, and asks the runtime to start and stop the sandbox.
 //!
-//! Every sandbox is stopped through the runtime, even after its process has ended, because that is
-//! when a CRI runtime releases its network.
+//! Every sandbox is stopped through the runtime, even if its process has already ended, because a
+//! CRI runtime only releases the sandbox's network at that point.
 
 use kontiki_agent_cgroups as cgroups;
 use kontiki_agent_core::pod::PodExt as _;
@@ -13,7 +13,8 @@ use crate::containers::{spec, user_namespaces};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error(
-        "{0} does not support user namespaces of pods; remove `hostUsers: false` to run the pod without one"
+        "{0} does not support user namespaces of pods. To run the pod without a user namespace, \
+         remove `hostUsers: false`."
     )]
     NoUserNamespaces(String),
     #[error("failed to allocate the ids of the pod's user namespace: {0}")]

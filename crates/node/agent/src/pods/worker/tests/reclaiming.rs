@@ -1,9 +1,9 @@
-//! Reclaiming the resources of terminated pods.
+//! Tests that the resources of terminated pods are reclaimed.
 
 use super::*;
 
-/// A running pod that has written a file into an `emptyDir`; also returns the data directory and
-/// that file.
+/// Starts a pod that has written a file into an `emptyDir`. Also returns the data directory and the
+/// path of that file.
 async fn writer() -> (Rig, TempDir, PathBuf) {
     let dir = TempDir::new();
     let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
@@ -59,7 +59,8 @@ async fn large_finished_pods_hold_back_only_large_pods_of_their_namespace() {
             json!({"name": uid, "namespace": namespace, "uid": uid, "annotations": annotations});
         job
     };
-    // This pod stands for the few hundred that the API's limit of annotations would need.
+    // One huge pod uses up the share. With the API's size limit for annotations, that would take a
+    // few hundred pods.
     let mut rig = Rig::new(job("red", "old", 64 << 20)).await;
     rig.advance(SECOND).await;
     let jobs = [("red", "large", 250_000), ("red", "small", 100), ("blue", "other", 250_000)];
@@ -72,7 +73,7 @@ async fn large_finished_pods_hold_back_only_large_pods_of_their_namespace() {
     });
     let starts = |rig: &Rig| jobs.map(|(_, uid, _)| rig.count(&format!("start kontiki_{uid}")));
     assert_eq!(starts(rig.advance(SECOND).await), [0, 1, 1]);
-    assert!(rig.messages("FailedCreatePodSandBox")[0].contains("delete some"));
+    assert!(rig.messages("FailedCreatePodSandBox")[0].contains("Delete some"));
     rig.mailbox.removed();
     assert_eq!(starts(rig.advance(5 * SECOND).await), [1, 1, 1]);
 }
