@@ -44,6 +44,8 @@ impl Folder {
         };
         let written = written.await;
         if written.is_err() {
+            // The write's error is the one to report. `remove_incomplete` finds a leftover file
+            // later.
             let _ = with_timeout(fs::remove_file(&partial)).await;
         }
         let size_bytes = written?;
@@ -117,7 +119,9 @@ impl Folder {
             // Older versions wrote to `NAME.partial`.
             let stem = name.trim_end_matches(PARTIAL);
             if is_abandoned(stem.rsplit_once('~').map_or(stem, |(target, _)| target)) {
-                let _ = self.delete(&name).await;
+                if let Err(error) = self.delete(&name).await {
+                    tracing::debug!(name, "failed to remove an incomplete file: {error:#}");
+                }
             }
         }
         Ok(())

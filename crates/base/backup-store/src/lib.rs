@@ -179,8 +179,9 @@ impl Store {
     pub async fn remove_incomplete(&self, folder: &str, is_abandoned: impl Fn(&str) -> bool) {
         if let Backend::Folder(root) = &self.0
             && (folder.is_empty() || validate(folder).is_ok())
+            && let Err(error) = root.remove_incomplete(folder, is_abandoned).await
         {
-            let _ = root.remove_incomplete(folder, is_abandoned).await;
+            tracing::debug!(folder, "failed to look for incomplete files: {error:#}");
         }
     }
 }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Error, Result};
 use kontiki_base::backoff::Backoff;
-use kontiki_base::random::SystemRandom;
-use tokio::time::{Instant, sleep};
+use kontiki_base::retry::{Window, retry_per_error};
 
 /// No attempt starts later than this after the first one.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -25,34 +24,26 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(
     classify: impl Fn(&Error) -> Retry,
     attempt: impl Fn() -> F,
 ) -> Result<T> {
-    let start = Instant::now();
-    let mut backoff = BACKOFF;
+    let window = |error: &Error| match classify(error) {
+        Retry::Never => None,
+        Retry::Briefly => Some(Window { min_delay: Duration::ZERO, timeout: BRIEF_TIMEOUT }),
+        Retry::After(min_delay) => Some(Window { min_delay, timeout: OUTAGE_TIMEOUT }),
+    };
     let mut has_warned = false;
-    loop {
-        let error = match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        let (limit, min_delay) = match classify(&error) {
-            Retry::Never => return Err(error),
-            Retry::Briefly => (BRIEF_TIMEOUT, Duration::ZERO),
-            Retry::After(delay) => (OUTAGE_TIMEOUT, delay),
-        };
-        let delay = backoff.next_delay(&SystemRandom).max(min_delay);
-        let waited = start.elapsed().saturating_add(delay);
-        if waited > limit {
-            return Err(error);
-        }
-        if waited > BRIEF_TIMEOUT && !std::mem::replace(&mut has_warned, true) {
+    let warn_once = |error: &Error, waited: Duration| {
+        if waited > BRIEF_TIMEOUT && !has_warned {
+            has_warned = true;
             tracing::warn!("waiting for the destination of backups: {error:#}");
         }
-        sleep(delay).await;
-    }
+    };
+    retry_per_error(BACKOFF, window, warn_once, attempt).await
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+
+    use tokio::time::Instant;
 
     use super::*;
 

@@ -133,7 +133,13 @@ impl S3 {
                 let abort = bucket.abort_multipart_upload(Some(credentials), &key, &id);
                 SignedRequest::new(abort, Bytes::new())
             };
-            let _ = tokio::time::timeout(ABORT_TIMEOUT, session.call(abort)).await;
+            let aborted = tokio::time::timeout(ABORT_TIMEOUT, session.call(abort)).await;
+            if let Err(error) = aborted.context("the S3 server does not respond").flatten() {
+                tracing::warn!(
+                    key,
+                    "failed to delete the parts of an unfinished upload: {error:#}"
+                );
+            }
         }
         uploaded.map(|()| parts.size_bytes)
     }
@@ -176,9 +182,12 @@ impl S3 {
         let get = |credentials: &Credentials| self.sign_get(credentials, file, range.as_ref());
         let limit = usize::try_from(MAX_READ_BYTES)?;
         let (head, bytes) = self.session()?.call_with_limit(limit, get).await?.into_parts();
-        let Some(range) = range.filter(|_| head.status != StatusCode::PARTIAL_CONTENT) else {
+        let Some(range) = range else {
             return Ok(bytes);
         };
+        if head.status == StatusCode::PARTIAL_CONTENT {
+            return Ok(bytes);
+        }
         // HTTP allows a server to ignore the range and send everything.
         let clamp = |offset| usize::try_from(offset).map_or(bytes.len(), |it| it.min(bytes.len()));
         Ok(bytes.slice(clamp(range.start)..clamp(range.end)))
@@ -288,12 +297,11 @@ fn bucket(name: &str, config: &S3Config) -> Result<Bucket> {
         None => (format!("https://s3.{region}.amazonaws.com"), !name.contains('.')),
     };
     let style = if is_virtual_host { UrlStyle::VirtualHost } else { UrlStyle::Path };
-    let endpoint = Url::parse(&endpoint).ok();
-    let is_plain = |url: &Url| url.username().is_empty() && url.query().is_none();
-    endpoint
-        .filter(is_plain)
-        .and_then(|url| Bucket::new(url, style, name.to_owned(), region.to_owned()).ok())
-        .context("invalid endpoint: expected a URL such as https://s3.example.com:9000")
+    // No error quotes the endpoint, because it may contain a password.
+    let invalid = "invalid endpoint: expected a URL such as https://s3.example.com:9000";
+    let url = Url::parse(&endpoint).context(invalid)?;
+    ensure!(url.username().is_empty() && url.query().is_none(), invalid);
+    Bucket::new(url, style, name.to_owned(), region.to_owned()).context(invalid)
 }
 
 /// Cuts content into parts of equal size, which some servers require.

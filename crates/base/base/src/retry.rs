@@ -1,6 +1,7 @@
 //! Repeats an operation until it succeeds or its [`Policy`] is exhausted.
 //!
 //! - [`retry`] repeats an operation that fails with a transient error.
+//! - [`retry_per_error`] does the same if the time limit and the delay depend on the error.
 //! - [`poll_until`] repeats a check until it has a result.
 //! - [`Policy::start`] drives a `while` loop. Use it if the attempts share mutable state.
 //!
@@ -130,6 +131,48 @@ where
         if !is_transient(&error) || !attempts.next().await {
             return Err(error);
         }
+    }
+}
+
+/// When an operation may be repeated after one particular error.
+#[derive(Debug, Clone, Copy)]
+pub struct Window {
+    /// The shortest delay before the next attempt, such as that of a `Retry-After` header.
+    pub min_delay: Duration,
+    /// The latest start of the next attempt, counted from the start of the first one.
+    pub timeout: Duration,
+}
+
+/// Repeats `operation` while `classify` returns a window for its error, and the next delay of
+/// `backoff` fits into that window. Otherwise returns the error at once.
+///
+/// `on_retry` runs before each delay. It gets the error, and the time between the start of the
+/// first attempt and the next one.
+pub async fn retry_per_error<T, E, F>(
+    mut backoff: Backoff,
+    classify: impl Fn(&E) -> Option<Window>,
+    mut on_retry: impl FnMut(&E, Duration),
+    mut operation: impl FnMut() -> F,
+) -> Result<T, E>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let started = Instant::now();
+    loop {
+        let error = match operation().await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let Some(window) = classify(&error) else {
+            return Err(error);
+        };
+        let delay = backoff.next_delay(&SystemRandom).max(window.min_delay);
+        let next_start = started.elapsed().saturating_add(delay);
+        if next_start > window.timeout {
+            return Err(error);
+        }
+        on_retry(&error, next_start);
+        sleep(delay).await;
     }
 }
 

@@ -60,6 +60,8 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
         .and_then(|last| last.trim_start_matches(SET_PREFIX).parse::<u64>().ok());
     let name = format!("{SET_PREFIX}{}", last.unwrap_or(0) + 1);
     let fresh = root.join(&name);
+    // An interrupted write may have left this directory. If its files cannot be removed, writing
+    // them again fails.
     let _ = fs::remove_dir_all(&fresh);
     make_dir(&fresh, if group.is_some() { 0o2755 } else { 0o755 })?;
     for (path, file) in files {
@@ -93,6 +95,7 @@ pub fn pin_sub_path(root: &Path, sub_path: &str, container: &str) -> io::Result<
 
 fn replace_link(root: &Path, name: &str, target: &Path) -> io::Result<()> {
     let temporary = root.join("..data_tmp");
+    // An interrupted write may have left this link. If it cannot be removed, `symlink` fails.
     let _ = fs::remove_file(&temporary);
     symlink(target, &temporary)?;
     fs::rename(&temporary, root.join(name))

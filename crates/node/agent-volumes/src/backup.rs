@@ -229,7 +229,7 @@ impl BackupJobs {
         }
         // A failed `after` command may mean that the backup is useless, so no older backup is
         // removed.
-        let Some((backup, repository)) = saved.filter(|_| outcome.error.is_none()) else {
+        let (Some((backup, repository)), None) = (saved, &outcome.error) else {
             return Ok(outcome);
         };
         let finishing = run_blocking(move || {

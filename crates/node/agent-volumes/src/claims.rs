@@ -1,11 +1,13 @@
 //! PersistentVolumes of a pod: host paths, disks that an operator has mounted, and the directories
 //! of the built-in provisioner.
 
+use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kontiki_agent_core::cache::ObjectCache;
+use kontiki_agent_core::files::with_path;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::volumes::{claim_volume_name, is_reserved_for};
@@ -96,8 +98,11 @@ pub(crate) async fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> R
 /// that is meant to be a file system. We do not, and binding the device in its place would give the
 /// pod raw access to it.
 fn check_local_path(path: PathBuf, volume_mode: Option<&str>) -> Result<(), Error> {
-    let Ok(metadata) = path.metadata() else {
-        return Err(Error::MissingPath(path));
+    let metadata = match path.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(Error::MissingPath(path));
+        }
+        found => found.map_err(with_path(&path))?,
     };
     match (volume_mode == Some("Block"), metadata.file_type().is_block_device()) {
         (false, true) => Err(Error::UnmountedDevice(path)),

@@ -251,6 +251,9 @@ pub(crate) fn is_published(dir: &Path) -> bool {
     dir.join(RECORD_FILE).exists()
 }
 
+/// Reads the record in a volume's directory. `read_json` logs a record that cannot be read, as
+/// happens after a power cut. Such a record may be replaced, because `publish` derives all of it
+/// from the pod and its volume.
 fn read_record(dir: &Path) -> Option<VolumeRecord> {
     files::read_json(&dir.join(RECORD_FILE)).ok()
 }
@@ -268,6 +271,7 @@ fn write_record(dir: &Path, record: &VolumeRecord) -> std::io::Result<()> {
 
 /// Removes the record of a pod's volume, and its directory.
 fn remove_record(dir: &Path) -> Result<(), PathError> {
+    // This file only exists after an interrupted write. If it stays, `remove_dir` fails.
     let _ = fs::remove_file(dir.join(NEW_RECORD_FILE));
     let removed = fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(dir));
     removed.map_err(with_path(dir))

@@ -60,8 +60,10 @@ pub(crate) fn has_mounts_inside(dir: &Path) -> io::Result<bool> {
 
 /// The mount points at or below a directory, parents first.
 fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let Ok(dir) = dir.canonicalize() else {
-        return Ok(Vec::new());
+    let dir = match dir.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        // After any other error there may be mounts, whose files `remove` must not delete.
+        resolved => resolved?,
     };
     let all = MountTable::read()?.0.into_iter().map(|entry| entry.point);
     let mut points: Vec<PathBuf> = all.filter(|at| at.starts_with(&dir)).collect();

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use kontiki_agent_cgroups::Limits;
+use kontiki_agent_core::files::with_path;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_apimachinery::quantity::memory_bytes;
 use nix::mount::{MsFlags, mount};
@@ -28,15 +29,16 @@ pub(crate) fn ensure(
         "Memory" => true,
         other => return Err(Error::UnsupportedMedium(other.to_owned())),
     };
-    if in_memory && !is_mounted(root)? {
+    let failed = with_path(root);
+    if in_memory && !is_mounted(root).map_err(failed)? {
         let size_limit = source.size_limit.as_ref().map(|it| memory_bytes(&it.0));
         let size = size_bytes(node, pod, size_limit.transpose()?);
-        make_dir(root, 0o777)?;
-        mount_memory(root, size)?;
+        make_dir(root, 0o777).map_err(failed)?;
+        mount_memory(root, size).map_err(failed)?;
     } else if root.exists() {
         return Ok(());
     }
-    Ok(make_volume_root(root, group)?)
+    Ok(make_volume_root(root, group).map_err(failed)?)
 }
 
 /// Mounts a tmpfs for secrets. Falls back to the disk without the privilege to mount, as in this

@@ -140,6 +140,4 @@ pub enum Error {
     Runtime(#[from] kontiki_runtime::Error),
     #[error(transparent)]
     Path(#[from] PathError),
-    #[error(transparent)]
-    Io(#[from] io::Error),
 }

@@ -21,6 +21,7 @@ pub(crate) fn ensure(path: &str, kind: &str) -> Result<(), Error> {
         };
         made.map_err(with_path(path))?;
     }
+    // The kubelet's message for a failed check has no cause either.
     let found = fs::metadata(path).ok().map(|found| found.file_type());
     let is = |check: fn(&fs::FileType) -> bool| found.as_ref().is_some_and(check);
     let (is_right, expected) = match kind {

@@ -44,6 +44,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use kontiki_agent_core::api_client::ApiClient;
 use kontiki_agent_core::cache::ObjectCache;
 use kontiki_agent_core::events::EventRecorder;
+use kontiki_agent_core::files::with_path;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_agent_core::pod::downward_api::PodAddresses;
@@ -166,19 +167,22 @@ impl VolumeManager {
         }
         let files = projection.files(volume)?;
         // The root of the volume is world-writable, so the machine's users must not reach it.
-        dirs::make_dir(&self.node.pod_dir(pod.uid()).join(dirs::VOLUMES), 0o750)?;
+        let parent = self.node.pod_dir(pod.uid()).join(dirs::VOLUMES);
+        dirs::make_dir(&parent, 0o750).map_err(with_path(&parent))?;
         // A volume that is already on disk stays there, because containers have mounted it.
         if volume.config_map.is_none() && !atomic_writer::has_written(&root) {
-            empty_dir::in_memory(&self.node, pod, &root)?;
+            empty_dir::in_memory(&self.node, pod, &root).map_err(with_path(&root))?;
         }
         let sizes = files.iter().map(|(path, file)| projected::size_on_disk(path, &file.bytes));
         let is_small = sizes.sum::<usize>() <= MAX_INLINE_WRITE_BYTES;
-        let write = move || atomic_writer::write(&root, &files, group);
-        if is_small {
-            return Ok(write()?);
-        }
-        let written = tokio::task::spawn_blocking(write).await;
-        Ok(written.map_err(std::io::Error::other)??)
+        let target = root.clone();
+        let write = move || atomic_writer::write(&target, &files, group);
+        let written = if is_small {
+            write()
+        } else {
+            tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other).flatten()
+        };
+        Ok(written.map_err(with_path(&root))?)
     }
 
     /// Fails if the volume is a `ReadWriteOncePod` claim that another pod uses.

@@ -108,7 +108,7 @@ pub(super) async fn ensure(
     let node = &volumes.node;
     let path = path(&volumes.node, handle);
     let name = volume.metadata.name.clone().unwrap_or_default();
-    let standby = Some(&volumes.standby).filter(|_| is_btrfs_handle(handle));
+    let standby = is_btrfs_handle(handle).then_some(&volumes.standby);
     let exists = match standby {
         Some(standby) => standby.exists(handle).map_err(Error::FileSystem)?,
         None => path.try_exists().map_err(with_path(&path))?,
@@ -182,7 +182,7 @@ pub async fn list(volumes: &VolumeManager, engine_dir: PathBuf, query: &str) -> 
         .filter_map(|entry| entry.file_name().into_string().ok())
         // `lost+found` belongs to a file system that is mounted for the volumes.
         .filter(|name| is_plain(name) && name != "lost+found")
-        .chain(volumes.standby.handles())
+        .chain(volumes.standby.handles()?)
         .map(|name| describe(volumes, name, reuse))
         .collect();
     let directories = join_all(directories).await;
@@ -204,6 +204,7 @@ fn disk_space(node: &NodeInfo, dir: &Path) -> DiskSpace {
 }
 
 async fn describe(volumes: &VolumeManager, handle: String, reuse: Reuse) -> Value {
+    // A copy that cannot be opened is still listed. Mounting it reports the cause.
     let copy = is_btrfs_handle(&handle).then(|| volumes.standby.open(&handle).ok()).flatten();
     let claim =
         copy.as_ref().map_or_else(|| last_claim(&volumes.node, &handle), |it| it.state().claim);
@@ -287,8 +288,11 @@ impl LocalPathDriver {
             "CreateVolume" => tokio::task::spawn_blocking(move || create(&node, &handle))
                 .await
                 .map_err(io::Error::other),
-            "ControllerGetVolume" if path.is_dir() => return Ok(json!({})),
-            "ControllerGetVolume" => return Err(Status::not_found("the directory does not exist")),
+            "ControllerGetVolume" => match fs::metadata(&path) {
+                Ok(found) if found.is_dir() => Ok(Ok(())),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => return Err(Status::not_found("the directory does not exist")),
+            },
             "DeleteVolume" => {
                 self.meter.forget(&path);
                 let claim = last_claim(&node, &handle);

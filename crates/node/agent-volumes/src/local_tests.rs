@@ -107,3 +107,30 @@ async fn superseded_directory_is_neither_mounted_nor_backed_up_until_it_is_chose
     let listed = agent.volumes.call_local_path(LIST_CHOICES, &json!({})).await;
     assert_eq!(listed.unwrap()["choices"], json!([choice(3, &old, &new)]));
 }
+
+#[tokio::test]
+async fn unreadable_directories_are_reported_with_their_cause_and_not_as_missing() {
+    let dir = TempDir::new();
+    let agent = agent(&dir, false);
+    fs::create_dir_all(dir.join("local-volumes")).unwrap();
+    // A link to itself cannot be read, even by root.
+    for name in [".btrfs", "red-db"] {
+        std::os::unix::fs::symlink(name, dir.join("local-volumes").join(name)).unwrap();
+    }
+    let cause = "Too many levels of symbolic links";
+
+    let error = local_path::list(&agent.volumes, PathBuf::new(), "").await.unwrap_err().to_string();
+    assert!(error.contains(".btrfs") && error.contains(cause), "{error}");
+    let request = json!({"volume_id": "red-db"});
+    let status = agent.volumes.call_local_path("ControllerGetVolume", &request).await.unwrap_err();
+    assert!(status.message().contains(cause), "{status}");
+}
+
+#[tokio::test]
+async fn failed_mount_names_the_path_and_the_cause() {
+    let dir = TempDir::new();
+    let agent = agent(&dir, false);
+    fs::write(dir.join("pods"), "").unwrap();
+    let error = mount(&agent, "red", json!({"emptyDir": {}})).await;
+    assert!(error.ends_with("pods/p/volumes/v: Not a directory (os error 20)"), "{error}");
+}

@@ -203,7 +203,10 @@ impl VolumeManager {
         }
         let table = match MountTable::read() {
             Ok(table) => table,
-            Err(error) => return tracing::warn!(%error, "failed to list the machine's mounts"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to list the machine's mounts");
+                return;
+            }
         };
         let is_read_only = !self.has_writer();
         for (dir, mirror) in persistent {

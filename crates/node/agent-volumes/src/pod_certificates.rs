@@ -17,6 +17,7 @@ use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pem_blocks::{self, CERTIFICATE};
 use kontiki_apimachinery::time::unix_ms;
+use kontiki_base::retry::Policy;
 use parking_lot::Mutex;
 
 use super::projected::sources;
@@ -24,7 +25,7 @@ use super::{VolumeError, keys};
 
 /// A new request is polled this often at first, so that a quick signer hardly delays the pod.
 const POLL: Duration = Duration::from_millis(200);
-const FIRST_POLLS: usize = 10;
+const FIRST_POLLS: u32 = 10;
 /// The pause after a signer has denied or failed a request.
 const REFUSED_MS: u64 = 5 * 60_000;
 
@@ -145,10 +146,8 @@ impl State {
                 (request, key, FIRST_POLLS)
             }
         };
-        for poll in 0..n_polls {
-            if poll > 0 {
-                tokio::time::sleep(POLL).await;
-            }
+        let mut polls = Policy::attempts(n_polls).with_delay(POLL).start();
+        while polls.next().await {
             let Some(found) = api.find::<PodCertificateRequest>(pod.namespace(), &request).await?
             else {
                 self.attempt = None;

@@ -235,7 +235,7 @@ fn only_user(pod: &Pod) -> Option<u32> {
     });
     let first = users.next()??;
     let is_one = users.all(|user| user == Some(first));
-    u32::try_from(first).ok().filter(|_| is_one)
+    if is_one { u32::try_from(first).ok() } else { None }
 }
 
 #[cfg(test)]

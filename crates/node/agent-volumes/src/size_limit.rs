@@ -103,8 +103,10 @@ pub fn is_enforced(node: &NodeInfo) -> bool {
 
 /// Fails if the disk is low and the pod could write to a claim that exceeds its size.
 pub async fn check(volumes: &VolumeManager, pod: &Pod, volume: &Volume) -> Result<(), Error> {
-    let claim = claims::name(pod, volume).filter(|_| !is_read_only_volume(volume));
-    let Some(claim) = claim.filter(|_| !is_critical(pod)) else {
+    if is_read_only_volume(volume) || is_critical(pod) {
+        return Ok(());
+    }
+    let Some(claim) = claims::name(pod, volume) else {
         return Ok(());
     };
     let Some(local) = LocalVolume::of_claim(volumes, pod, &claim) else {

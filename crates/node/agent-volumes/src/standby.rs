@@ -9,16 +9,16 @@ mod host;
 mod requests;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_agent_core::cache::ObjectCache;
-use kontiki_agent_core::files;
+use kontiki_agent_core::files::with_path;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::scheduling::{OWN_NODE_RESOURCE, UNSCHEDULABLE_TAINT};
@@ -38,7 +38,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OnceCell};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use self::host::NodeHost;
+use self::host::{NodeHost, names_in};
 use crate::{dirs, local_path, size_limit};
 
 /// The folder of the copies, in that of the local volumes.
@@ -98,15 +98,18 @@ impl StandbyVolumes {
         self.files_in(&format!(".{}", random_hex(8)))
     }
 
-    /// The names of all folders, also of the hidden ones.
-    fn names(&self) -> Vec<String> {
-        files::list(&folder(&self.node))
-            .filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()))
-            .collect()
+    /// The directory names of all copies, including the hidden ones.
+    fn names(&self) -> io::Result<Vec<String>> {
+        let dir = folder(&self.node);
+        names_in(&dir).map_err(|error| io::Error::other(with_path(&dir)(error)))
     }
 
-    pub(crate) fn handles(&self) -> impl Iterator<Item = String> {
-        self.names().into_iter().filter(|it| local_path::is_plain(it))
+    /// The handles of this node's copies. Fails if they cannot be listed, because an empty list
+    /// would report their volumes as lost.
+    pub(crate) fn handles(&self) -> io::Result<Vec<String>> {
+        let mut names = self.names()?;
+        names.retain(|it| local_path::is_plain(it));
+        Ok(names)
     }
 
     pub(crate) fn exists(&self, handle: &str) -> Result<bool> {
@@ -132,7 +135,8 @@ impl StandbyVolumes {
 
     async fn sweep(&self) {
         let sweep = async || {
-            for name in self.names().iter().filter(|it| it.starts_with('.')) {
+            // `run` logs it if the directory cannot be listed.
+            for name in self.names().unwrap_or_default().iter().filter(|it| it.starts_with('.')) {
                 if let Err(error) = remove(self.files_in(name)).await {
                     tracing::warn!(name, "failed to remove an unfinished file system: {error:#}");
                 }
@@ -163,7 +167,13 @@ impl StandbyVolumes {
             Ok(outcome)
         };
         let created = creating.await;
-        remove(files).await.and(created)
+        match (created, remove(files).await) {
+            (Err(error), Err(cleanup)) => {
+                tracing::warn!("failed to remove an unfinished file system: {cleanup:#}");
+                Err(error)
+            }
+            (created, removed) => removed.and(created),
+        }
     }
 
     /// Creates an empty copy, unless it exists.
@@ -222,6 +232,8 @@ impl StandbyVolumes {
     pub async fn release(&self, pod_uid: &str) -> Result<()> {
         let handles = self.host.remove_user(pod_uid)?;
         if !handles.is_empty() && self.is_being_drained(pod_uid) {
+            // Waiting is a courtesy to `kubectl drain`, so a copy that cannot be examined is
+            // skipped.
             let unused =
                 handles.iter().filter(|it| self.host.users(it).is_ok_and(|it| it.is_empty()));
             let copies: Vec<SharedCopy> = unused.filter_map(|it| self.open(it).ok()).collect();
@@ -243,7 +255,7 @@ impl StandbyVolumes {
 
     /// Call this after the containers are removed.
     pub fn unmount_all(&self) -> Result<()> {
-        self.names().iter().try_for_each(|name| self.files_in(name).unmount())
+        self.names()?.iter().try_for_each(|name| self.files_in(name).unmount())
     }
 
     /// Mounts all copies, and keeps their leases going. It needs no control plane.
@@ -254,7 +266,11 @@ impl StandbyVolumes {
             copy.files.mount(0).await?;
             copy.files.end_backup().await
         };
-        let mounts = self.handles().map(|handle| async move {
+        let handles = self.handles().unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to list the volumes of the class standby");
+            Vec::new()
+        });
+        let mounts = handles.into_iter().map(|handle| async move {
             if let Err(error) = mount(&handle).await {
                 tracing::warn!(handle, "failed to mount a volume: {error:#}");
             }

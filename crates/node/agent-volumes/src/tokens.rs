@@ -16,6 +16,7 @@ use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::random::Random;
+use kontiki_base::retry::Policy;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_pki::Identity;
 use kontiki_proto::node::node_service_client::NodeServiceClient;
@@ -36,10 +37,10 @@ const RETRY_MS: u64 = 30_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of a token if its volume does not specify one (the API's default).
 const DEFAULT_S: i64 = 3600;
-/// How long a step of a rotation waits for the pods' new tokens. Some may never come, for instance
-/// if the account is deleted.
-const ROTATION_WAIT: Duration = Duration::from_secs(30);
-const ROTATION_POLL: Duration = Duration::from_millis(100);
+/// Waits for the pods' new tokens in a step of a key rotation. Some tokens may never come, for
+/// instance if their ServiceAccount has been deleted.
+const WAIT_FOR_ROTATION: Policy =
+    Policy::within(Duration::from_secs(30), Duration::from_millis(100));
 
 /// Issues tokens: the server, or a fake in tests.
 pub trait Issuer: Send + Sync {
@@ -261,12 +262,12 @@ impl TokenManager {
         let cache = Arc::clone(cache);
         let tls = tls.clone();
         spawn(TaskKind::Agent, async move {
-            let replaced = async {
-                while tokens.has_outdated(&cache) {
-                    tokio::time::sleep(ROTATION_POLL).await;
-                }
-            };
-            if tokio::time::timeout(ROTATION_WAIT, replaced).await.is_err() {
+            let mut checks = WAIT_FOR_ROTATION.start();
+            let mut is_outdated = true;
+            while is_outdated && checks.next().await {
+                is_outdated = tokens.has_outdated(&cache);
+            }
+            if is_outdated {
                 tracing::warn!(
                     "timed out replacing tokens that were issued before the key rotation"
                 );

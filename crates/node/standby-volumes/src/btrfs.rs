@@ -86,8 +86,9 @@ impl Btrfs {
     pub async fn create(&self, size_bytes: u64, is_writable: bool) -> Result<()> {
         self.format(size_bytes).await?;
         self.mount(0).await?;
-        fs::create_dir(self.snapshots())?;
-        fs::create_dir(self.backups())?;
+        for dir in [self.snapshots(), self.backups()] {
+            fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        }
         if is_writable {
             self.change(btrfs("subvolume create").arg(self.data())).await?;
             fs::set_permissions(self.data(), fs::Permissions::from_mode(0o777))?;
@@ -146,7 +147,7 @@ impl Btrfs {
     /// Deletes the entries of a directory, except for `kept`.
     async fn clear(&self, dir: &Path, kept: &[PathBuf]) -> Result<()> {
         let mut has_deleted = false;
-        for entry in fs::read_dir(dir)? {
+        for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
             let entry = entry?;
             let path = entry.path();
             if kept.contains(&path) {

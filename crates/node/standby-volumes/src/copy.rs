@@ -148,7 +148,11 @@ impl<F: FileSystem> VolumeCopy<F> {
         let mut granted = None;
         match &order.role {
             Role::Owner { lease: ordered, fence, .. } => {
-                lease = ordered.clone().or_else(|| before.lease.clone().filter(|_| *fence));
+                lease = if *fence && ordered.is_none() {
+                    before.lease.clone()
+                } else {
+                    ordered.clone()
+                };
                 is_fenced = *fence;
             }
             Role::Standby { lease_address, .. } => {
@@ -170,9 +174,12 @@ impl<F: FileSystem> VolumeCopy<F> {
         let revokes = matches!(order.role, Role::Standby { revoke: true, .. });
         let revoked_at = self.leases.lock().revoke_if_expired(revokes.then_some(order.revision));
         self.update(|state| {
-            (state.revision, state.max_age_s) = (order.revision, order.max_age_s);
-            (state.lease, state.is_fenced) = (lease, is_fenced);
-            (state.granted_lease, state.revoked_at) = (granted, revoked_at);
+            state.revision = order.revision;
+            state.max_age_s = order.max_age_s;
+            state.lease = lease;
+            state.is_fenced = is_fenced;
+            state.granted_lease = granted;
+            state.revoked_at = revoked_at;
             state.claim = Some(order.claim.clone());
         })
         .await?;

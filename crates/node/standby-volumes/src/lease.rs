@@ -32,7 +32,8 @@ fn key(lease: &Lease) -> hmac::Key {
 }
 
 pub async fn request(lease: &Lease) -> Result<()> {
-    let nonce = generate(&SystemRandom::new()).map_err(|_| anyhow!("there is no randomness"))?;
+    // ring's error has no details.
+    let nonce = generate(&SystemRandom::new()).map_err(|_| anyhow!("cannot get random bytes"))?;
     let nonce: [u8; NONCE_BYTES] = nonce.expose();
     let key = key(lease);
     let body = [&nonce, lease.handle.as_bytes()].concat();

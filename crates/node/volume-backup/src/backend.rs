@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
+use kontiki_io::error_chain::ErrorChain;
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{
     BackupOptions, BytesList, Credentials, ErrorKind, FileType, Id, ReadBackend, Repository,
@@ -23,7 +24,7 @@ pub struct Failure(Arc<OnceLock<String>>);
 
 impl Failure {
     pub fn set(&self, error: &anyhow::Error) {
-        self.0.get_or_init(|| format!("{error:#}"));
+        self.0.get_or_init(|| ErrorChain(error.as_ref()).to_string());
     }
 
     pub(crate) fn check(&self) -> Result<()> {

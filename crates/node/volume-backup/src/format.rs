@@ -79,6 +79,7 @@ pub(crate) fn id_of(content: &[u8]) -> Id {
 
 pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
+    // ring's error has no details.
     SystemRandom::new().fill(&mut bytes).map_err(|_| anyhow!("cannot get random bytes"))?;
     Ok(bytes)
 }

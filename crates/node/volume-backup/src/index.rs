@@ -82,9 +82,19 @@ impl<'a> Index<'a> {
         for id in self.storage.list(FileType::Index)?.into_keys() {
             let content = self.storage.read(FileType::Index, id)?;
             let decoded = self.storage.cipher.decode_file::<IndexFile>(content.bytes());
-            let (Ok(file), true) = (decoded, content.is_intact()) else {
-                self.obsolete.push(id);
-                continue;
+            let file = match decoded {
+                Ok(file) if content.is_intact() => file,
+                decoded => {
+                    // `Storage::read` has reported the files that are not intact.
+                    if let (Err(error), true) = (decoded, content.is_intact()) {
+                        let problem = format!("cannot be decoded: {error:#}");
+                        self.storage.report(File { kind: FileType::Index, id }, &problem);
+                    }
+                    // Replacing the file loses no data, because `adopt` rebuilds its entries from the
+                    // headers of the packs.
+                    self.obsolete.push(id);
+                    continue;
+                }
             };
             let live = file.packs.into_iter().map(|entry| (State::Live, entry));
             let retired = file.packs_to_delete.into_iter().map(|entry| {
@@ -116,7 +126,12 @@ impl<'a> Index<'a> {
             (_, Content::Missing | Content::Unreadable) => return Ok(()),
             (Ok(blobs), Content::Intact(_)) => (blobs, State::Live),
             (Ok(blobs), Content::Corrupt(_)) => (blobs, retired),
-            (Err(_), _) => (Vec::new(), retired),
+            (Err(error), Content::Intact(_)) => {
+                // The pack may hold any blob. It stays out of the index, so no prune deletes it.
+                self.storage.report_undecodable(File { kind: FileType::Pack, id }, &error);
+                return Ok(());
+            }
+            (Err(_), Content::Corrupt(_)) => (Vec::new(), retired),
         };
         self.add(Pack { id, blobs, state });
         Ok(())

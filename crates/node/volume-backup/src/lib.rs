@@ -44,6 +44,7 @@ pub async fn run_blocking<T: Send + 'static>(
     std::thread::Builder::new()
         .name("volume-backup".into())
         .spawn(move || drop(sender.send(work())))?;
+    // The channel's error has no details. The panic itself has been logged.
     let panicked = |_| anyhow::anyhow!("the backup thread panicked; see the log");
     receiver.await.map_err(panicked)?
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kontiki_io::error_chain::ErrorChain;
 use rustic_core::{FileType, Id};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -88,16 +89,17 @@ pub struct Outcome {
 impl Outcome {
     /// Records a failure, after any earlier one.
     pub fn add_error(&mut self, error: &anyhow::Error) {
+        let error = ErrorChain(error.as_ref());
         self.error = Some(match self.error.take() {
-            Some(first) => format!("{first}; {error:#}"),
-            None => format!("{error:#}"),
+            Some(first) => format!("{first}; {error}"),
+            None => error.to_string(),
         });
     }
 }
 
 impl From<Result<Backup>> for Outcome {
     fn from(result: Result<Backup>) -> Self {
-        let error = result.as_ref().err().map(|error| format!("{error:#}"));
+        let error = result.as_ref().err().map(|error| ErrorChain(error.as_ref()).to_string());
         Self { error, backup: result.ok(), ..Self::default() }
     }
 }
@@ -211,7 +213,8 @@ impl RemoteFiles {
                     () = sleep(KEEP_ALIVE_PERIOD) => {}
                 }
                 if let Err(error) = self.call(Request::KeepAlive, &[]).await {
-                    break failure.set(&error);
+                    failure.set(&error);
+                    break;
                 }
             }
         };

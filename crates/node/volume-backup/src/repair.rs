@@ -63,8 +63,11 @@ pub(crate) fn incomplete_trees(
         if !visited.insert(id) {
             continue;
         }
-        match index.read_tree(id)?.filter(|_| !lost.contains(&(BlobType::Tree, id))) {
-            Some(tree) if !chunks(&tree).any(|chunk| lost.contains(&chunk)) => {
+        match index.read_tree(id)? {
+            Some(tree)
+                if !lost.contains(&(BlobType::Tree, id))
+                    && !chunks(&tree).any(|chunk| lost.contains(&chunk)) =>
+            {
                 for child in subtrees(&tree) {
                     parents.entry(child).or_default().push(id);
                     pending.push(child);

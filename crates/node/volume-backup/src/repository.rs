@@ -99,9 +99,12 @@ impl Repository {
         let handle = handle.to_string_lossy().into_owned();
         let earlier = Snapshots::read(storage)?;
         // The times of files are only comparable within one directory of one node.
-        let parent = (earlier.readable.iter())
-            .rfind(|it| it.backup.handle == handle && it.backup.node == options.node)
-            .filter(|_| !options.is_strict);
+        let parent = if options.is_strict {
+            None
+        } else {
+            let mut snapshots = earlier.readable.iter();
+            snapshots.rfind(|it| it.backup.handle == handle && it.backup.node == options.node)
+        };
         let file = self.upload(&source, &options.node, parent.map(|it| it.id))?;
 
         let is_consistent = source.survey()? == before;

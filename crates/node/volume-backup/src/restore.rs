@@ -124,7 +124,7 @@ impl Restorer<'_> {
                 .with_context(failed)?,
             NodeType::Dev { .. } | NodeType::Chardev { .. } | NodeType::Socket => return Ok(()),
         }
-        let subtree = node.subtree.filter(|_| node.is_dir());
+        let subtree = if node.is_dir() { node.subtree } else { None };
         self.created.push(Created {
             path: path.clone(),
             hard_links: Vec::new(),

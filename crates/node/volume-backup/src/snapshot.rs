@@ -7,6 +7,7 @@ use rustic_core::repofile::SnapshotFile;
 use rustic_core::{FileType, Id};
 use serde::{Deserialize, Serialize};
 
+use crate::files::File;
 use crate::storage::{Content, Storage};
 
 /// Replicas only accept small snapshot files, so a claim's labels are left out if the details
@@ -88,6 +89,10 @@ impl Snapshots {
             match (storage.cipher.decode_file(content.bytes()), content) {
                 (Ok(file), Content::Intact(_)) => all.readable.push(describe(id, &file)),
                 (_, Content::Missing) => {}
+                (Err(error), Content::Intact(_)) => {
+                    storage.report_undecodable(File { kind: FileType::Snapshot, id }, &error);
+                    all.unreadable.push(id.to_hex().as_str().to_owned());
+                }
                 _ => all.unreadable.push(id.to_hex().as_str().to_owned()),
             }
         }

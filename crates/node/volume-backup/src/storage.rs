@@ -188,6 +188,13 @@ impl Storage {
         self.damage.lock().entry(file.path()).or_insert_with(|| problem.to_owned());
     }
 
+    /// Records that a file matches its checksum but cannot be decoded. Another program or a newer
+    /// release may have written it, so it counts as unreadable and not as lost.
+    pub(crate) fn report_undecodable(&self, file: File, error: &anyhow::Error) {
+        self.report(file, &format!("cannot be decoded: {error:#}"));
+        self.has_unreadable_files.store(true, Ordering::Relaxed);
+    }
+
     /// A sentence about each damaged file that the job has met.
     pub(crate) fn damage(&self) -> Vec<String> {
         self.damage.lock().iter().map(|(path, problem)| format!("{path} {problem}")).collect()

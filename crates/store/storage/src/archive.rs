@@ -245,8 +245,8 @@ impl Reader {
         if self.number()? != crc32fast::hash(&bytes) {
             return Err(self.damaged("header checksum mismatch"));
         }
-        let header =
-            Header::decode(&bytes, has_keys).map_err(|error| self.damaged(&error.to_string()))?;
+        let header = Header::decode(&bytes, has_keys)
+            .map_err(Error::undecodable(&self.path, "invalid header"))?;
         let manifest = Manifest::decode(&self.path, &header.manifest)?;
         Ok((header, manifest))
     }

@@ -155,7 +155,7 @@ impl DataDir {
             return Ok(None);
         };
         let text = String::from_utf8_lossy(&content);
-        let found = text.trim().parse().map_err(|_| Error::damaged(&path, "not a number"))?;
+        let found = text.trim().parse().map_err(Error::undecodable(&path, "not a number"))?;
         self.check_readable(found)?;
         *self.format.lock() = found;
         Ok(Some(found))
@@ -177,7 +177,7 @@ impl DataDir {
     /// Writes the identity of a new directory. Fails if it contains a log, which must belong to
     /// some replica.
     fn claim(&self, identity: &Identity) -> Result<(), Error> {
-        if self.log().exists() {
+        if self.log().try_exists().map_err(Error::io(&self.log()))? {
             return Err(Error::damaged(&self.root, "a log without an identity file"));
         }
         let line = format!("{} {}\n", identity.replica_id, identity.cluster_id);

@@ -92,9 +92,9 @@ impl Encryptor {
         let path = &config.keyring;
         let keys = match files::read(path)? {
             Some(content) => {
-                let text = String::from_utf8(content)
-                    .map_err(|_| Error::damaged(path, "not valid UTF-8"))?;
-                Keyring::decode(path, &text)?
+                let text = std::str::from_utf8(&content)
+                    .map_err(Error::undecodable(path, "not valid UTF-8"))?;
+                Keyring::decode(path, text)?
             }
             None => Keyring::new(fresh_key()),
         };
@@ -186,7 +186,7 @@ impl Encryptor {
             return Err(Error::damaged(from, "too long"));
         }
         let text =
-            std::str::from_utf8(keyring).map_err(|_| Error::damaged(from, "not valid UTF-8"))?;
+            std::str::from_utf8(keyring).map_err(Error::undecodable(from, "not valid UTF-8"))?;
         let others = match text {
             "" => Vec::new(),
             text => Keyring::decode(from, text)?.keys,

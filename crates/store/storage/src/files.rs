@@ -110,7 +110,6 @@ pub(crate) fn restrict_permissions(dir: &Path) -> Result<(), Error> {
 
 /// Bytes that this process may still write to the file system of `path`.
 pub fn free_bytes(path: &Path) -> Result<u64, Error> {
-    let stat = nix::sys::statvfs::statvfs(path)
-        .map_err(|errno| Error::Io { path: path.to_owned(), error: errno.into() })?;
+    let stat = nix::sys::statvfs::statvfs(path).map_err(|errno| Error::io(path)(errno.into()))?;
     Ok(stat.blocks_available() as u64 * stat.fragment_size() as u64)
 }

@@ -71,9 +71,9 @@ impl LogStore {
     /// Opens or creates the log. Verifies every entry, and that no acknowledged entry is missing.
     pub fn open(dir: &DataDir) -> Result<Self, Error> {
         let path = dir.log();
-        let fresh = !path.exists();
+        let fresh = !path.try_exists().map_err(Error::io(&path))?;
         let watermark_path = dir.watermark();
-        if !fresh && !watermark::exists(&watermark_path) {
+        if !fresh && !watermark::exists(&watermark_path)? {
             return Err(Error::damaged(&watermark_path, "missing beside a log"));
         }
         let watermark = Watermark::open(&watermark_path)?;

@@ -59,6 +59,7 @@ pub(crate) fn log() -> Options {
     // with every new file, so all entries would be merged and written again. Files that only
     // contain entries overlap with no other, and move down the levels unchanged.
     let partitioned = options.get_options_from_string(PARTITION_BY_FIRST_BYTE);
+    // The partitioning only saves work, so the log also works if RocksDB rejects the option.
     partitioned.unwrap_or(options)
 }
 

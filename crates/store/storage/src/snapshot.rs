@@ -64,8 +64,8 @@ impl Manifest {
         if crc32fast::hash(&bytes[5..]).to_be_bytes() != bytes[1..5] {
             return Err(damaged("checksum mismatch"));
         }
-        let manifest: Self =
-            postcard::from_bytes(&bytes[5..]).map_err(|error| damaged(&error.to_string()))?;
+        let manifest: Self = postcard::from_bytes(&bytes[5..])
+            .map_err(Error::undecodable(path, "invalid manifest"))?;
         let plain = |name: &str| {
             !name.is_empty()
                 && name != MANIFEST
@@ -107,6 +107,7 @@ impl Drop for SnapshotFiles {
         let doomed = format!("{INCOMING}deleted-{}", DELETIONS.fetch_add(1, Ordering::Relaxed));
         let doomed = self.path.with_file_name(doomed);
         let renamed = fs::rename(&self.path, &doomed).is_ok();
+        // If the removal fails, the next start repeats it.
         let _ = files::remove(if renamed { &doomed } else { &self.path });
     }
 }

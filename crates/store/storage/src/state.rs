@@ -98,14 +98,20 @@ impl StateStore {
                 name
             }
         };
-        for other in files::names(&root)? {
+        // The pointer is checked first, because every generation that it does not name is deleted.
+        if generation_number(&name).is_none() {
+            let reason =
+                format!("expected the name of a generation, such as g1, but found {name:?}");
+            return Err(Error::damaged(&root.join(POINTER), reason));
+        }
+        let entries = files::names(&root)?;
+        if !entries.contains(&name) {
+            return Err(Error::damaged(&root.join(&name), "the generation in use is missing"));
+        }
+        for other in entries {
             if other != POINTER && other != name {
                 files::remove(&root.join(other))?;
             }
-        }
-        let path = root.join(&name);
-        if !path.is_dir() {
-            return Err(Error::damaged(&path, "the generation in use is missing"));
         }
         let generation = Generation::open(&root, name)?;
         let durable = AtomicU64::new(next_index(generation.meta.applied));
@@ -222,7 +228,7 @@ impl StateStore {
         let mut open = self.0.open.lock();
         // Fails if the database is closed.
         self.0.db(&open)?;
-        let number = open.name.trim_start_matches('g').parse::<u64>().unwrap_or(0) + 1;
+        let number = generation_number(&open.name).expect("`open` has checked the name") + 1;
         let name = format!("g{number}");
         let path = self.0.root.join(&name);
         files::remove(&path)?;
@@ -315,6 +321,11 @@ fn open_db(path: &Path) -> Result<DB, Error> {
     Ok(db)
 }
 
+/// The number in the name of a generation, such as 2 for `g2`.
+fn generation_number(name: &str) -> Option<u64> {
+    name.strip_prefix('g')?.parse().ok()
+}
+
 fn next_index(applied: Option<LogId>) -> u64 {
     applied.map_or(0, |id| id.index + 1)
 }
@@ -333,7 +344,7 @@ fn decode_meta(path: &Path, bytes: &[u8]) -> Result<Meta, Error> {
         return Err(Error::damaged(path, "written by a newer build"));
     };
     let stored: StoredMeta =
-        postcard::from_bytes(body).map_err(|error| Error::damaged(path, error.to_string()))?;
+        postcard::from_bytes(body).map_err(Error::undecodable(path, "invalid metadata"))?;
     let StoredMeta { revision, compacted, index, term, applied, membership } = stored;
     let position = StatePosition { revision, compacted, index, term };
     Ok(Meta { position, applied, membership: membership.into() })

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use http::header::CONTENT_TYPE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -99,9 +99,11 @@ impl Claim {
         let Some(volume) = &self.volume else {
             return Ok(None);
         };
-        let source = local_source(volume).filter(|_| is_reserved_for(volume, object));
-        let not_local = || format!("the claim {name} is not bound to a local volume");
-        source.with_context(not_local).map(Some)
+        let source = match local_source(volume) {
+            Some(source) if is_reserved_for(volume, object) => source,
+            _ => bail!("the claim {name} is not bound to a local volume"),
+        };
+        Ok(Some(source))
     }
 
     /// A name for the claim's next directory, which also says whether that is a file system. A
@@ -263,7 +265,8 @@ impl Claim {
         let mut new = local_volume(claim, node, handle)?;
         let mut spec = old.spec.clone().unwrap_or_default();
         let source = new.spec.unwrap_or_default();
-        (spec.csi, spec.node_affinity) = (source.csi, source.node_affinity);
+        spec.csi = source.csi;
+        spec.node_affinity = source.node_affinity;
         new.spec = Some(spec);
         new.metadata.name.clone_from(&old.metadata.name);
         new.metadata.labels.clone_from(&old.metadata.labels);

@@ -33,11 +33,15 @@ pub async fn run(args: ClaimArgs) -> Result<()> {
         println!("The volume of {name} is already of the class standby.");
         return Ok(());
     }
-    let inventory = Inventory::read(&client, Some(node_name)).await?;
+    let mut inventory = Inventory::read(&client, Some(node_name)).await?;
+    if let Some((_, error)) = inventory.unreachable.pop() {
+        return Err(error.context(format!("cannot list the directories of node {node_name}")));
+    }
     let directory = inventory.find(&Location::new(node_name, old_handle));
     let directory = directory.filter(|it| it.status == Status::Present).with_context(|| {
         format!(
-            "node {node_name} is down or lacks the current files of {name}; run `kontiki doctor`"
+            "node {node_name} does not have the current files of {name}. Run `kontiki doctor` to \
+             find out why."
         )
     })?;
     // If the node is still measuring the directory, the copy itself finds out whether it fits.

@@ -78,7 +78,9 @@ impl Inventory {
             }
         };
         client.list_as("/api/v1/nodes", add_node).await?;
-        if let Some(name) = only.filter(|_| nodes.is_empty()) {
+        if let Some(name) = only
+            && nodes.is_empty()
+        {
             bail!("the cluster has no node {name}");
         }
         let mut responses = stream::iter(nodes)

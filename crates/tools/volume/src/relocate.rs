@@ -44,14 +44,19 @@ pub async fn run(args: Args) -> Result<()> {
         !is_cordoned(&node),
         "node {target} is cordoned, so the claim's pods could not follow it"
     );
-    let status = status_of(&client, old_node, old_handle).await;
+    let status = status_of(&client, old_node, old_handle).await.map_err(|error| {
+    anyhow!(
+        "cannot move {name}, because node {old_node} is down or cannot be asked ({error:#}). Run \
+         `kontiki volume restore` to use the last backup instead.")
+    })?;
     ensure!(
         status != Status::Superseded,
         "the volume of {name} refers to an outdated copy; `kontiki doctor` shows how to choose the current one"
     );
     ensure!(
         status == Status::Present,
-        "node {old_node} is down or lacks the directory of {name}; `kontiki volume restore` uses the last backup instead"
+        "node {old_node} does not have the directory of {name}. Run `kontiki volume restore` to \
+         use the last backup instead."
     );
     let handle = claim.new_handle(&client, None).await?;
     claim.check_attach(&client, &Default::default(), &node, &handle).await?;

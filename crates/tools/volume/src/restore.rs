@@ -94,7 +94,7 @@ fn usable_copy<'a>(
         let found = inventory.find(copy)?;
         let is_older =
             found.modified_unix_seconds.is_some_and(|it| it.unsigned_abs() < backup.unix_ms / 1000);
-        found.age_seconds.filter(|_| !is_older || record.standby.as_ref() == Some(copy))
+        if is_older && record.standby.as_ref() != Some(copy) { None } else { found.age_seconds }
     };
     let aged = record.other_copies().filter_map(|it| Some((it, age_s(it)?)));
     let is_unreachable =
@@ -120,30 +120,38 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let claim = Claim::read(client, name).await?;
     let old = claim.directory()?;
     let status = match old {
-        Some((node, handle)) => status_of(client, node, handle).await,
+        // A claim is often restored because its node is down, so that is no error. The checks below
+        // assume that such a node has newer files.
+        Some((node, handle)) => status_of(client, node, handle).await.unwrap_or(Status::Unknown),
         None => Status::Pending,
     };
     let is_missing = status == Status::Missing;
-    let record = claim.volume.as_ref().and_then(Record::of).filter(|_| status != Status::Present);
-    if let Some(record) = record.filter(|_| !args.replace)
+    if status != Status::Present
+        && !args.replace
+        && let Some(record) = claim.volume.as_ref().and_then(Record::of)
         && let Some((copy, is_reachable)) =
             usable_copy(&record, &Inventory::read(client, None).await?, backup)
     {
         // A silent node may still run the pods, and `adopt` would add a second writer.
-        let remedy = match old.filter(|_| status == Status::Unknown) {
+        let remedy = match old {
             _ if !is_reachable => {
-                format!("wait for node {}, which has it, or retire that node", copy.node)
+                format!("Wait for node {}, which has the copy, or retire that node", copy.node)
             }
-            Some((node, _)) => format!(
-                "wait for node {node}, or, if that machine is off for good, promote the copy with `kontiki retire {node}`"
+            Some((node, _)) if status == Status::Unknown => format!(
+                "Wait for node {node}. If that machine is off for good, promote the copy with \
+                 `kontiki retire {node}`"
             ),
-            None => format!("promote it with `{}`", copy.adopt_command(&name.to_string())),
+            _ => format!("Promote the copy with `{}`", copy.adopt_command(&name.to_string())),
         };
         bail!(
-            "the claim {name} has a standby copy, which may be newer than the backup; {remedy}. To restore the backup anyway, name the claim and pass --replace"
+            "the claim {name} has a standby copy, which may be newer than the backup. {remedy}. \
+             To restore the backup anyway, name the claim and pass --replace."
         );
     }
-    if let Some((node, _)) = old.filter(|_| !is_missing && !args.replace) {
+    if let Some((node, _)) = old
+        && !is_missing
+        && !args.replace
+    {
         bail!(
             "the claim {name} may have newer files on node {node}; restore to another claim with --to, or pass \
              --replace, which keeps the old directory"
@@ -202,7 +210,9 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         Consumers::of(client, name).await?.delete(client).await?;
     }
     println!("The claim {name} has the restored files.");
-    if let Some((node, handle)) = old.filter(|_| !is_missing) {
+    if let Some((node, handle)) = old
+        && !is_missing
+    {
         print_old_directory(node, handle);
     }
     ensure!(damaged_files.is_empty(), "{incomplete}, so the files listed above are incomplete");
@@ -251,14 +261,20 @@ fn select<'a>(listing: &'a Listing, prefix: Option<&str>) -> Result<&'a Backup> 
     }
 }
 
-/// `Missing` if the Node has been deleted, and `Unknown` if it cannot be asked.
-pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Status {
-    if let Ok(None) = get::<Node>(client, &format!("/api/v1/nodes/{node}")).await {
-        return Status::Missing;
+/// The status of a directory on a node, which is `Missing` if the Node object has been deleted.
+/// Fails if the node cannot be asked.
+pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Result<Status> {
+    if get::<Node>(client, &format!("/api/v1/nodes/{node}")).await?.is_none() {
+        return Ok(Status::Missing);
     }
-    let inventory = Inventory::read(client, Some(node)).await;
-    let found = inventory.into_iter().flat_map(|it| it.directories).find(|it| it.name == handle);
-    found.map_or(Status::Unknown, |it| it.status)
+    let mut inventory = Inventory::read(client, Some(node)).await?;
+    let status =
+        inventory.find(&Location::new(node, handle)).map_or(Status::Unknown, |it| it.status);
+    match inventory.unreachable.pop() {
+        // The PersistentVolume alone can show that a directory is superseded.
+        Some((_, error)) if status == Status::Unknown => Err(error),
+        _ => Ok(status),
+    }
 }
 
 /// Restores a backup into a new directory, completely or not at all.

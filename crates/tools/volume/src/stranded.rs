@@ -137,9 +137,12 @@ pub async fn find(
         let n_unreadable = listing.as_ref().map_or(0, |it| it.unreadable.len());
         let backup = listing.and_then(|it| newest(&it).cloned());
         let volume = volumes.get(claim_volume_name(claim));
-        let standby = newest_standby(&inventory, &name, volume)
-            .filter(|_| !empty.contains(&name))
-            .filter(|(_, unix_ms)| !backup.as_ref().is_ok_and(|it| is_newer(it, *unix_ms)));
+        let standby = if empty.contains(&name) {
+            None
+        } else {
+            newest_standby(&inventory, &name, volume)
+                .filter(|(_, unix_ms)| !backup.as_ref().is_ok_and(|it| is_newer(it, *unix_ms)))
+        };
         if let Some((copy, _)) = &standby {
             placement.place(&name, &copy.node);
         }

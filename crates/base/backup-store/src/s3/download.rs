@@ -9,6 +9,7 @@ use http::header::{ETAG, RANGE};
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use kontiki_base::retry::Policy;
 use kontiki_outbound::with_cause;
 use rusty_s3::Credentials;
 
@@ -16,8 +17,8 @@ use super::S3;
 use super::session::with_timeout;
 use crate::Content;
 
-/// How many responses in a row may break before they have delivered a new byte.
-const MAX_STALLED_RESPONSES: u32 = 10;
+/// The attempts to read one chunk: from the current response, and from up to ten new ones.
+const READ_CHUNK: Policy = Policy::attempts(11);
 
 struct Download {
     s3: Arc<S3>,
@@ -53,11 +54,17 @@ async fn request(s3: &S3, file: &str, offset: u64) -> Result<Response<Incoming>>
 
 impl Download {
     async fn next(&mut self) -> Result<Option<Bytes>> {
-        for _ in 0..MAX_STALLED_RESPONSES {
-            match self.read().await {
+        let mut attempts = READ_CHUNK.start();
+        attempts.next().await;
+        loop {
+            let error = match self.read().await {
                 Ok(chunk) => return Ok(chunk),
-                Err(error) => tracing::debug!(self.file, "resuming a download: {error:#}"),
+                Err(error) => error,
+            };
+            if !attempts.next().await {
+                return Err(error);
             }
+            tracing::debug!(self.file, "resuming a download: {error:#}");
             let response = request(&self.s3, &self.file, self.delivered_bytes).await?;
             ensure!(
                 response.headers().get(ETAG) == self.etag.as_ref(),
@@ -68,7 +75,6 @@ impl Download {
             self.repeated_bytes = if is_partial { 0 } else { self.delivered_bytes };
             self.body = response.into_body();
         }
-        self.read().await
     }
 
     async fn read(&mut self) -> Result<Option<Bytes>> {

@@ -56,10 +56,10 @@ impl InstanceRole {
             "no access key for S3, and AWS_EC2_METADATA_DISABLED rules out the instance role"
         );
         let endpoint = var(ENDPOINT_VARIABLE).unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned());
-        let endpoint = Url::parse(&format!("{}/", endpoint.trim().trim_end_matches('/')))
-            .ok()
-            .filter(|url| matches!(url.scheme(), "http" | "https"))
-            .with_context(|| format!("invalid {ENDPOINT_VARIABLE}: expected an http:// URL"))?;
+        let invalid = format!("invalid {ENDPOINT_VARIABLE}: expected an http:// URL");
+        let endpoint = format!("{}/", endpoint.trim().trim_end_matches('/'));
+        let endpoint = Url::parse(&endpoint).context(invalid.clone())?;
+        ensure!(matches!(endpoint.scheme(), "http" | "https"), invalid);
         Ok(Self { endpoint, clock, cached: Mutex::default() })
     }
 

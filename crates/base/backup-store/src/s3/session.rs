@@ -177,8 +177,11 @@ pub(crate) struct ResponseError {
 
 impl ResponseError {
     fn new(head: &http::response::Parts, body: &[u8]) -> Self {
-        let region =
-            head.headers.get("x-amz-bucket-region").filter(|_| head.status.is_redirection());
+        let region = if head.status.is_redirection() {
+            head.headers.get("x-amz-bucket-region")
+        } else {
+            None
+        };
         Self {
             status: head.status,
             details: ErrorDetails::parse(body),

@@ -305,3 +305,11 @@ fn amazon_is_the_default_endpoint() {
     assert_eq!(url("b"), "https://b.s3.eu-west-1.amazonaws.com/");
     assert_eq!(url("a.b"), "https://s3.eu-west-1.amazonaws.com/a.b/");
 }
+
+#[test]
+fn invalid_endpoint_is_reported_with_its_cause_and_without_its_password() {
+    let endpoint = Some("https://user:canary@s3.invalid:port".to_owned());
+    let error = bucket("b", &S3Config { endpoint, ..S3Config::default() }).unwrap_err();
+    let text = format!("{error:#}");
+    assert!(text.ends_with("invalid port number") && !text.contains("canary"), "{text}");
+}

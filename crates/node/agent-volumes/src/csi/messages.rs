@@ -195,7 +195,7 @@ impl Driver {
             Some("ReadWriteOncePod") => Mode::SingleNodeSingleWriter,
             _ => Mode::SingleNodeMultiWriter,
         };
-        let group = volume.fs_group.filter(|_| self.has(Capability::VolumeMountGroup));
+        let group = if self.has(Capability::VolumeMountGroup) { volume.fs_group } else { None };
         VolumeCapability {
             block: volume.is_block.then_some(Empty {}),
             mount: (!volume.is_block).then(|| Mount {

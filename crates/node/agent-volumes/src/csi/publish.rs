@@ -12,17 +12,16 @@ use kontiki_agent_core::files::with_path;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_apimachinery::volumes::attachment_name;
+use kontiki_base::retry::{Policy, retry};
 use serde_json::{Map, Value, json};
 
 use super::messages::{Capability, Driver, NodePublishVolumeRequest, NodeStageVolumeRequest};
 use super::request::{VolumeRequest, secrets, volume_request};
-use super::{Error, VolumeRecord, owner, read_record, remove_record, write_record};
+use super::{Error, VolumeRecord, is_published, owner, read_record, remove_record, write_record};
 use crate::{VolumeError, VolumeManager, kubelet_dir};
 
-/// Interval at which a VolumeAttachment is polled.
-const ATTACH_POLL: Duration = Duration::from_millis(500);
-/// The number of checks before a volume is reported as not attached.
-const ATTACH_ATTEMPTS: usize = 20;
+/// Polls a VolumeAttachment for ten seconds before its volume is reported as not attached.
+const WAIT_FOR_ATTACHMENT: Policy = Policy::attempts(21).with_delay(Duration::from_millis(500));
 
 /// Publishes the volumes of a pod that are not published yet. Returns whether a driver wants to be
 /// asked again from time to time, because what it shows changes. An error of one volume keeps no
@@ -96,8 +95,9 @@ async fn publish_one(
     let _guard = volumes.csi.lock_volume(&record).await;
     // Written before the volume is mounted, so that whatever happens, it can be unmounted.
     let dir = target.parent().unwrap_or(target);
-    let earlier = read_record(dir);
-    if earlier.as_ref() != Some(&record) {
+    // A record that cannot be read still shows that the volume may be mounted.
+    let had_record = is_published(dir);
+    if read_record(dir).as_ref() != Some(&record) {
         write_record(dir, &record).map_err(with_path(dir))?;
         volumes.csi.changed.notify_one();
     }
@@ -106,7 +106,7 @@ async fn publish_one(
         && let Err(error) = stage(volumes, &driver, &volume, staging, &publish_context).await
     {
         // Nothing was mounted, so the pod can end without the driver.
-        if error.is_final() && earlier.is_none() {
+        if error.is_final() && !had_record {
             remove_record(dir)?;
             volumes.csi.changed.notify_one();
         }
@@ -210,17 +210,11 @@ async fn wait_for_attachment(
     spec: &CSIDriverSpec,
 ) -> Result<BTreeMap<String, String>, Error> {
     let name = attachment_name(&volume.handle, &volume.driver, &volumes.node.name);
-    let get = async || {
+    let get = || async {
         let found = volumes.api_client.get("storage.k8s.io", "volumeattachments", &name).await?;
         attachment_metadata(&name, found, spec)
     };
-    for _ in 0..ATTACH_ATTEMPTS {
-        if let Ok(metadata) = get().await {
-            return Ok(metadata);
-        }
-        tokio::time::sleep(ATTACH_POLL).await;
-    }
-    let result = get().await;
+    let result = retry(WAIT_FOR_ATTACHMENT, |_| true, get).await;
     if matches!(result, Err(Error::AttachLimitExceeded(_))) {
         volumes.csi.exhausted.lock().insert(volume.driver.clone());
     }

@@ -48,9 +48,13 @@ impl CsiDrivers {
             if due_ms.contains_key(&name) {
                 continue;
             }
-            // Without an answer, the next scan tries again.
-            let Ok(object) = api_client.find::<CSIDriver>("", &name).await else {
-                continue;
+            let object = match api_client.find::<CSIDriver>("", &name).await {
+                Ok(object) => object,
+                Err(error) => {
+                    // The next scan tries again.
+                    tracing::debug!(%error, driver = name, "failed to read a CSIDriver");
+                    continue;
+                }
             };
             let period_s = object.and_then(|it| it.spec.node_allocatable_update_period_seconds);
             let wait_s = period_s.map_or(NO_UPDATE_PERIOD_S, i64::unsigned_abs);
@@ -59,12 +63,19 @@ impl CsiDrivers {
                 continue;
             }
             let query = Driver::query(name.clone(), driver.socket.clone());
-            let Ok(Ok(fresh)) = tokio::time::timeout(REGISTRATION_TIMEOUT, query).await else {
-                tracing::warn!(
-                    driver = name,
-                    "failed to ask a CSI driver for its limit of volumes"
-                );
-                continue;
+            let fresh = match tokio::time::timeout(REGISTRATION_TIMEOUT, query).await {
+                Ok(Ok(fresh)) => fresh,
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, driver = name, "failed to ask a CSI driver for its limit of volumes");
+                    continue;
+                }
+                Err(_) => {
+                    tracing::warn!(
+                        driver = name,
+                        "timed out asking a CSI driver for its limit of volumes"
+                    );
+                    continue;
+                }
             };
             if fresh.info.max_volumes_per_node != driver.info.max_volumes_per_node {
                 self.registered.lock().insert(name, Arc::new(fresh));

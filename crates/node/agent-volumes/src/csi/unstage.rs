@@ -35,6 +35,7 @@ impl CsiDrivers {
                 continue;
             }
             if self.all_records().iter().any(|(_, other)| other.is_of_same_volume(&record)) {
+                // The other pod's record takes over. If this one stays, the next retry removes it.
                 let _ = fs::remove_file(dir.join(RECORD_FILE));
                 continue;
             }

@@ -41,7 +41,7 @@ pub(super) struct NodeHost {
 }
 
 /// Unlike `files::list`, this does not take an unreadable directory for an empty one.
-fn names_in(dir: &Path) -> io::Result<Vec<String>> {
+pub(super) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|it| Ok(it?.file_name().to_string_lossy().into_owned())).collect(),

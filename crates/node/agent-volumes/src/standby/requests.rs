@@ -43,12 +43,21 @@ impl StandbyVolumes {
 
     /// Deletes a former standby, unless it may have files that the volume lacks.
     pub async fn discard(&self, handle: &str, last_number: u64) -> Result<()> {
-        // A copy that cannot be examined stays as an orphan too.
-        let Ok(copy) = self.open(handle) else {
+        if let Ok(false) = self.exists(handle) {
+            return Ok(());
+        }
+        // A copy that cannot be examined is kept as an orphan too.
+        let keep = |error: anyhow::Error| {
+            tracing::warn!(
+                handle,
+                "keeping a former standby copy that cannot be examined: {error:#}"
+            );
+        };
+        let Ok(copy) = self.open(handle).map_err(keep) else {
             return Ok(());
         };
         let _disk = copy.lock().await?;
-        if copy.is_redundant(last_number).await.unwrap_or(false) {
+        if copy.is_redundant(last_number).await.map_err(keep) == Ok(true) {
             self.delete(handle).await?;
         }
         Ok(())

@@ -32,8 +32,9 @@ pub async fn check_support() -> Result<()> {
     }
     run(&mut command("losetup", "--find")).await.context("the agent cannot use loop devices")?;
     let is_loaded = fs::read_to_string("/proc/filesystems")?.contains("\tbtrfs\n");
-    let has_module = is_loaded || run(&mut command("modprobe", "btrfs")).await.is_ok();
-    ensure!(has_module, "the kernel has no btrfs");
+    if !is_loaded {
+        run(&mut command("modprobe", "btrfs")).await.context("the kernel has no btrfs")?;
+    }
     Ok(())
 }
 
@@ -52,9 +53,12 @@ impl Btrfs {
 
     pub(super) async fn format(&self, size_bytes: u64) -> Result<()> {
         // The machine's users must not reach the lease's key, or setuid files of a stream.
-        DirBuilder::new().mode(0o700).create(&self.folder)?;
-        fs::create_dir(self.mount_point())?;
-        File::create_new(self.image())?;
+        let create = || {
+            DirBuilder::new().mode(0o700).create(&self.folder)?;
+            fs::create_dir(self.mount_point())?;
+            File::create_new(self.image())
+        };
+        create().with_context(|| format!("cannot create {}", self.folder.display()))?;
         self.allocate(image_bytes(size_bytes)).await?;
         // With mixed block groups, metadata cannot run out of space while data still has some, so
         // nobody has to balance them. Their small nodes also halve what a database's commit writes.
@@ -93,7 +97,7 @@ impl Btrfs {
         let device = self.loop_device().await?;
         // Direct I/O avoids caching each page twice, but not every file system has it.
         if let Err(error) = run(command("losetup", "--direct-io=on").arg(&device)).await {
-            tracing::debug!("{error:#}");
+            tracing::debug!(device, "failed to turn on direct I/O: {error:#}");
         }
         // `fstrim` would otherwise punch holes into the image, and so undo its preallocation.
         let queue = Path::new("/sys/block").join(device.trim_start_matches("/dev/")).join("queue");
@@ -136,7 +140,9 @@ impl Btrfs {
     /// Containers that still have the file system keep it until they end.
     pub fn unmount(&self) -> Result<()> {
         if self.mount_point().try_exists()? && self.is_mounted()? {
-            umount2(&self.mount_point(), MntFlags::MNT_DETACH)?;
+            let path = self.mount_point();
+            umount2(&path, MntFlags::MNT_DETACH)
+                .with_context(|| format!("cannot unmount {}", path.display()))?;
         }
         Ok(())
     }

@@ -43,7 +43,8 @@ impl Leases {
     }
 
     pub(super) fn forget_renewal(&mut self) {
-        (self.deadline, self.fenced) = (None, None);
+        self.deadline = None;
+        self.fenced = None;
     }
 
     /// Returns the revision of the last revocation.
@@ -75,7 +76,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         let is_granted = state.granted_lease.as_ref().is_some_and(|it| it.key == key)
             && leases.revoked_at.is_none_or(|revision| revision < state.revision);
         if is_granted {
-            (leases.last_grant, leases.last_grant_unix_ms) = (Instant::now(), self.host.unix_ms());
+            leases.last_grant = Instant::now();
+            leases.last_grant_unix_ms = self.host.unix_ms();
         }
         is_granted
     }

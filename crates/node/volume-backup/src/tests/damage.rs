@@ -207,3 +207,45 @@ fn pruning_by_a_rehearsal_frees_its_own_space_and_spares_the_original() {
     assert_eq!(fixture.stored("index").len(), 1);
     assert!(fixture.read_backup(&fixture.open(), &original.id).unwrap().0 == expected);
 }
+
+#[test]
+fn prune_keeps_the_data_of_a_backup_that_cannot_be_decoded() {
+    let (fixture, first) = Fixture::with_photo();
+    let expected = contents(&fixture.path("volume"));
+    // Replace the snapshot file by an intact one in a format that this release does not know.
+    let path = fixture.stored("snapshots").pop().unwrap();
+    let original = fs::read(&path).unwrap();
+    let cipher = crate::format::Cipher::new(&fixture.password.master_key());
+    let mut snapshot: serde_json::Value = cipher.decode_file(&original).unwrap();
+    snapshot["time"] = serde_json::json!({"seconds": 1});
+    let unknown = cipher.encode_file(&snapshot).unwrap();
+    let unknown_path = path.with_file_name(crate::format::id_of(&unknown).to_hex().as_str());
+    fs::write(&unknown_path, unknown).unwrap();
+    lose(&path);
+
+    fs::write(fixture.path("volume/dir/photo"), noise(70_000)).unwrap();
+    for day in 1..=3 {
+        let repository = fixture.open_with(fixture.files(), NOW_MS + day * DAY_MS);
+        let backup = fixture.back_up_to(&repository, |_| {}).unwrap();
+        repository.apply_retention(&backup, 1).unwrap();
+    }
+    let findings = fixture.open().verify().unwrap().findings.to_string();
+
+    fs::write(&path, original).unwrap();
+    assert!(fixture.read_backup(&fixture.open(), &first.id).unwrap() == (expected, Vec::new()));
+    assert!(findings.contains("cannot be decoded: invalid type: map"), "{findings}");
+}
+
+#[test]
+fn prune_keeps_an_intact_pack_whose_header_cannot_be_decoded() {
+    let (fixture, _) = Fixture::with_photo();
+    let content = noise(1000);
+    let file = File { kind: FileType::Pack, id: crate::format::id_of(&content) };
+    fixture.runtime.block_on(fixture.files().write(file, content.into())).unwrap();
+    for day in 1..=3 {
+        let repository = fixture.open_with(fixture.files(), NOW_MS + day * DAY_MS);
+        let backup = fixture.back_up_to(&repository, |_| {}).unwrap();
+        repository.apply_retention(&backup, 1).unwrap();
+    }
+    assert!(fixture.path("repository").join(file.path()).exists());
+}

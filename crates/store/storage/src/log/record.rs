@@ -114,7 +114,7 @@ pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Res
     if crc32fast::hash(body).to_be_bytes() != sum {
         return Err(Error::damaged(path, "record checksum mismatch"));
     }
-    postcard::from_bytes(body).map_err(|error| Error::damaged(path, error.to_string()))
+    postcard::from_bytes(body).map_err(Error::undecodable(path, "invalid record"))
 }
 
 #[cfg(test)]

@@ -233,6 +233,18 @@ fn watermark_of_older_versions_is_enforced() {
     assert!(matches!(error, Error::LogLost { .. }), "{error}");
 }
 
+#[test]
+fn unreadable_watermark_is_reported_with_its_cause_and_not_as_missing() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = dir(temp.path());
+    LogStore::open(&dir).unwrap().close();
+    std::fs::remove_file(dir.watermark()).unwrap();
+    // A link to itself cannot be read, even by root.
+    std::os::unix::fs::symlink(dir.watermark(), dir.watermark()).unwrap();
+    let error = LogStore::open(&dir).err().unwrap();
+    assert!(matches!(error, Error::Io { .. }), "{error}");
+}
+
 /// Otherwise a replica would stop at its next write to the watermark if the disk were full.
 #[test]
 fn new_watermark_has_no_hole() {

@@ -35,8 +35,11 @@ struct Slot {
 }
 
 /// Whether the file has content. An interrupted first start leaves an empty file.
-pub(super) fn exists(path: &Path) -> bool {
-    std::fs::metadata(path).is_ok_and(|file| file.len() > 0)
+pub(super) fn exists(path: &Path) -> Result<bool, Error> {
+    match std::fs::metadata(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        found => Ok(found.map_err(Error::io(path))?.len() > 0),
+    }
 }
 
 pub(super) struct Watermark {
@@ -50,7 +53,7 @@ pub(super) struct Watermark {
 impl Watermark {
     /// Opens the file, or creates it with an empty mark.
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        let fresh = !exists(path);
+        let fresh = !exists(path)?;
         let open = OpenOptions::new()
             .read(true)
             .write(true)
@@ -68,13 +71,14 @@ impl Watermark {
             files::sync_dir(path.parent().unwrap_or(Path::new("/")))?;
             return Ok(watermark);
         }
-        let slots = [watermark.read_slot(0), watermark.read_slot(1)];
-        let newest = slots
-            .into_iter()
-            .flatten()
-            .max_by_key(|slot| slot.sequence)
-            .ok_or_else(|| Error::damaged(path, "no slot is readable"))?;
-        (watermark.sequence, watermark.mark) = (newest.sequence, newest.mark);
+        let newest = match (watermark.read_slot(0), watermark.read_slot(1)) {
+            (Ok(first), Ok(second)) => std::cmp::max_by_key(first, second, |slot| slot.sequence),
+            // A crash during a write can damage one slot.
+            (Ok(slot), Err(_)) | (Err(_), Ok(slot)) => slot,
+            (Err(error), Err(_)) => return Err(error),
+        };
+        watermark.sequence = newest.sequence;
+        watermark.mark = newest.mark;
         Ok(watermark)
     }
 
@@ -119,12 +123,17 @@ impl Watermark {
         Ok(())
     }
 
-    fn read_slot(&self, slot: u64) -> Option<Slot> {
+    fn read_slot(&self, slot: u64) -> Result<Slot, Error> {
+        let read = |bytes: &mut [u8], offset: u64| {
+            self.file
+                .read_exact_at(bytes, slot * SLOT_BYTES + offset)
+                .map_err(Error::undecodable(&self.path, "cannot read a slot"))
+        };
         let mut length = [0];
-        self.file.read_exact_at(&mut length, slot * SLOT_BYTES).ok()?;
+        read(&mut length, 0)?;
         let mut bytes = vec![0; usize::from(length[0])];
-        self.file.read_exact_at(&mut bytes, slot * SLOT_BYTES + 1).ok()?;
-        record::decode_meta(&self.path, &bytes).or_else(|_| self.read_legacy_slot(&bytes)).ok()
+        read(&mut bytes, 1)?;
+        record::decode_meta(&self.path, &bytes).or_else(|_| self.read_legacy_slot(&bytes))
     }
 
     /// Decodes a slot of older versions, which has no committed entry.

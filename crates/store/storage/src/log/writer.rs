@@ -86,6 +86,7 @@ impl Writer {
         if let Some(thread) = self.thread.lock().take()
             && thread.thread().id() != std::thread::current().id()
         {
+            // A panic of the thread has been printed already, and the caller may be a destructor.
             let _ = thread.join();
         }
     }
@@ -141,6 +142,7 @@ impl Worker {
                     }
                     Request::Reencrypt(from, reply) => {
                         self.commit(std::mem::take(&mut group));
+                        // The caller may have stopped waiting.
                         let _ = reply.send(self.reencrypt(from));
                     }
                     other => group.add(&self.shared.encryptor, other),

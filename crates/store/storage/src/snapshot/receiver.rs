@@ -101,6 +101,7 @@ impl IncomingSnapshot {
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         if !self.finished {
+            // If the removal fails, the next start repeats it.
             let _ = files::remove(&self.path);
         }
     }

@@ -70,7 +70,7 @@ pub(crate) fn decode(
 ) -> Result<Object, Error> {
     let plain = plain(encryptor, path, key_bytes, record)?;
     let object = Object::decode(&plain)
-        .map_err(|error| Error::damaged(path, format!("{}: {error}", name(key_bytes))))?;
+        .map_err(|error| Error::undecodable(path, &name(key_bytes))(error))?;
     if *key_bytes != *key(&object.key) {
         let reason = format!("{} is stored under the wrong key", object.key);
         return Err(Error::damaged(path, reason));

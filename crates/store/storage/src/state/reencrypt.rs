@@ -110,9 +110,9 @@ impl StateStore {
     /// The key ranges of the configured resources if `encrypted_only` is set and there are no
     /// wildcards; otherwise all keys.
     fn ranges(&self, encrypted_only: bool) -> Vec<record::Range> {
-        match self.0.encryptor.resources().names().filter(|_| encrypted_only) {
-            Some(names) => names.into_iter().map(record::range).collect(),
-            None => vec![(record::START.to_vec(), record::END.to_vec())],
+        match self.0.encryptor.resources().names() {
+            Some(names) if encrypted_only => names.into_iter().map(record::range).collect(),
+            _ => vec![(record::START.to_vec(), record::END.to_vec())],
         }
     }
 

@@ -155,3 +155,22 @@ fn many_objects_are_read_completely_and_in_order() {
     let read = store.objects().unwrap();
     assert!(read.iter().eq(snapshot.objects().map(|object| &**object)));
 }
+
+#[test]
+fn damaged_pointer_is_rejected_and_deletes_no_generation() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = dir(temp.path());
+    let store = StateStore::open(&dir).unwrap();
+    apply(&mut State::new(), &store, 1, &create("kept", 10));
+    store.close();
+
+    let pointer = dir.state().join(POINTER);
+    for content in ["", "\0\0", "g7"] {
+        std::fs::write(&pointer, content).unwrap();
+        let opened = StateStore::open(&dir);
+        assert!(dir.state().join("g1").exists(), "the pointer {content:?} deleted the state");
+        assert!(matches!(opened, Err(Error::Damaged { .. })), "{content:?}");
+    }
+    std::fs::write(&pointer, "g1").unwrap();
+    assert_eq!(StateStore::open(&dir).unwrap().objects().unwrap().len(), 1);
+}
