@@ -72,7 +72,7 @@ impl Folder {
             Some(range) => range,
             None => 0..with_timeout(file.metadata()).await?.len(),
         };
-        ensure!(end - start <= MAX_READ_BYTES, "it is larger than {MAX_READ_BYTES} bytes");
+        ensure!(end - start <= MAX_READ_BYTES, "the file is larger than {MAX_READ_BYTES} bytes");
         with_timeout(file.seek(SeekFrom::Start(start))).await?;
         let mut bytes = Vec::with_capacity(usize::try_from(end - start)?);
         with_timeout(file.take(end - start).read_to_end(&mut bytes)).await?;
@@ -96,7 +96,7 @@ impl Folder {
                 }
                 ensure!(
                     listing.files.len() <= MAX_LISTED_FILES,
-                    "it has more than {MAX_LISTED_FILES} files"
+                    "the directory has more than {MAX_LISTED_FILES} files"
                 );
             }
             Ok(listing)

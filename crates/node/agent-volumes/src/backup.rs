@@ -117,8 +117,8 @@ impl BackupJobs {
                 self.back_up(handle, options, keep, checks_all, repository).await
             }
             Action::Restore { id, partial_handle, size_bytes } if is_btrfs_handle(handle) => {
-                let size_bytes =
-                    size_bytes.context("the replica is too old for this StorageClass")?;
+                let size_bytes = size_bytes
+                    .context("the replica is too old to restore volumes of the class standby")?;
                 let restoring = self.standby.create_with(size_bytes, true, |files| async move {
                     let restored =
                         run_blocking(move || repository.restore(&id, &files.data())).await?;
@@ -282,8 +282,12 @@ fn destination<T>(restored: &Restored, whole: T, partial: Option<T>) -> Result<T
     if damaged.is_empty() {
         return Ok(whole);
     }
-    partial
-        .with_context(|| format!("the backup lacks data of {damaged}; run `kontiki backup verify`"))
+    partial.with_context(|| {
+        format!(
+            "the backup lacks data of {damaged}. Run `kontiki backup verify` to see which backups \
+             are intact."
+        )
+    })
 }
 
 /// Creates the directory `volume`, or `partial` if files are damaged.

@@ -58,7 +58,8 @@ pub enum Error {
     #[error(transparent)]
     Plugin(#[from] kubelet_plugin::Error),
     #[error(
-        "volume mode {mode:?} not supported by driver {driver}: it needs a CSIDriver that lists the mode in volumeLifecycleModes"
+        "volume mode {mode:?} not supported by driver {driver}: the driver needs a CSIDriver \
+         object that lists the mode in volumeLifecycleModes"
     )]
     UnsupportedMode { mode: &'static str, driver: String },
     #[error("AttachVolume.Attach failed: {0}")]

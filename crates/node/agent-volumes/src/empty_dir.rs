@@ -50,7 +50,7 @@ pub fn in_memory(node: &NodeInfo, pod: &Pod, root: &Path) -> io::Result<()> {
     make_dir(root, 0o755)?;
     match mount_memory(root, size_bytes(node, pod, None)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(dir = %root.display(), "secrets of pods are on disk, because the agent cannot mount a tmpfs");
+            tracing::warn!(dir = %root.display(), "the Secrets of pods are written to disk, because the agent cannot mount a tmpfs");
             Ok(())
         }
         mounted => mounted,

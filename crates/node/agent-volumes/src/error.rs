@@ -36,8 +36,8 @@ pub enum Error {
     #[error("{0} \"{1}\" references non-existent key: {2}")]
     MissingKey(&'static str, String, String),
     #[error(
-        "the pod's volumes would take over {0} MiB more than its ConfigMaps and Secrets; \
-         mount one volume several times instead of repeating an object, or select keys with `items`"
+        "the pod's volumes would take over {0} MiB more than its ConfigMaps and Secrets. Mount \
+         one volume several times instead of repeating an object, or select keys with `items`."
     )]
     ProjectionTooLarge(usize),
     #[error("no container {0:?}")]
@@ -59,43 +59,48 @@ pub enum Error {
     #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
     ExclusiveVolumeInUse,
     #[error(
-        "path \"{0}\" is a block device, which Kontiki does not format or mount. Mount it on the node and name that \
-         directory in the PersistentVolume, or set volumeMode: Block"
+        "path \"{0}\" is a block device, which Kontiki does not format or mount. Mount the device \
+         on the node and name that directory in the PersistentVolume, or set `volumeMode: Block`."
     )]
     UnmountedDevice(PathBuf),
     #[error("the volume's mode is Block, but its path {0:?} is not a block device")]
     NotBlockDevice(PathBuf),
     #[error(
-        "the directory {path} of persistentvolume \"{volume}\" is missing; mount its disk, run `kontiki volume restore`, or \
-         start empty with `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
+        "the directory {path} of persistentvolume \"{volume}\" is missing. Mount its disk, or run \
+         `kontiki volume restore`. To start with an empty directory, run `kubectl annotate pv \
+         {volume} {DIRECTORY_STATE}-`."
     )]
     LostDirectory { volume: String, path: PathBuf },
     #[error(
-        "persistentvolume \"{0}\" is being moved; if `kontiki volume move` was killed, run it again, or cancel the move with \
-         `kubectl annotate pv {0} {MOVING_TO}-`"
+        "persistentvolume \"{0}\" is being moved. If `kontiki volume move` was killed, run it \
+         again, or cancel the move with `kubectl annotate pv {0} {MOVING_TO}-`."
     )]
     Moving(String),
     #[error(
-        "the directory {stale} is an outdated copy of the claim {claim}; to use the current one, run `{}`",
+        "the directory {stale} is an outdated copy of the claim {claim}. To use the current copy, \
+         run `{}`.",
         .current.adopt_command(.claim)
     )]
     Superseded { claim: String, stale: Location, current: Location },
     #[error(
-        "the cluster was restored; waiting for its nodes to report any newer copy of the volume"
+        "the cluster was restored, so the volume waits until the nodes have reported whether they \
+         have a newer copy"
     )]
     Unchecked,
     #[error("the annotation {CHOICE} of the persistentvolume is invalid: {0}")]
     InvalidChoice(#[source] serde_json::Error),
     #[error(
-        "the node is low on disk space or inodes, and the claim \"{claim}\" of {} holds {usage}; the files are kept: \
-         raise the claim's storage request, free space on the node, or delete the claim",
+        "the node is low on disk space or inodes, and the claim \"{claim}\" of {} holds {usage}. \
+         The files are kept. Raise the claim's storage request, free space on the node, or delete \
+         the claim.",
         kontiki_agent_core::node_pressure::quantity(*.size_bytes)
     )]
     ExceedsSize { claim: String, size_bytes: u64, usage: TreeUsage },
     #[error("the node is low on disk space or inodes, and is still measuring the volume")]
     NotMeasured,
     #[error(
-        "the node is low on disk space or inodes, and the claim \"{0}\" of this namespace exceeds its size; expand or delete it first"
+        "the node is low on disk space or inodes, and the claim \"{0}\" of this namespace exceeds \
+         its size. Expand or delete that claim first."
     )]
     OtherClaimExceedsSize(String),
     #[error("{0} is an invalid volume type")]
@@ -107,7 +112,8 @@ pub enum Error {
     #[error("mount failed: the NFS server did not respond in time")]
     NfsTimeout,
     #[error(
-        "mount failed: this node has no mount.nfs; install nfs-common (Debian, Ubuntu) or nfs-utils"
+        "mount failed: this node has no mount.nfs. Install nfs-common (Debian, Ubuntu) or \
+         nfs-utils."
     )]
     NfsNotInstalled,
     #[error("applyFSGroup failed: {0}")]
@@ -123,7 +129,8 @@ pub enum Error {
     #[error("no ClusterTrustBundle matches {0}")]
     NoTrustBundle(String),
     #[error(
-        "a clusterTrustBundle without a labelSelector matches nothing; `labelSelector: {{}}` selects all bundles of the signer"
+        "a clusterTrustBundle without a labelSelector matches nothing. Set `labelSelector: {{}}` \
+         to select all bundles of the signer."
     )]
     NoLabelSelector,
     #[error("{0:#}")]

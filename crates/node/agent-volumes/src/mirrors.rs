@@ -77,7 +77,9 @@ impl VolumeManager {
         if kubelet_dir::has_kubelet(root) {
             if !HAS_WARNED.swap(true, Ordering::Relaxed) {
                 let file = root.join(kubelet_dir::KUBELET_STATE);
-                tracing::warn!(file = %file.display(), "backup tools will not find volumes in the kubelet's directory, because a kubelet uses it; if none does any more, remove the file and restart the agent");
+                tracing::warn!(file = %file.display(), "backup tools will not find volumes in the kubelet's directory, because a \
+                     kubelet uses it. If no kubelet runs here any more, remove the file and \
+                     restart the agent.");
             }
             return;
         }
@@ -88,7 +90,7 @@ impl VolumeManager {
             };
             let path = mirror.path.display();
             if error.kind() != io::ErrorKind::PermissionDenied {
-                tracing::warn!(%error, pod = log_name(pod), %path, "failed to show a volume in the kubelet's directory");
+                tracing::warn!(%error, pod = log_name(pod), %path, "failed to mirror a volume into the kubelet's directory");
             } else if !HAS_WARNED.swap(true, Ordering::Relaxed) {
                 tracing::warn!(%error, "the agent may not mount volumes in the kubelet's directory, so backup tools will not find them there");
             }

@@ -85,7 +85,7 @@ pub(crate) fn check_room(node: &NodeInfo, bytes: u64) -> anyhow::Result<()> {
     let spare = space.free.saturating_sub(space.threshold).saturating_sub(headroom(&space));
     anyhow::ensure!(
         bytes <= spare,
-        "it needs {} of the disk, which can spare {}",
+        "the volume needs {} of the disk, which can spare {}",
         size(bytes),
         size(spare)
     );

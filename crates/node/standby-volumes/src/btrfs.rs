@@ -138,8 +138,8 @@ impl Btrfs {
         let nested = run(btrfs("subvolume list -o").arg(self.data())).await?;
         ensure!(
             nested.trim().is_empty(),
-            "a pod has created a btrfs subvolume in the volume, which snapshots would leave out; \
-             replace it by a plain directory"
+            "a pod has created a btrfs subvolume in the volume, which snapshots would leave out. \
+             Replace the subvolume with a plain directory."
         );
         self.change(btrfs("subvolume snapshot -r").args([&self.data(), path])).await
     }

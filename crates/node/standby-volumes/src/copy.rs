@@ -140,9 +140,12 @@ impl<F: FileSystem> VolumeCopy<F> {
     /// Records an order, and carries out the part that concerns leases.
     async fn accept(&self, order: &Order) -> Result<()> {
         let locked = timeout(LOCK_TIMEOUT, self.fencing.lock()).await;
-        let _fencing = locked.context("an earlier order has not finished")?;
+        let _fencing = locked.context("an earlier request of the leader has not finished")?;
         let before = self.state();
-        ensure!(order.revision >= before.revision, "the order is outdated");
+        ensure!(
+            order.revision >= before.revision,
+            "the request is outdated, because the copy has received a later one"
+        );
         let mut lease = None;
         let mut is_fenced = false;
         let mut granted = None;
@@ -189,11 +192,20 @@ impl<F: FileSystem> VolumeCopy<F> {
 
     /// Makes the file system match the latest order, and returns its revision.
     async fn apply_order(&self) -> Result<u64> {
-        let order = self.order.borrow().clone().context("there is no order")?;
+        let order = self
+            .order
+            .borrow()
+            .clone()
+            .context("the leader has not assigned a role to the copy")?;
         self.files.mount(0).await?;
         match (&order.role, self.files.is_writable()?) {
             (Role::Standby { .. }, is_writable) => {
-                ensure!(!is_writable, "{} may have newer files than the volume", self.handle);
+                ensure!(
+                    !is_writable,
+                    "{} cannot become a standby, because it is writable and may have newer files \
+                     than the volume",
+                    self.handle
+                );
             }
             (Role::Owner { seal: true, .. }, true) => {
                 ensure!(!self.host.is_in_use(&self.handle)?, "a pod still uses the volume");
@@ -202,7 +214,9 @@ impl<F: FileSystem> VolumeCopy<F> {
             }
             (Role::Owner { seal: false, .. }, false) => {
                 let newest = self.state().snapshots.pop();
-                let newest = newest.with_context(|| format!("{} is incomplete", self.handle))?;
+                let newest = newest.with_context(|| {
+                    format!("{} is incomplete, because it has not received a snapshot", self.handle)
+                })?;
                 *self.last_sent.lock() = Instant::now();
                 self.files.create_writable(newest).await?;
                 tracing::info!(handle = self.handle, "made a volume's copy writable");

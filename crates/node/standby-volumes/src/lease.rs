@@ -49,7 +49,7 @@ pub async fn request(lease: &Lease) -> Result<()> {
         anyhow::Ok(())
     };
     let granted = timeout(TIMEOUT, exchange).await.unwrap_or_else(|late| Err(late.into()));
-    granted.with_context(|| format!("the standby at {} has not granted it", lease.address))
+    granted.with_context(|| format!("the standby at {} has not granted the lease", lease.address))
 }
 
 /// Answers requests for the copies that `find` returns by their handles. Never returns.

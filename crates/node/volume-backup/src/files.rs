@@ -78,7 +78,7 @@ impl StoredFiles {
         let mut files = self.list(kind).await?;
         files.retain(|(id, _)| !prefix.is_empty() && id.to_hex().starts_with(prefix));
         let [(id, _)] = files[..] else {
-            bail!("{} backups have an id that starts with {prefix:?}; expected one", files.len());
+            bail!("expected one backup whose id starts with {prefix:?}, but found {}", files.len());
         };
         self.remove(File { kind, id }).await?;
         Ok(id.to_hex().as_str().to_owned())

@@ -99,7 +99,8 @@ impl Cipher {
     }
 
     fn decrypt(&self, encrypted: &[u8]) -> Result<Vec<u8>> {
-        let (nonce, rest) = encrypted.split_at_checked(NONCE_BYTES).context("it is truncated")?;
+        let (nonce, rest) =
+            encrypted.split_at_checked(NONCE_BYTES).context("the encrypted data is truncated")?;
         self.0.decrypt(nonce.into(), rest).context("decryption failed")
     }
 
@@ -169,7 +170,10 @@ impl Cipher {
 fn decompress(compressed: &[u8], max_bytes: u64) -> Result<Vec<u8>> {
     let mut plain = Vec::new();
     zstd::Decoder::with_buffer(compressed)?.take(max_bytes + 1).read_to_end(&mut plain)?;
-    ensure!(plain.len() as u64 <= max_bytes, "it has more than {max_bytes} bytes");
+    ensure!(
+        plain.len() as u64 <= max_bytes,
+        "the decompressed data has more than {max_bytes} bytes"
+    );
     Ok(plain)
 }
 

@@ -45,6 +45,6 @@ pub async fn run_blocking<T: Send + 'static>(
         .name("volume-backup".into())
         .spawn(move || drop(sender.send(work())))?;
     // The channel's error has no details. The panic itself has been logged.
-    let panicked = |_| anyhow::anyhow!("the backup thread panicked; see the log");
+    let panicked = |_| anyhow::anyhow!("the backup thread panicked. The log has the details.");
     receiver.await.map_err(panicked)?
 }

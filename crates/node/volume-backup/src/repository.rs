@@ -30,7 +30,8 @@ const MAX_BACKUPS_PER_PRUNE: u64 = 24;
 pub(crate) const READ_BACK_PERIOD: u64 = 32;
 /// How often one backup reads the volume if the destination keeps losing its data.
 const MAX_PASSES: usize = 3;
-const VANISHED: &str = "the repository disappeared during the backup; check the destination";
+const VANISHED: &str =
+    "the repository disappeared during the backup. Check the destination of backups.";
 
 pub struct BackupOptions {
     pub volume: PathBuf,
@@ -147,7 +148,7 @@ impl Repository {
             }
         }
         bail!(
-            "the destination still lacks data after {MAX_PASSES} uploads: {}",
+            "the destination still lacks data after the volume was uploaded {MAX_PASSES} times: {}",
             Excerpt::new(self.storage.damage())
         )
     }

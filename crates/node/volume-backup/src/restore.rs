@@ -60,8 +60,8 @@ struct Chunk {
 /// Fills `target`, which is missing or empty, durably. Returns the incomplete entries. Nobody else
 /// may write to it or to its parent meanwhile.
 pub(crate) fn restore(mut index: Index, tree: Id, target: &Path) -> Result<Excerpt> {
-    let unlisted = "the destination has lost the backup's list of files; `kontiki backup verify` \
-                    shows which backups are intact";
+    let unlisted = "the destination has lost the backup's list of files. Run `kontiki backup verify` to see \
+         which backups are intact.";
     let mut top = index.read_tree(tree)?.context(unlisted)?.nodes.into_iter();
     let root = top.find(|node| node.is_dir() && node.name == ROOT);
     let root = root.context("the backup does not contain a volume")?;

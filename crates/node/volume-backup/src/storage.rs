@@ -109,7 +109,7 @@ impl Storage {
 
     fn read_uncached(&self, file: File) -> Result<Content> {
         let mut previous = None;
-        let mut cause = "each read returns other bytes".to_owned();
+        let mut cause = "each read returns different bytes".to_owned();
         for _ in 0..MAX_ATTEMPTS {
             match self.download(file) {
                 Ok(bytes) if self.is_intact(file, &bytes) => return Ok(Content::Intact(bytes)),
@@ -163,7 +163,7 @@ impl Storage {
             self.upload(file, content.clone())?;
             cause = match self.download(file) {
                 Ok(stored) if stored == content => return Ok(id),
-                Ok(_) => "it returns other bytes".to_owned(),
+                Ok(_) => "reading the file back returns different bytes".to_owned(),
                 Err(error) => format!("{error:#}"),
             };
         }

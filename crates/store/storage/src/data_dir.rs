@@ -178,7 +178,10 @@ impl DataDir {
     /// some replica.
     fn claim(&self, identity: &Identity) -> Result<(), Error> {
         if self.log().try_exists().map_err(Error::io(&self.log()))? {
-            return Err(Error::damaged(&self.root, "a log without an identity file"));
+            return Err(Error::damaged(
+                &self.root,
+                "the directory has a log, but no identity file",
+            ));
         }
         let line = format!("{} {}\n", identity.replica_id, identity.cluster_id);
         files::replace(&self.root.join("identity"), line.as_bytes())

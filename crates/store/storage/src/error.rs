@@ -32,8 +32,8 @@ pub enum Error {
     },
     /// A record is encrypted with a key that the keyring does not contain.
     #[error(
-        "{path}: {what} is encrypted with key {key}, which {keyring} does not hold; \
-         restore that keyring from a copy or from a snapshot of this replica"
+        "{path}: {what} is encrypted with key {key}, which {keyring} does not hold. Restore that \
+         keyring from a copy, or from a snapshot of this replica."
     )]
     KeyMissing {
         path: PathBuf,
@@ -45,8 +45,8 @@ pub enum Error {
     /// Acknowledged entries are missing. If this replica took part, acknowledged writes could be
     /// lost.
     #[error(
-        "{path}: the log ends at {found} but entries up to {acknowledged} were acknowledged; \
-         remove this member, empty its data directory and add it again under a new id"
+        "{path}: the log ends at {found} but entries up to {acknowledged} were acknowledged. \
+         Remove this member, empty its data directory, and add it again under a new id."
     )]
     LogLost { path: PathBuf, found: String, acknowledged: String },
     /// The directory belongs to another replica or cluster.
@@ -55,8 +55,8 @@ pub enum Error {
     /// A newer version has used this directory, and may have written data that this version cannot
     /// read.
     #[error(
-        "{path} is of format {found}, this build knows up to {known}: \
-         run the newer build, or restore a snapshot from before the upgrade"
+        "{path} is of format {found}, but this build only reads formats up to {known}. Run the \
+         newer build, or restore a snapshot from before the upgrade."
     )]
     NewerFormat {
         path: PathBuf,
@@ -67,7 +67,7 @@ pub enum Error {
     #[error("{0} is closed")]
     Closed(PathBuf),
     /// The directory contains files that would be overwritten.
-    #[error("{0} is not empty; choose an empty directory")]
+    #[error("{0} is not empty. Choose an empty directory.")]
     NotEmpty(PathBuf),
 }
 

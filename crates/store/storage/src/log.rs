@@ -74,7 +74,7 @@ impl LogStore {
         let fresh = !path.try_exists().map_err(Error::io(&path))?;
         let watermark_path = dir.watermark();
         if !fresh && !watermark::exists(&watermark_path)? {
-            return Err(Error::damaged(&watermark_path, "missing beside a log"));
+            return Err(Error::damaged(&watermark_path, "the file is missing beside a log"));
         }
         let watermark = Watermark::open(&watermark_path)?;
         files::make_dir(&path)?;

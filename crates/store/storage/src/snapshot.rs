@@ -297,7 +297,7 @@ fn rename_to_free_name(dir: &DataDir, incoming: &Path, id: LogId) -> Result<Path
             renamed => return renamed.map_err(Error::io(&path)).map(|()| path),
         }
     }
-    Err(Error::damaged(incoming, "no free name"))
+    Err(Error::damaged(incoming, "all possible names of the snapshot are taken"))
 }
 
 fn read_chunk(path: &Path, open: &mut Option<File>, left: u64) -> Result<Vec<u8>, Error> {

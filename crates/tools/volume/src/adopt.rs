@@ -21,7 +21,7 @@ pub struct Args {
     /// last]
     #[arg(long, value_name = "NAMESPACE/NAME")]
     claim: Option<String>,
-    /// Replace the claim's present directory, which is kept, and restart its pods
+    /// Replace the claim's current directory and restart its pods. The old directory is kept
     #[arg(long)]
     replace: bool,
 }
@@ -32,7 +32,10 @@ pub async fn run(args: Args) -> Result<()> {
     let handle = &directory.name;
     let node = &directory.node;
     let wanted = args.claim.as_ref().or(directory.claim.as_ref()).with_context(|| {
-        format!("the last claim of {handle} is not known; name one with --claim NAMESPACE/NAME")
+        format!(
+            "it is not known which claim used {handle} last. Name a claim with --claim \
+             NAMESPACE/NAME."
+        )
     })?;
     let claim = Claim::read(&client, &wanted.parse()?).await?;
     let named = claim.volume_name();
@@ -50,7 +53,8 @@ pub async fn run(args: Args) -> Result<()> {
     if claim.volume.is_some() {
         ensure!(
             args.replace,
-            "the claim {wanted} already has the volume {named}; name another one with --claim, or pass --replace"
+            "the claim {wanted} already has the volume {named}. Name another claim with --claim, \
+             or pass --replace."
         );
         claim.directory()?;
         Consumers::of(&client, &claim.name).await?.check_replaceable()?;

@@ -146,8 +146,8 @@ pub fn taken_at(backup: &Backup) -> String {
 pub fn warn_if_inconsistent(backup: &Backup) {
     if !backup.is_consistent {
         output::warn(
-            "files changed while this backup was taken, so they may not fit together; a database needs a hook \
-             (docs/guides/back-up-database.md)",
+            "files changed while this backup was taken, so they may not be consistent with each \
+             other. A database needs a backup hook. See `kontiki help guides/back-up-database`.",
         );
     }
 }
@@ -185,7 +185,7 @@ pub(crate) fn read_reply<T: DeserializeOwned>(
     response: kontiki_client::https::Response,
 ) -> Result<T> {
     if response.code == 404 {
-        bail!("the replica is too old to back up volumes; upgrade it with `kontiki upgrade`");
+        bail!("the replica is too old to back up volumes. Upgrade it with `kontiki upgrade`.");
     }
     match serde_json::from_value(response.json()?)? {
         Reply::Result(result) => Ok(result),

@@ -42,7 +42,9 @@ impl FromStr for ClaimName {
         let (namespace, name) = text
             .split_once('/')
             .filter(|(ns, name)| dns1123_label(ns).is_empty() && dns1123_subdomain(name).is_empty())
-            .with_context(|| format!("{text:?} is not a claim's NAMESPACE/NAME"))?;
+            .with_context(|| {
+                format!("{text:?} is not a valid claim name: expected NAMESPACE/NAME")
+            })?;
         Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() })
     }
 }
@@ -147,7 +149,11 @@ impl Claim {
             let size = self.size_bytes(description)?.to_string();
             let path = format!("/api/v1/nodes/{node}/proxy{}", protocol::PATH);
             let response = client.send_with("POST", &path, &[], size.into()).await?;
-            ensure!(response.code != 405, "the agent of {node} is too old; run `kontiki upgrade`");
+            ensure!(
+                response.code != 405,
+                "the agent of {node} is too old for volumes of the class standby. Upgrade it with \
+                 `kontiki upgrade`."
+            );
             let reason = String::from_utf8_lossy(&response.body);
             ensure!(response.code == 200, "node {node} cannot hold the volume: {}", reason.trim());
         }
@@ -331,11 +337,11 @@ pub fn new_handle(is_btrfs: bool) -> String {
 
 /// A node that can receive a volume.
 pub async fn ready_node(client: &ApiClient, name: &str) -> Result<Node> {
-    let unknown = || format!("the cluster has no node {name}; choose one with --node");
+    let unknown = || format!("the cluster has no node {name}. Choose a node with --node.");
     ensure!(dns1123_subdomain(name).is_empty(), "{}", unknown());
     let node: Option<Node> = get(client, &format!("/api/v1/nodes/{name}")).await?;
     let node = node.with_context(unknown)?;
-    ensure!(is_node_ready(&node), "node {name} is not ready; choose another one with --node");
+    ensure!(is_node_ready(&node), "node {name} is not ready. Choose another node with --node.");
     Ok(node)
 }
 

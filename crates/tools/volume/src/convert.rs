@@ -49,7 +49,8 @@ pub async fn run(args: ClaimArgs) -> Result<()> {
     let size_bytes = claim.size_bytes(&Default::default())?;
     ensure!(
         used <= size_bytes / 100 * MAX_USED_PERCENT,
-        "the claim {name} of {} holds {}, and its size would be enforced; first raise its storage request to about twice its files",
+        "the claim {name} of {} holds {}, which leaves too little room once its size is enforced. \
+         First raise its storage request to about twice the size of its files.",
         size(size_bytes),
         size(used)
     );

@@ -27,7 +27,8 @@ pub(crate) fn check_orphaned(directory: &Directory) -> Result<()> {
         return Ok(());
     };
     bail!(
-        "{name} belongs to the PersistentVolume {volume}; `kubectl describe pv {volume}` shows its claim and reclaim policy"
+        "{name} belongs to the PersistentVolume {volume}. Run `kubectl describe pv {volume}` to \
+         see its claim and reclaim policy."
     )
 }
 
@@ -121,7 +122,7 @@ async fn list_on(client: &ApiClient, node: &str, is_connected: bool) -> Result<L
         .await
         .context("the node did not answer in time")??;
     if response.code == 404 {
-        bail!("its agent is too old; upgrade it with `kontiki upgrade`");
+        bail!("the node's agent is too old to list volumes. Upgrade it with `kontiki upgrade`.");
     }
     Ok(serde_json::from_value(response.json()?)?)
 }

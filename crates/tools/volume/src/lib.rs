@@ -41,9 +41,9 @@ pub struct Args {
 enum Action {
     /// List the local volumes of all nodes, and the directories that no volume refers to
     List(List),
-    /// Make a directory that no volume refers to the volume of a claim
+    /// Attach an orphaned directory to a claim as its volume
     Adopt(adopt::Args),
-    /// Delete a directory that no volume refers to, with all its files
+    /// Delete an orphaned directory with all its files
     Delete(Orphan),
     /// Back up a claim now
     Backup(backups::ClaimArgs),
@@ -53,8 +53,8 @@ enum Action {
     Restore(restore::Args),
     /// Move a claim's volume to another node, and restart its pods there
     Move(relocate::Args),
-    /// Give a claim of the class local-path a fixed size, snapshots and a standby copy, and restart
-    /// its pods
+    /// Convert a claim of the class local-path to the class standby (fixed size, snapshots and a
+    /// standby copy), and restart its pods
     Convert(backups::ClaimArgs),
     /// Print the password with which restic opens a claim's backups
     Password(backups::ClaimArgs),
@@ -92,7 +92,10 @@ impl Orphan {
             return Err(error.context(format!("cannot list the directories of node {node}")));
         }
         inventory.directories.into_iter().find(|it| it.name == *name).with_context(|| {
-            format!("node {node} has no directory {name}; `kontiki volume list` shows them all")
+            format!(
+                "node {node} has no directory {name}. Run `kontiki volume list` to see all \
+                 directories."
+            )
         })
     }
 }
@@ -136,8 +139,8 @@ async fn delete(args: Orphan) -> Result<()> {
     let location = directory.location();
     if let Some(claim) = Inventory::read(&client, None).await?.claim_waiting_for(&location) {
         bail!(
-            "{location} is the newest copy of the claim {claim}, whose volume refers to an outdated one; first choose \
-             one of them with `kontiki volume adopt --replace`"
+            "{location} is the newest copy of the claim {claim}, whose volume refers to an \
+             outdated copy. First choose one of the two with `kontiki volume adopt --replace`."
         );
     }
     let Directory { node, name, .. } = directory;

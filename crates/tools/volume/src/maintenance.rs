@@ -36,7 +36,7 @@ enum Action {
         /// The backup, as `kontiki backup verify` or `kontiki volume backups` shows it
         id: String,
     },
-    /// Start anew at a destination that has lost its backups; this deletes nothing
+    /// Resume backups at a destination that has lost its backups. This deletes nothing
     Reset,
 }
 
@@ -129,8 +129,8 @@ fn print_snapshots(result: &SnapshotVerification) {
     }
     if !result.unchecked.is_empty() {
         println!(
-            "  not checked: {} without a recorded checksum or on another replica's disk; \
-             `kontiki snapshot status FILE` verifies one",
+            "  not checked: {} without a recorded checksum or on another replica's disk. Verify \
+             such a snapshot with `kontiki snapshot status FILE`.",
             result.unchecked.len()
         );
     }
@@ -140,7 +140,10 @@ fn print_snapshots(result: &SnapshotVerification) {
 fn print_images(result: &ImageVerification) {
     println!("images: {} intact, {} damaged", result.intact.len(), result.damaged.len());
     for image in &result.damaged {
-        println!("  {} is damaged; it is uploaded again if a node has it", single_line(image));
+        println!(
+            "  {} is damaged. It is uploaded again if a node has the image.",
+            single_line(image)
+        );
     }
     if !result.unchecked.is_empty() {
         println!(
@@ -160,7 +163,9 @@ fn print_claim(claim: &str, result: &Verification) {
     if !damaged.is_empty() {
         let ids: Vec<_> = damaged.items.iter().map(|id| abbreviate(id)).collect();
         println!("  damaged backups: {}", single_line(&ids.join(" ")));
-        println!("  `kontiki volume backup {claim}` uploads again what the volume still has");
+        println!(
+            "  Run `kontiki volume backup {claim}` to upload the data that the volume still has."
+        );
     } else if !findings.is_empty() {
         println!("  no backup has lost data");
     }

@@ -39,7 +39,8 @@ impl Consumers {
             let has_controller = owners.any(|owner| owner.controller == Some(true));
             if !has_controller && pod.metadata.deletion_timestamp.is_none() {
                 bail!(
-                    "the pod {} uses the claim and has no controller that would replace it; delete the pod first",
+                    "the pod {} uses the claim and has no controller that would replace it. \
+                     Delete the pod first.",
                     name_of(pod)
                 );
             }
@@ -76,7 +77,7 @@ impl Consumers {
             let grace_s = pod.spec.as_ref().and_then(|it| it.termination_grace_period_seconds);
             let limit = Duration::from_secs(grace_s.unwrap_or(0).unsigned_abs()) + STOP_ALLOWANCE;
             let waited = timeout(limit, waiting).await;
-            waited.with_context(|| format!("the pod {} does not stop", name_of(pod)))??;
+            waited.with_context(|| format!("the pod {} did not stop in time", name_of(pod)))??;
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ pub async fn run(args: Args) -> Result<()> {
     let node = ready_node(&client, target).await?;
     ensure!(
         !is_cordoned(&node),
-        "node {target} is cordoned, so the claim's pods could not follow it"
+        "node {target} is cordoned, so the claim's pods could not run there"
     );
     let status = status_of(&client, old_node, old_handle).await.map_err(|error| {
     anyhow!(
@@ -51,7 +51,8 @@ pub async fn run(args: Args) -> Result<()> {
     })?;
     ensure!(
         status != Status::Superseded,
-        "the volume of {name} refers to an outdated copy; `kontiki doctor` shows how to choose the current one"
+        "the volume of {name} refers to an outdated copy. Run `kontiki doctor` to see how to \
+         choose the current copy."
     );
     ensure!(
         status == Status::Present,

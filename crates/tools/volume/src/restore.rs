@@ -32,14 +32,14 @@ pub struct Args {
     /// The node that gets the files [default: the claim's, or else the backup's]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Give the files to this claim instead
+    /// Restore into this claim instead
     #[arg(long, value_name = "NAMESPACE/NAME")]
     to: Option<ClaimName>,
-    /// Restore even if the claim has files, and restart its pods; the old directory is kept
+    /// Restore even if the claim has files, and restart its pods. The old directory is kept
     #[arg(long)]
     replace: bool,
-    /// Give the claim the files even if some are damaged; this is the default for a new claim of
-    /// --to
+    /// Use the restored files even if some are damaged. This is the default if --to names a new
+    /// claim
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
@@ -153,8 +153,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         && !args.replace
     {
         bail!(
-            "the claim {name} may have newer files on node {node}; restore to another claim with --to, or pass \
-             --replace, which keeps the old directory"
+            "the claim {name} may have newer files on node {node}. Restore to another claim with \
+             --to, or pass --replace, which keeps the old directory."
         );
     }
     let node_name = args.node.as_deref().or(old.map(|(node, _)| node)).unwrap_or(&backup.node);
@@ -188,19 +188,22 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let Restored { damaged_files, .. } =
         backups::order(client, source, "restore", &request).await?;
     print_damaged(&damaged_files);
-    let incomplete =
-        format!("the backup {id} is damaged (`kontiki backup verify {source}` checks the others)");
+    let verify = format!("Run `kontiki backup verify {source}` to check the other backups.");
     ensure!(
         damaged_files.is_empty() || accepts_damage,
-        "{incomplete}, so the claim {name} is unchanged; what could be saved is in {partial_handle} \
-         on node {node_name}. Choose another backup with --backup, or accept this one with --partial"
+        "the backup {id} is damaged, so the claim {name} is unchanged. The files that could be \
+         saved are in {partial_handle} on node {node_name}. Choose another backup with --backup, \
+         or accept this one with --partial. {verify}"
     );
     if in_place.is_none() {
         // From here on, Ctrl-C could leave the claim without a volume.
         let _ignored = shutdown_signal()?;
         let switching = async {
             let now = Claim::read(client, name).await?;
-            ensure!(now.volume_uid() == claim.volume_uid(), "its volume has changed meanwhile");
+            ensure!(
+                now.volume_uid() == claim.volume_uid(),
+                "the claim's volume has changed meanwhile"
+            );
             match now.directory()? {
                 Some(_) => now.replace_volume(client, &node, &handle).await,
                 None => now.attach(client, &backup.claim, &node, &handle).await,
@@ -215,13 +218,18 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     {
         print_old_directory(node, handle);
     }
-    ensure!(damaged_files.is_empty(), "{incomplete}, so the files listed above are incomplete");
+    ensure!(
+        damaged_files.is_empty(),
+        "the backup {id} is damaged, so the files listed above are incomplete. {verify}"
+    );
     Ok(())
 }
 
 fn print_damaged(files: &Excerpt) {
     if !files.is_empty() {
-        println!("These could not be restored completely, and have the suffix {DAMAGED_SUFFIX}:");
+        println!(
+            "These files could not be restored completely, and have the suffix {DAMAGED_SUFFIX}:"
+        );
     }
     for path in &files.items {
         println!("  {}", output::single_line(path));
@@ -241,7 +249,8 @@ pub fn newest(listing: &Listing) -> Result<&Backup> {
     let last = backups.last().context("the claim has no backups")?;
     ensure!(
         backups.iter().all(|it| it.cluster == last.cluster || it.cluster.is_empty()),
-        "several clusters took them; choose one of `kontiki volume backups CLAIM` with --backup"
+        "several clusters took backups of the claim. List them with `kontiki volume backups \
+         CLAIM`, and choose one with --backup."
     );
     Ok(last)
 }
@@ -254,9 +263,12 @@ fn select<'a>(listing: &'a Listing, prefix: Option<&str>) -> Result<&'a Backup> 
     let mut matching = listing.backups.iter().filter(|it| it.id.starts_with(prefix));
     match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
-        (Some(_), Some(_)) => bail!("several ids start with {prefix:?}"),
+        (Some(_), Some(_)) => bail!("several backup ids start with {prefix:?}"),
         (None, _) => {
-            bail!("no id starts with {prefix:?}; `kontiki volume backups CLAIM` shows them")
+            bail!(
+                "no backup id starts with {prefix:?}. Run `kontiki volume backups CLAIM` to list \
+                 the backups."
+            )
         }
     }
 }
@@ -298,14 +310,15 @@ pub async fn write_directory(
 
 pub fn not_switched(claim: &ClaimName, node: &str, handle: &str) -> String {
     format!(
-        "the files are in {handle} on node {node}, where `kontiki volume adopt` finds them, but the claim {claim} \
-         did not get them"
+        "cannot attach the directory {handle} on node {node} to the claim {claim} (its files are \
+         kept for `kontiki volume adopt`)"
     )
 }
 
 pub fn print_old_directory(node: &str, handle: &str) {
     println!(
-        "The old directory {handle} is kept on node {node}. `kontiki doctor` tells when it can be deleted."
+        "The old directory {handle} is kept on node {node}. `kontiki doctor` tells you when it \
+         can be deleted."
     );
 }
 

@@ -25,7 +25,7 @@ pub struct S3Config {
     // Older versions reject the key, even if it is false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub instance_role: bool,
-    /// Certificate authorities of the S3 server, in PEM [default: the system's]
+    /// CA certificates of the S3 server, in PEM [default: the system's]
     #[arg(long = "s3-ca-file", value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
     /// Put the bucket's name into the endpoint's host name instead of its path

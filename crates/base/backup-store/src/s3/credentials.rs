@@ -60,8 +60,9 @@ impl CredentialSource {
         }
         ensure!(
             config.instance_role || var(ENDPOINT_VARIABLE).is_some(),
-            "no access key for S3: specify a credentials file, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
-             on EC2, you can set `instance-role = true` or pass --s3-instance-role"
+            "no access key for S3. Specify a credentials file, or set AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY. On EC2, you can instead set `instance-role = true` or pass \
+             --s3-instance-role."
         );
         InstanceRole::new(var, SystemClock::shared()).map(Self::Role)
     }

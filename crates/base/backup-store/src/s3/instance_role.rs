@@ -53,7 +53,8 @@ impl InstanceRole {
     pub(super) fn new(var: impl Fn(&str) -> Option<String>, clock: SharedClock) -> Result<Self> {
         ensure!(
             !var("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true")),
-            "no access key for S3, and AWS_EC2_METADATA_DISABLED rules out the instance role"
+            "no access key for S3, and AWS_EC2_METADATA_DISABLED forbids the use of the instance \
+             role"
         );
         let endpoint = var(ENDPOINT_VARIABLE).unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned());
         let invalid = format!("invalid {ENDPOINT_VARIABLE}: expected an http:// URL");
@@ -106,7 +107,7 @@ impl InstanceRole {
         let roles = self
             .request(Method::GET, ROLES, headers.clone())
             .await
-            .context("cannot find the role; check that the instance has a profile")?;
+            .context("cannot find the instance's role (check that it has an instance profile)")?;
         let role = roles.split_whitespace().next().context("the instance has no role")?;
         let json = self.request(Method::GET, &format!("{ROLES}{role}"), headers).await?;
         // serde's own message is left out, because it may quote the credentials.

@@ -189,7 +189,7 @@ impl ResponseError {
             retry_after: retry_after(&head.headers, SystemClock::shared().unix_ms())
                 .unwrap_or(Duration::ZERO),
             region_hint: region
-                .map_or_else(String::new, |it| format!("; set the region to {it:?}")),
+                .map_or_else(String::new, |it| format!(" (set the region to {it:?})")),
         }
     }
 

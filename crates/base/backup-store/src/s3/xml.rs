@@ -153,7 +153,8 @@ fn check_root(text: &str, expected: &str) -> Result<()> {
     }
     ensure!(
         root.starts_with(expected),
-        "the response is not S3's {expected}Result; check the endpoint and the proxy"
+        "the response is not the {expected}Result of an S3 server. Check the endpoint and the \
+         proxy."
     );
     Ok(())
 }

@@ -106,7 +106,7 @@ impl Hooks {
                 .with_context(|| format!("the container {} is not running", self.container))?;
             let Ok(result) = tokio::time::timeout(self.timeout, runtime.exec(id, argv)).await
             else {
-                bail!("it was killed after {} seconds", self.timeout.as_secs());
+                bail!("the command was killed after {} seconds", self.timeout.as_secs());
             };
             let result = result?;
             let output = shorten(result.output.trim(), MAX_OUTPUT_BYTES);

@@ -117,7 +117,7 @@ impl NodeHost {
 
     async fn fence_pod(&self, uid: &str, handle: &str, deadline: Option<Deadline>) -> Result<()> {
         if self.node.pod_dir(uid).join(UNFENCEABLE).try_exists()? {
-            ensure!(deadline.is_none(), "it has hostNetwork or a RuntimeClass");
+            ensure!(deadline.is_none(), "the pod has hostNetwork or a RuntimeClass");
             return Ok(());
         }
         let found = timeout(RUNTIME_TIMEOUT, self.namespaces(uid)).await;
@@ -125,7 +125,10 @@ impl NodeHost {
         let known = self.last_namespaces.lock().get(uid).cloned();
         for (known_inode, path) in known.iter().flatten() {
             // The process may have ended, and another one may have got its id.
-            ensure!(inode(path)? == Some(*known_inode), "one of its containers has just ended");
+            ensure!(
+                inode(path)? == Some(*known_inode),
+                "one of the pod's containers has just ended"
+            );
             match deadline {
                 Some(Deadline { monotonic, unix_ms }) => {
                     fence::set(path, handle, monotonic - Instant::now(), unix_ms / 1000).await?;

@@ -28,7 +28,9 @@ pub fn image_bytes(size_bytes: u64) -> u64 {
 /// Fails with the reason why this machine cannot hold copies.
 pub async fn check_support() -> Result<()> {
     for program in ["btrfs", "mkfs.btrfs"] {
-        run(&mut command(program, "--version")).await.context("install the package btrfs-progs")?;
+        run(&mut command(program, "--version"))
+            .await
+            .context("the package btrfs-progs is missing or broken")?;
     }
     run(&mut command("losetup", "--find")).await.context("the agent cannot use loop devices")?;
     let is_loaded = fs::read_to_string("/proc/filesystems")?.contains("\tbtrfs\n");
@@ -102,7 +104,8 @@ impl Btrfs {
         // `fstrim` would otherwise punch holes into the image, and so undo its preallocation.
         let queue = Path::new("/sys/block").join(device.trim_start_matches("/dev/")).join("queue");
         if let Err(error) = fs::write(queue.join("discard_max_bytes"), "0") {
-            tracing::warn!(%error, device, "failed to turn off discards; do not run fstrim on it");
+            tracing::warn!(%error, device, "failed to turn off discards for a volume's loop device. Do not run fstrim on the \
+                 volume.");
         }
         let source = device.clone();
         let target = self.mount_point();

@@ -43,7 +43,10 @@ impl<F: FileSystem> VolumeCopy<F> {
         let _disk = self.lock().await?;
         *self.last_sent.lock() = Instant::now();
         let before = self.state().snapshots;
-        ensure!(parent.is_none_or(|it| before.contains(&it)), "the standby's snapshot is unknown");
+        ensure!(
+            parent.is_none_or(|it| before.contains(&it)),
+            "the owner does not have the standby's newest snapshot"
+        );
         if self.files.is_writable()? {
             // The newest one stays, because it may still be arriving at the standby.
             self.retain(|it| Some(*it) == parent || Some(it) == before.last()).await?;
@@ -64,7 +67,7 @@ impl<F: FileSystem> VolumeCopy<F> {
         let mut orders = self.order.subscribe();
         ensure!(
             is_standby(&orders.borrow()) && !self.files.is_writable()?,
-            "the copy is no standby"
+            "the copy is not a standby"
         );
         let state = self.state();
         if state.snapshots.last() == Some(&snapshot) {
@@ -72,7 +75,7 @@ impl<F: FileSystem> VolumeCopy<F> {
         }
         ensure!(
             parent.as_ref() == state.snapshots.last() && snapshot.number > state.last_number,
-            "the snapshot does not follow the standby's"
+            "the snapshot is not a successor of the standby's newest snapshot"
         );
         self.retain(|it| Some(*it) == parent).await?;
         // A stream from a dead machine must not delay the promotion.
