@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use crate::standby::Record;
 use crate::{Choice, Location, claim_of};
 
-/// The query of a periodic `GET /volumes`, for which an agent measures large directories less
-/// often.
+/// The query string that marks a periodic `GET /volumes`. For such requests, an agent measures
+/// large directories less often.
 pub const PERIODIC_QUERY: &str = "periodic";
 
 /// An agent's response to `GET /volumes`.
 #[derive(Debug, Default, Deserialize)]
 pub struct Listing {
-    /// `None` for a hollow node.
+    /// `None` for a hollow node, which only simulates its pods.
     pub directories: Option<Vec<Entry>>,
     #[serde(default)]
     pub choices: Vec<Choice>,
@@ -36,7 +36,8 @@ pub struct Entry {
     age_seconds: Option<u64>,
 }
 
-/// The file system that holds one of a node's directories. Pods are evicted below a threshold.
+/// The free space and inodes of the file system that holds one of a node's directories. Pods are
+/// evicted when either falls below its threshold.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DiskSpace {
@@ -47,7 +48,7 @@ pub struct DiskSpace {
     pub threshold_inodes: u64,
 }
 
-/// What the comparison needs of a local PersistentVolume.
+/// The fields of a local PersistentVolume that [`compare`] needs.
 #[derive(Debug)]
 pub struct LocalVolume {
     pub name: String,
@@ -85,11 +86,12 @@ pub enum Status {
     Present,
     /// The volume has not been used yet, or nothing is known about its past.
     Pending,
-    /// The directory existed, and is gone.
+    /// The directory existed once, but the node no longer lists it.
     Missing,
     /// No volume refers to the directory.
     Orphaned,
-    /// A volume refers to the directory, but a move or a restore has given its claim another one.
+    /// A volume refers to the directory, but a move or a restore has given the claim a newer
+    /// directory.
     Superseded,
     /// The standby copy of a volume.
     Standby,
@@ -110,12 +112,13 @@ pub struct Directory {
     pub used_bytes: Option<u64>,
     /// The size of the file system, or else the capacity of the volume.
     pub size_bytes: Option<u64>,
-    /// The age of the files of a standby copy, or of a former one. `None` until it is complete.
+    /// For a current or former standby copy, the age of its files. `None` until the copy is
+    /// complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub age_seconds: Option<u64>,
     /// The latest modification of a file; 0 without files.
     pub modified_unix_seconds: Option<i64>,
-    /// The claim's current copy, if this directory is an outdated one.
+    /// The claim's current copy, if this directory is outdated.
     pub superseded_by: Option<Location>,
     /// Whether the node has listed the directory.
     #[serde(skip)]
@@ -123,7 +126,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// A directory of which nothing else is known.
+    /// Creates an entry that has only a location and a status.
     pub fn new(node: &str, name: &str, status: Status) -> Self {
         Self {
             node: node.to_owned(),
@@ -145,11 +148,11 @@ impl Directory {
     }
 }
 
-/// Returns all directories, sorted by node and name, and what the volumes and the nodes together
-/// know about the copies of each claim.
+/// Returns all directories, sorted by node and name. Also returns each claim's [`Choice`], merged
+/// from the volumes and the nodes.
 ///
-/// A volume is created before its directory. So read the listings first, or a new directory looks
-/// orphaned.
+/// Callers must fetch `listings` before `volumes`. A volume is created before its directory, so in
+/// the other order a new directory could look orphaned.
 pub fn compare<'a>(
     listings: impl IntoIterator<Item = (&'a str, &'a Listing)>,
     volumes: impl IntoIterator<Item = &'a LocalVolume>,
@@ -187,8 +190,8 @@ pub fn compare<'a>(
         directory.volume = Some(volume.name.clone());
         directory.claim.clone_from(&volume.claim);
         directory.size_bytes = directory.size_bytes.or(volume.size_bytes);
-        // After a restore of the cluster, the recorded standby can be the copy with the newest
-        // files.
+        // After a restore of the cluster, the recorded standby can be the current copy. It is then
+        // not shown as a standby.
         let is_current =
             |copy: &Location| volume.choice.as_ref().is_some_and(|it| it.current == *copy);
         let standby = volume.record.as_ref().and_then(|it| it.standby.as_ref());
@@ -216,7 +219,8 @@ fn apply_choices(directories: &mut [Directory], choices: &BTreeMap<String, Choic
         choices.values().rev().flat_map(|it| it.copies().map(move |copy| (copy, it))).collect();
     for directory in directories.iter_mut().filter(|it| it.status != Status::Standby) {
         let location = directory.location();
-        // A node only knows the claim of a directory that a pod has used.
+        // A node only knows the claim of a directory that a pod has used. For other directories,
+        // look the choice up by location.
         let choice = match &directory.claim {
             Some(claim) => choices.get(claim),
             None => by_copy.get(&location).copied(),

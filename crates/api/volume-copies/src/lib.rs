@@ -1,9 +1,10 @@
-//! Which copy of a local volume is the current one.
+//! Types that record which copy of a local volume is the current one.
 //!
-//! A move or a restore gives a claim a new directory and keeps the old one. The command records
-//! that as a [`Choice`] in the PersistentVolume. A controller passes it on to the nodes of all
-//! copies, whose disks keep it even if the control plane goes back to an older snapshot. After such
-//! a restore the nodes report their choices, and local volumes are not mounted until they have.
+//! A move or a restore gives a claim a new directory and keeps the old one. The command records the
+//! new directory as a [`Choice`] in the PersistentVolume, and a controller sends the choice to
+//! every node that has a copy. The nodes store it on disk, so it survives a restore of the control
+//! plane from an older snapshot. After such a restore, local volumes are not mounted until the
+//! nodes have reported their choices.
 //!
 //! Not here: files and requests.
 
@@ -18,13 +19,14 @@ use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::volumes::local_source;
 use serde::{Deserialize, Serialize};
 
-/// The annotation of a PersistentVolume with its claim's [`Choice`], as JSON.
+/// The annotation of a PersistentVolume that holds the [`Choice`] of its claim, as JSON.
 pub const CHOICE: &str = "storage.kontiki.io/copies";
-/// The annotation with the [`epoch`] in which a Node has reported its choices, or in which a
-/// PersistentVolume was checked against the reports.
+/// An annotation that holds an [`epoch`]. On a Node, it is the epoch in which the node reported its
+/// choices. On a PersistentVolume, it is the epoch in which the volume was checked against those
+/// reports.
 pub const CHECKED_EPOCH: &str = "storage.kontiki.io/checked-epoch";
-/// The annotation by which a replica tells an agent that a volume [`awaits_check`]. It is not
-/// stored.
+/// The annotation by which a replica tells an agent that a volume [`awaits_check`]. It is only sent
+/// to the agent, and never stored.
 pub const UNCHECKED: &str = "storage.kontiki.io/unchecked";
 /// The annotation of a PersistentVolume that is being moved. No pod starts with such a volume.
 pub const MOVING_TO: &str = "storage.kontiki.io/moving-to";
@@ -32,10 +34,11 @@ pub const MOVING_TO: &str = "storage.kontiki.io/moving-to";
 pub const RECORD_CHOICE: &str = "RecordChoice";
 /// The call of the built-in driver that returns a node's choices as `choices`.
 pub const LIST_CHOICES: &str = "ListChoices";
-/// How many superseded directories of a claim are remembered. They have to fit into an annotation.
+/// How many superseded directories are remembered for each claim. The list has to fit into an
+/// annotation.
 const MAX_SUPERSEDED: usize = 500;
 
-/// A directory of a node.
+/// Identifies a volume's directory by its node and its name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Location {
     pub node: String,
@@ -69,24 +72,26 @@ impl fmt::Display for Location {
 pub struct Choice {
     /// As `namespace/name`.
     pub claim: String,
-    /// Orders the choices of a claim. It exceeds that of every choice that the command could see.
-    /// It is also at least the time in Unix milliseconds, because nodes that are down may have
-    /// others.
+    /// Orders the choices of a claim. A new generation exceeds that of every choice that the
+    /// command could see. It is also at least the current time in Unix milliseconds, so that it
+    /// exceeds the choices on nodes that are down.
     pub generation: u64,
     pub current: Location,
-    /// The most recent first.
+    /// The directories that the claim used before, the most recent first.
     pub superseded: Vec<Location>,
 }
 
 impl Choice {
-    /// The choice in a volume's annotation. One that was made for an earlier claim does not count.
+    /// Reads the choice in a volume's annotation. A choice that was made for an earlier claim of
+    /// the volume is ignored.
     pub fn of(volume: &PersistentVolume) -> serde_json::Result<Option<Self>> {
         let choice: Option<Self> =
             annotation(&volume.metadata, CHOICE).map(serde_json::from_str).transpose()?;
         Ok(choice.filter(|choice| Some(&choice.claim) == claim_of(volume).as_ref()))
     }
 
-    /// The choice of `current`, which supersedes `used` and all copies of an earlier choice.
+    /// Creates a choice of `current` that supersedes the directories in `used`, and all copies in
+    /// the `earlier` choice.
     pub fn after(
         earlier: Option<&Self>,
         claim: String,
@@ -118,7 +123,8 @@ impl Choice {
         }
     }
 
-    /// Combines two choices for one claim: the later one supersedes all copies of the other.
+    /// Combines two choices for one claim. The later choice wins, and supersedes all copies in the
+    /// other one.
     #[must_use]
     pub fn merge(mut self, mut other: Self) -> Self {
         if (other.generation, &other.current) > (self.generation, &self.current) {
@@ -135,7 +141,8 @@ pub fn claim_of(volume: &PersistentVolume) -> Option<String> {
     Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))
 }
 
-/// The number of restores and recoveries before a revision of the store. Each of them adds 2^40.
+/// The number of restores and recoveries of the cluster before a revision of the store. Each
+/// restore or recovery adds 2^40 to the revision.
 pub const fn epoch(revision: u64) -> u64 {
     revision >> 40
 }
@@ -145,7 +152,8 @@ pub fn is_checked(metadata: &ObjectMeta, revision: u64) -> bool {
     annotation(metadata, CHECKED_EPOCH) == Some(epoch(revision).to_string().as_str())
 }
 
-/// Whether a local volume comes from a snapshot, and the nodes may yet report a later choice.
+/// Whether a local volume was restored from a snapshot of the cluster, and has not been checked
+/// against the choices on the nodes yet.
 pub fn awaits_check(volume: &PersistentVolume, created_revision: u64, revision: u64) -> bool {
     epoch(created_revision) < epoch(revision)
         && local_source(volume).is_some()

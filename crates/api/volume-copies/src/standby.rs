@@ -1,5 +1,6 @@
-//! What the cluster records about a volume of the class `standby`, and what its claim can ask for.
-//! `docs/design/standby-volumes.md` explains the design.
+//! The annotations of volumes of the class `standby`: the cluster's [`Record`] of a volume's
+//! copies, and the [`Policy`] that a claim asks for. `docs/design/standby-volumes.md` explains the
+//! design.
 
 pub mod protocol;
 
@@ -12,11 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Location;
 
-/// The annotation of a PersistentVolume with its [`Record`], as JSON.
+/// The annotation of a PersistentVolume that holds its [`Record`], as JSON.
 pub const RECORD: &str = "storage.kontiki.io/standby";
-/// The annotation of a claim that is `automatic` or `manual`.
+/// The annotation of a claim that says how its standby is promoted: `automatic` or `manual`.
 pub const PROMOTION: &str = "storage.kontiki.io/promotion";
-/// The annotation of a claim with the age that its standby copy should not exceed.
+/// The annotation of a claim that sets the age, in seconds, that its standby copy should not
+/// exceed.
 pub const MAX_AGE: &str = "storage.kontiki.io/max-age-seconds";
 const MAX_AGE_RANGE_S: RangeInclusive<u64> = 10..=86_400;
 
@@ -28,9 +30,9 @@ pub struct Record {
     pub owner: Location,
     pub standby: Option<Location>,
     pub fencing: Fencing,
-    /// The owner has to stay read-only, because the volume is moving to its standby.
+    /// Whether the volume is moving to its standby. The owner has to stay read-only meanwhile.
     pub is_moving: bool,
-    /// Former standbys, which are deleted once their successor is complete.
+    /// Former standbys. They are deleted once the new standby is complete.
     pub replaced: Vec<ReplacedCopy>,
     pub last_switch: Option<Switch>,
     /// Why the standby copy is not being updated.
@@ -44,7 +46,8 @@ pub struct Record {
 pub enum Fencing {
     Off,
     Requested,
-    /// The owner has confirmed it. Only now may the standby be promoted automatically.
+    /// The owner has confirmed that fencing is on. Only now may the standby be promoted
+    /// automatically.
     Armed,
 }
 
@@ -52,12 +55,12 @@ pub enum Fencing {
 #[serde(rename_all = "camelCase")]
 pub struct ReplacedCopy {
     pub location: Location,
-    /// The number of the owner's last snapshot at the time. A copy with a later one has data that
-    /// the owner lacks, and is kept.
+    /// The number of the owner's last snapshot when this copy was replaced. If the copy has a later
+    /// snapshot, it has data that the owner lacks, and is kept.
     pub last_number: u64,
 }
 
-/// A change of the owner.
+/// Describes how the volume got a new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Switch {
@@ -88,8 +91,10 @@ impl Record {
         }
     }
 
-    /// `None` for a volume of another class. An annotation that is invalid, or dates from before a
-    /// restore of the volume, counts as absent: its copies become orphans, and so are kept.
+    /// Reads a volume's record. Returns `None` for a volume of another class.
+    ///
+    /// An annotation that is invalid, or dates from before a restore of the volume, counts as
+    /// absent. This deletes no data: the copies that it named become orphans, and orphans are kept.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         let owner = Location::of(volume).filter(|it| is_btrfs_handle(&it.name))?;
         let stored = annotation(&volume.metadata, RECORD)
@@ -98,13 +103,15 @@ impl Record {
         Some(stored.unwrap_or_else(|| Self::new(owner)))
     }
 
-    /// The standby and its predecessors.
+    /// The current standby and the former ones.
     pub fn other_copies(&self) -> impl Iterator<Item = &Location> {
         self.standby.iter().chain(self.replaced.iter().map(|it| &it.location))
     }
 }
 
-/// Whether rules in a pod's network namespace cut it off. Sandboxed runtimes can bypass them.
+/// Whether a pod can be cut off by firewall rules in its network namespace. That excludes pods on
+/// the host's network, and pods with a RuntimeClass, because sandboxed runtimes can bypass the
+/// rules.
 pub fn can_be_fenced(pod: &Pod) -> bool {
     pod.spec
         .as_ref()

@@ -1,4 +1,4 @@
-//! Files in a folder, which is usually on a network file system.
+//! The backend that stores backups in a directory, which is usually on a network file system.
 
 use std::io::{self, SeekFrom};
 use std::ops::Range;
@@ -18,11 +18,12 @@ use crate::{Content, Depth, Entry, Listing, MAX_LISTED_FILES, MAX_READ_BYTES};
 /// A file that is still being written is called `NAME~RANDOM.partial`, so that two writers never
 /// share one.
 const PARTIAL: &str = ".partial";
-/// A network file system may hang forever, and another replica must then be able to take over.
+/// How long one file operation may take. A network file system can hang forever, and another
+/// replica must then be able to take over.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// An error of the folder's file system.
+/// An error of the file system that holds the backups.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(crate) struct Error(pub(crate) io::Error);
@@ -49,7 +50,7 @@ impl Folder {
             let _ = with_timeout(fs::remove_file(&partial)).await;
         }
         let size_bytes = written?;
-        // The new name, and any new folder, must be durable before older backups are deleted.
+        // Sync the new name and any new directory, because the caller may now delete older backups.
         for folder in parent.ancestors().take(name.split('/').count()) {
             with_timeout(async { fs::File::open(folder).await?.sync_all().await }).await?;
         }
@@ -81,7 +82,8 @@ impl Folder {
 
     pub(crate) async fn list(&self, prefix: &str, depth: Depth) -> Result<Listing> {
         let listing = async {
-            // A file system that is not mounted must not look like one without backups.
+            // Fail if the store's directory is missing. A file system that is not mounted must not
+            // look like a destination without backups.
             with_timeout(fs::metadata(&self.0)).await?;
             let start = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
             let mut listing = Listing::default();
@@ -118,17 +120,17 @@ impl Folder {
         for Entry { name, .. } in found.files {
             // Older versions wrote to `NAME.partial`.
             let stem = name.trim_end_matches(PARTIAL);
-            if is_abandoned(stem.rsplit_once('~').map_or(stem, |(target, _)| target)) {
-                if let Err(error) = self.delete(&name).await {
-                    tracing::debug!(name, "failed to remove an incomplete file: {error:#}");
-                }
+            if is_abandoned(stem.rsplit_once('~').map_or(stem, |(target, _)| target))
+                && let Err(error) = self.delete(&name).await
+            {
+                tracing::debug!(name, "failed to remove an incomplete file: {error:#}");
             }
         }
         Ok(())
     }
 
-    /// The selected entries of one folder. Symbolic links count as files, so that a loop of links
-    /// cannot make a listing endless.
+    /// Lists the entries of one directory that `is_selected` accepts. Symbolic links count as
+    /// files, so that a loop of links cannot make a listing endless.
     async fn read_folder(
         &self,
         folder: &str,
@@ -156,7 +158,7 @@ impl Folder {
     }
 }
 
-/// Repeats an operation while a network file system has lost its server.
+/// Repeats an operation while its errors suggest that a network file system has lost its server.
 pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
     use io::ErrorKind as Kind;
     let classify = |error: &anyhow::Error| match error.downcast_ref().map(|Error(it)| it.kind()) {

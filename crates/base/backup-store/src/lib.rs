@@ -1,8 +1,9 @@
-//! The files at a backup's destination: a folder, or a prefix in an S3 bucket.
+//! Reads and writes the files at the destination of backups, which is a directory or a prefix in an
+//! S3 bucket.
 //!
 //! A file's name is a relative path such as `data/3f/3f9a`. A file appears completely or not at
-//! all. As in S3, folders only exist through the files in them. Operations wait for a destination
-//! that is throttling or down.
+//! all. As in S3, a directory only exists through the files in it. Operations are retried while the
+//! destination is throttling or down.
 
 mod folder;
 mod retry;
@@ -29,7 +30,7 @@ const MAX_READ_BYTES: u64 = 1 << 30;
 /// The most files in a listing.
 const MAX_LISTED_FILES: usize = 1_000_000;
 
-/// The bytes of a file. After an error, the file must not appear under its name.
+/// A stream of a file's bytes. If the stream yields an error, the file must not be stored.
 pub type Content = BoxStream<'static, Result<Bytes>>;
 
 /// A listed file.
@@ -44,7 +45,7 @@ pub struct Entry {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     pub files: Vec<Entry>,
-    /// Whole names, without a trailing slash.
+    /// The full names of the directories, without a trailing slash.
     pub folders: Vec<String>,
 }
 
@@ -63,8 +64,8 @@ enum Backend {
 }
 
 impl Store {
-    /// Validates a path or `s3://BUCKET/PREFIX`, and the files that `config` names. It does not
-    /// contact the destination.
+    /// Validates `location`, which is a path or `s3://BUCKET/PREFIX`, and the files that `config`
+    /// names. Does not contact the destination.
     pub fn open(location: &Path, config: &S3Config) -> Result<Self> {
         Ok(Self(match s3::url(location) {
             Some(url) => Backend::S3(S3::new(url, config, kontiki_outbound::env_var)?.into()),
@@ -92,7 +93,8 @@ impl Store {
 
     /// Like [`put`](Self::put), for content that is in memory.
     pub async fn put_bytes(&self, name: &str, bytes: Bytes) -> Result<u64> {
-        // S3 repeats its own requests. A folder has to write the whole file again.
+        // The S3 backend retries each request itself. For a directory, the whole write is repeated
+        // here.
         folder::retry(|| self.put(name, stream::iter([Ok(bytes.clone())]).boxed())).await
     }
 
@@ -135,14 +137,14 @@ impl Store {
         bytes.with_context(|| format!("cannot read {}", self.location(name)))
     }
 
-    /// All files whose names start with `prefix`, such as `data/`, sorted. The list is empty if
-    /// there are none, but the store's own folder or bucket must exist: see [`is_not_found`].
+    /// Lists all files whose names start with `prefix`, such as `data/`, in sorted order. The list
+    /// may be empty, but the store's directory or bucket must exist: see [`is_not_found`].
     pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>> {
         Ok(self.list_to(Depth::Recursive, prefix).await?.files)
     }
 
-    /// Like [`list`](Self::list), but returns the folders that follow the prefix instead of their
-    /// files.
+    /// Like [`list`](Self::list), but does not descend into directories. It returns their names
+    /// instead.
     pub async fn list_shallow(&self, prefix: &str) -> Result<Listing> {
         self.list_to(Depth::Shallow, prefix).await
     }
@@ -173,9 +175,9 @@ impl Store {
         }
     }
 
-    /// Removes the incomplete files that killed writers have left in one folder (`""` for the top),
-    /// if `is_abandoned` returns true for their final name. This is best effort, because a leftover
-    /// only wastes space.
+    /// Removes the incomplete files that killed writers have left in one directory (`""` for the
+    /// top). `is_abandoned` gets the name that the complete file would have had, and decides
+    /// whether to remove it. Failures are only logged, because a leftover file merely wastes space.
     pub async fn remove_incomplete(&self, folder: &str, is_abandoned: impl Fn(&str) -> bool) {
         if let Backend::Folder(root) = &self.0
             && (folder.is_empty() || validate(folder).is_ok())
@@ -186,11 +188,11 @@ impl Store {
     }
 }
 
-/// Whether an operation failed because a file, or the store's folder or bucket, does not exist.
+/// Whether an operation failed because a file, or the store's directory or bucket, does not exist.
 pub fn is_not_found(error: &anyhow::Error) -> bool {
     let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-    // With S3, a missing local file does not count: it is part of the configuration, such as the
-    // credentials file.
+    // The S3 backend also reads local files, such as the credentials file. Their errors are not a
+    // `folder::Error`, so a missing one does not count.
     error.downcast_ref().is_some_and(|folder::Error(error)| is_missing(error))
         || error.downcast_ref().is_some_and(s3::ResponseError::is_not_found)
 }

@@ -6,17 +6,18 @@ use anyhow::{Error, Result};
 use kontiki_base::backoff::Backoff;
 use kontiki_base::retry::{Window, retry_per_error};
 
-/// No attempt starts later than this after the first one.
+/// How long an outage is retried. No attempt starts later than this after the first one.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// The same limit for an error that is probably a mistake in the configuration.
+/// How long an error is retried that is probably a mistake in the configuration.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
 
-/// For how long an error is worth further attempts.
+/// How long an operation is retried after an error.
 pub(crate) enum Retry {
     Never,
     Briefly,
-    /// For the length of an outage, and no sooner than the destination has asked for.
+    /// Retry until `OUTAGE_TIMEOUT`, and wait at least this long first, as the destination has
+    /// asked.
     After(Duration),
 }
 

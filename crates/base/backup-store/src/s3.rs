@@ -1,4 +1,4 @@
-//! Files in an S3 bucket. `rusty-s3` builds and signs the URLs.
+//! The backend that stores backups in an S3 bucket. `rusty-s3` builds and signs the URLs.
 //!
 //! A signed URL is a credential, so it never appears in an error.
 
@@ -37,11 +37,12 @@ use crate::{Content, Depth, Entry, Listing, MAX_LISTED_FILES, MAX_READ_BYTES};
 
 const SCHEME: &str = "s3://";
 
-/// Size of an upload's parts, one of which is in memory at a time. With S3's limit of parts, a
-/// backup may have 156 GiB.
+/// The size of each part of an upload. One part is in memory at a time. With S3's limit on the
+/// number of parts, a file may have 156 GiB.
 const PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: u16 = 10_000;
-/// Cleaning up after a failed upload does not wait for a second outage.
+/// How long the cleanup after a failed upload may take. It is short, so that the cleanup does not
+/// wait through a second outage.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of pages in a listing. A page has up to 1,000 objects.
 const MAX_PAGES: usize = MAX_LISTED_FILES / 1000;
@@ -58,16 +59,17 @@ pub(crate) struct S3 {
     prefix: String,
     credentials: CredentialSource,
     ca_file: Option<PathBuf>,
-    /// The authorities that apply without a `ca_file`.
+    /// The CAs that are trusted if there is no `ca_file`.
     trust: Trust,
     proxies: Proxies,
     pool: Pool,
-    /// Until the server has responded once, a failure to connect suggests a wrong endpoint.
+    /// Whether the server has ever responded. Until it has, a failure to connect suggests a wrong
+    /// endpoint and not an outage.
     has_responded: AtomicBool,
 }
 
 impl S3 {
-    /// `var` reads an environment variable.
+    /// Validates the settings. `var` reads an environment variable.
     pub(crate) fn new(
         url: &str,
         config: &S3Config,
@@ -128,7 +130,8 @@ impl S3 {
         let id = xml::upload_id(session.call(create).await?.body())?;
         let uploaded = self.upload(&session, &key, &id, first, &mut parts).await;
         if uploaded.is_err() {
-            // The bucket would keep the parts, and charge for them.
+            // Abort the upload. Otherwise the bucket would keep the parts, and the provider would
+            // charge for them.
             let abort = |credentials: &Credentials| {
                 let abort = bucket.abort_multipart_upload(Some(credentials), &key, &id);
                 SignedRequest::new(abort, Bytes::new())
@@ -220,7 +223,7 @@ impl S3 {
                 self.sign_list(credentials, &key_prefix, depth, cursor.as_ref())
             };
             let page = Page::parse(session.call(list).await?.body())?;
-            // Web consoles create an empty object for each folder.
+            // Skip the empty objects that web consoles create for directories.
             for object in page.contents.iter().filter(|it| !it.key.ends_with('/')) {
                 let size_bytes = object.size;
                 let entry = name(&object.key).map(|name| Entry { name, size_bytes });
@@ -276,7 +279,8 @@ impl S3 {
         format!("{}{file}", self.prefix)
     }
 
-    /// Reads the CA file again for every operation, so that it can be replaced without a restart.
+    /// Prepares the requests of one operation. It reads the CA file each time, so that the file can
+    /// be replaced without a restart.
     fn session(&self) -> Result<Session<'_>> {
         let trust = match &self.ca_file {
             Some(file) => Trust::from_pem(&files::read(file)?)
@@ -317,7 +321,7 @@ impl Parts {
         Self { content: content.fuse(), pending: Bytes::new(), size_bytes: 0 }
     }
 
-    /// The next part; an empty one after the end.
+    /// Reads the next part. The part is empty once the content has ended.
     async fn next(&mut self) -> Result<Bytes> {
         let mut part = BytesMut::with_capacity(PART_BYTES);
         while part.len() < PART_BYTES {

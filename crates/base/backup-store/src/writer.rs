@@ -1,4 +1,4 @@
-//! Turns what a blocking function writes into the content of a file.
+//! Adapts a blocking function that writes to an `io::Write` into a [`Content`] stream.
 
 use std::io::{self, Write};
 
@@ -12,7 +12,8 @@ use crate::Content;
 /// How many writes are buffered between the function and the reader of the content.
 const QUEUED_CHUNKS: usize = 4;
 
-/// Its writes fail once the content has been dropped.
+/// The writer that [`written_by`] passes to its function. Writes fail once the content stream has
+/// been dropped.
 pub struct Writer(mpsc::Sender<Bytes>);
 
 impl Write for Writer {
@@ -28,12 +29,14 @@ impl Write for Writer {
     }
 }
 
-/// Runs `write` on a thread of its own. The content ends with its error, or with an empty chunk.
+/// Runs `write` on a blocking thread, and streams what it writes. The stream ends with the error of
+/// `write`, or with an empty chunk after a success.
 pub fn written_by(write: impl FnOnce(Writer) -> Result<()> + Send + 'static) -> Content {
     let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS);
     let writing = tokio::task::spawn_blocking(move || write(Writer(sender)));
     let chunks = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
-    // The channel also closes after a failure, so the end only counts with the thread's result.
+    // The channel closes after a failure too, so only the thread's result tells whether the content
+    // is complete.
     let end = stream::once(async move { writing.await?.map(|()| Bytes::new()) });
     chunks.chain(end).boxed()
 }

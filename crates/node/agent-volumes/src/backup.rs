@@ -1,7 +1,7 @@
 //! Backs up and restores local volumes, and verifies their backups, at the request of a replica.
 //!
-//! A restore writes to a hidden folder and renames the result, so a volume's directory is never
-//! half written. A restore never replaces a directory.
+//! A restore writes to a hidden directory and then renames it, so a volume's directory is never
+//! half written. A restore never replaces an existing directory.
 
 mod hooks;
 
@@ -28,7 +28,8 @@ use self::hooks::Hooks;
 use super::standby::StandbyVolumes;
 use super::{VolumeManager, claims, dirs, local_path};
 
-/// The folder of unfinished restores. It is beside the volumes, on their file system.
+/// The directory of unfinished restores. It is beside the volumes, so that a rename can move a
+/// finished restore into place.
 const STAGING: &str = ".restoring";
 
 pub struct BackupJobs {
@@ -156,7 +157,8 @@ impl BackupJobs {
     /// Removes the unfinished restores of an agent that was killed.
     async fn remove_abandoned_restores(&self) -> Result<()> {
         let staging = local_path::path(&self.node, STAGING);
-        // The folder does not exist before the first restore.
+        // The directory does not exist before the first restore. If it cannot be read, a later job
+        // removes the leftovers.
         for entry in fs::read_dir(staging).into_iter().flatten().flatten() {
             if let Some(_reservation) = self.reserve(&entry.file_name().to_string_lossy()) {
                 let removing = run_blocking(move || Ok(dirs::remove(&entry.path())?));
@@ -174,7 +176,8 @@ impl BackupJobs {
         checks_all: bool,
         repository: Repository,
     ) -> Result<Outcome> {
-        // This can take long or fail, so it happens before the pod is disturbed.
+        // Preparing the repository can take long or fail, so it happens before any hook runs in the
+        // pod.
         let cluster = options.cluster.clone();
         let repository =
             run_blocking(move || repository.prepare(&cluster).map(|()| repository)).await?;
@@ -191,7 +194,8 @@ impl BackupJobs {
                 let Some(found) = Hooks::of(consumer)? else {
                     continue;
                 };
-                // The files of a pod that is not running need no hooks, unless it starts meanwhile.
+                // If the pod is not running, its files need no hooks. The backup is strict instead,
+                // so that it fails if the pod starts and changes a file.
                 options.is_strict = consumer.running.is_empty();
                 if !options.is_strict {
                     options.within.clone_from(&found.directory);
@@ -276,7 +280,8 @@ impl BackupJobs {
     }
 }
 
-/// Damaged files only go where the request has allowed them.
+/// Chooses where a restore goes: to `whole` if no file is damaged, and otherwise to `partial`.
+/// Fails if files are damaged and the request has no `partial`.
 fn destination<T>(restored: &Restored, whole: T, partial: Option<T>) -> Result<T> {
     let damaged = &restored.damaged_files;
     if damaged.is_empty() {
@@ -290,7 +295,8 @@ fn destination<T>(restored: &Restored, whole: T, partial: Option<T>) -> Result<T
     })
 }
 
-/// Creates the directory `volume`, or `partial` if files are damaged.
+/// Restores a backup through `staging` into the new directory `volume`, or into `partial` if files
+/// are damaged.
 fn restore(
     repository: &Repository,
     id: &str,

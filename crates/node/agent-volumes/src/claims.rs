@@ -1,5 +1,5 @@
-//! PersistentVolumes of a pod: host paths, disks that an operator has mounted, and the directories
-//! of the built-in provisioner.
+//! Resolves a pod's PersistentVolumeClaims to paths on the node. This covers host paths, disks that
+//! an operator has mounted, and the directories of the built-in provisioner.
 
 use std::io;
 use std::os::unix::fs::FileTypeExt as _;
@@ -94,9 +94,9 @@ pub(crate) async fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> R
     check_local_path(path, spec.volume_mode.as_deref())
 }
 
-/// Checks that the path of a `local` volume suits its mode. A kubelet formats and mounts a device
-/// that is meant to be a file system. We do not, and binding the device in its place would give the
-/// pod raw access to it.
+/// Checks that the path of a `local` volume suits its `volumeMode`. If a file system volume names a
+/// device, a kubelet formats and mounts the device. Kontiki refuses it, because binding the device
+/// file instead would give the pod raw access to it.
 fn check_local_path(path: PathBuf, volume_mode: Option<&str>) -> Result<(), Error> {
     let metadata = match path.metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -1,8 +1,8 @@
-//! This node's record of which copy of each claim is current, and the check that keeps pods and
-//! backups away from the other copies. `kontiki_volume_copies` describes the protocol.
+//! Stores on this node which copy of each claim is current, and keeps pods and backups away from
+//! superseded copies. `kontiki_volume_copies` describes the protocol.
 //!
-//! A record outlives the directories that it names, because a snapshot can bring back a
-//! PersistentVolume that refers to a deleted one.
+//! A record is kept after its directories are deleted, because restoring a snapshot of the cluster
+//! can bring back a PersistentVolume that refers to a deleted directory.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -20,13 +20,14 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Error, local_path};
 
-/// The folder with one [`Choice`] for each claim, in the data directory.
+/// The subdirectory of the data directory that has one [`Choice`] for each claim.
 const CHOICES: &str = "volume-copies";
 
-/// Held from reading a record until it is replaced.
+/// Held from reading a record until replacing it, so that no update is lost.
 static RECORDING: Mutex<()> = Mutex::new(());
 
-/// The file is named by a digest, because a namespace and a name can be too long for a file name.
+/// The path of a claim's record. The file is named by a digest, because a namespace and a name
+/// together can be too long for a file name.
 fn path(node: &NodeInfo, claim: &str) -> PathBuf {
     node.data_dir.join(CHOICES).join(hex::encode(Sha256::digest(claim)) + ".json")
 }
@@ -39,7 +40,8 @@ fn read(node: &NodeInfo, claim: &str) -> Result<Option<Choice>, PathError> {
     }
 }
 
-/// The readable records. `read_json` logs the others.
+/// Returns all records that can be read. `read_json` logs the others, and [`record`] refuses to
+/// overwrite them.
 pub(super) fn list(node: &NodeInfo) -> Vec<Choice> {
     files::list(&node.data_dir.join(CHOICES))
         .filter(|path| path.extension().is_some_and(|it| it == "json"))
@@ -69,7 +71,8 @@ pub(super) fn record(node: &NodeInfo, choice: Choice) -> Result<(), PathError> {
     write().map_err(with_path(&path))
 }
 
-/// Fails if a volume refers to a superseded directory, or if that is not known yet.
+/// Fails if a volume refers to a superseded directory, or if the cluster has been restored and the
+/// volume has not been checked yet.
 pub fn check_current(node: &NodeInfo, volume: &PersistentVolume) -> Result<(), Error> {
     let Some((location, claim)) = Location::of(volume).zip(claim_of(volume)) else {
         return Ok(());
@@ -82,12 +85,12 @@ pub fn check_current(node: &NodeInfo, volume: &PersistentVolume) -> Result<(), E
     if annotation(&volume.metadata, UNCHECKED).is_some() {
         return Err(Error::Unchecked);
     }
-    // The choice has to be on this disk before a pod writes what the other copies lack.
+    // Store the choice on this disk before a pod can write data that the other copies lack.
     Ok(annotated.map_or(Ok(()), |choice| record(node, choice))?)
 }
 
-/// [`check_current`] for the volumes that refer to a directory. A backup of a superseded directory
-/// would become its claim's newest.
+/// Runs [`check_current`] for each volume that refers to a directory. Backups need this check,
+/// because a backup of a superseded directory would become the claim's newest backup.
 pub(crate) fn check_directory(
     node: &NodeInfo,
     cache: &ObjectCache,

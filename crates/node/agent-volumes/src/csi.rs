@@ -1,8 +1,8 @@
 //! CSI volumes: the node side of the kubelet's `pkg/volume/csi`.
 //!
-//! Drivers run as pods and register with a socket in `plugins_registry`. Their manifests contain
-//! the paths of a kubelet's directories, so the same ones are used here. Every published volume is
-//! recorded beside its mount, so that a restarted agent can unpublish it.
+//! Drivers run as pods and register with a socket in `plugins_registry`. Their manifests hard-code
+//! the paths of a kubelet's directories, so the agent uses the same paths. Every published volume
+//! has a record beside its mount, so that a restarted agent can unpublish it.
 //!
 //! This file tracks registered drivers and published volumes; `publish` mounts the volumes of a
 //! pod. When to provision, attach and expand a volume is decided by the driver's sidecars or by the
@@ -79,14 +79,14 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a driver has refused a call for good. After other errors, it may still be working on
-    /// it (upstream `isFinalError`).
+    /// Whether the driver has definitely refused a call. After any other error, the driver may
+    /// still be working on the call (upstream `isFinalError`).
     fn is_final(&self) -> bool {
         use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
         let Self::Plugin(kubelet_plugin::Error::Rpc(status)) = self else {
             return false;
         };
-        // Only the errors of our own side of the connection have a source.
+        // tonic only sets a source for errors that arise on the agent's side of the connection.
         let is_from_driver = std::error::Error::source(status).is_none();
         let transient = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable];
         is_from_driver && !transient.contains(&status.code())
@@ -96,7 +96,7 @@ impl Error {
 pub struct CsiDrivers {
     root: PathBuf,
     registered: Mutex<BTreeMap<String, Arc<Driver>>>,
-    /// The drivers that have refused an attachment because the node has too many.
+    /// The drivers that have refused an attachment because the node has too many attachments.
     exhausted: Mutex<BTreeSet<String>>,
     /// One lock per driver and volume handle.
     volume_locks: Mutex<BTreeMap<(String, String), VolumeLock>>,
@@ -123,8 +123,9 @@ struct VolumeRecord {
     /// The driver's `requiresRepublish`.
     #[serde(default)]
     changes: bool,
-    /// Whether `NodePublishVolume` has yet to succeed. A driver may mount the volume, and then fail
-    /// before it has filled it or made it read-only.
+    /// Whether `NodePublishVolume` has yet to succeed. The mount alone does not show success,
+    /// because a driver may mount the volume and then fail before it has filled it or made it
+    /// read-only.
     #[serde(default)]
     is_pending: bool,
     /// The CSI access mode in which the volume is published.
@@ -137,7 +138,8 @@ impl VolumeRecord {
         self.driver == other.driver && self.handle == other.handle
     }
 
-    /// Whether the volume can be used at its target path. A reboot leaves records without mounts.
+    /// Whether the volume can be used at its target path. The record alone is not enough, because a
+    /// reboot removes the mount and keeps the record.
     fn is_ready(&self, target: &Path) -> bool {
         !self.is_pending && dirs::is_mounted(target).unwrap_or(false)
     }
@@ -219,8 +221,8 @@ impl CsiDrivers {
         read_record(&self.dir(pod_uid).join(name)).is_some_and(|record| record.takes_group)
     }
 
-    /// Asks for the bytes and the inodes of a pod's volume. `None` if its driver does not report
-    /// them.
+    /// Asks the driver how many bytes and inodes a pod's volume uses. Returns `None` if the driver
+    /// does not report them.
     pub async fn stats(
         &self,
         pod_uid: &str,
@@ -240,14 +242,16 @@ impl CsiDrivers {
     /// The node's `status.volumesInUse`.
     pub fn in_use(&self, node: &NodeInfo) -> BTreeSet<String> {
         let owner = owner(node);
-        // Pods' records are read first, because a record moves from there to the staging directory.
+        // Read the records of pods first. A record moves from a pod's directory to the staging
+        // directory, so the other order could miss it.
         let records = self.all_records().into_iter().chain(self.left_staged(node));
         let records = records.filter(|(_, record)| record.is_attached && record.owner == owner);
         records.map(|(_, record)| unique_volume_name(&record.driver, &record.handle)).collect()
     }
 }
 
-/// Whether a directory of a pod's CSI volumes belongs to a driver.
+/// Whether a CSI driver has published the volume in `dir`, or has been asked to. That is the case
+/// if the directory has a record.
 pub(crate) fn is_published(dir: &Path) -> bool {
     dir.join(RECORD_FILE).exists()
 }
@@ -308,7 +312,7 @@ pub fn forget_all(node: &NodeInfo, csi: &CsiDrivers) -> std::io::Result<()> {
         for (_, record) in csi.records(&uid) {
             forget_staged(&record, &uid)?;
         }
-        // The records go last, so that a failure above can be retried.
+        // Remove the records last, so that the steps above can be retried after a failure.
         dirs::remove(&csi.root.join("pods").join(uid))?;
     }
     for (_, record) in csi.left_staged(node) {
@@ -341,8 +345,8 @@ pub async fn unpublish(drivers: &CsiDrivers, pod_uid: &str) -> Result<(), Error>
         remove_record(&dir)?;
         drivers.changed.notify_one();
     }
-    // The parent directory of all pods is kept: drivers have mounted it, and would not see a new
-    // one.
+    // Remove the pod's empty directories, but keep their parent `pods`. Drivers have mounted that
+    // directory, and would not see a new one.
     let pods = drivers.root.join("pods");
     let mut dir = drivers.dir(pod_uid);
     while dir != pods && fs::remove_dir(&dir).is_ok() {

@@ -16,7 +16,7 @@ use super::{Error, tree};
 /// The maximum number of files and directories that are counted in a volume.
 const MAX_COUNTED_ENTRIES: u64 = 1_000_000;
 
-/// Creates the directory once. Its content stays for the lifetime of the pod.
+/// Creates an `emptyDir` volume, unless it exists. Its content stays for the lifetime of the pod.
 pub(crate) fn ensure(
     node: &NodeInfo,
     pod: &Pod,
@@ -41,8 +41,8 @@ pub(crate) fn ensure(
     Ok(make_volume_root(root, group).map_err(failed)?)
 }
 
-/// Mounts a tmpfs for secrets. Falls back to the disk without the privilege to mount, as in this
-/// crate's tests.
+/// Mounts a tmpfs for a volume with secrets. If the agent lacks the privilege to mount, as in this
+/// crate's tests, the volume stays on disk.
 pub fn in_memory(node: &NodeInfo, pod: &Pod, root: &Path) -> io::Result<()> {
     if is_mounted(root)? {
         return Ok(());
@@ -50,15 +50,18 @@ pub fn in_memory(node: &NodeInfo, pod: &Pod, root: &Path) -> io::Result<()> {
     make_dir(root, 0o755)?;
     match mount_memory(root, size_bytes(node, pod, None)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(dir = %root.display(), "the Secrets of pods are written to disk, because the agent cannot mount a tmpfs");
+            tracing::warn!(
+                dir = %root.display(),
+                "the Secrets of pods are written to disk, because the agent cannot mount a tmpfs"
+            );
             Ok(())
         }
         mounted => mounted,
     }
 }
 
-/// The least of the node's allocatable memory, the limit of the pod's cgroup and the volume's
-/// `sizeLimit` (upstream `calculateEmptyDirMemorySize`).
+/// The size of a tmpfs. It is the smallest of the node's allocatable memory, the limit of the pod's
+/// cgroup, and the volume's `sizeLimit` (upstream `calculateEmptyDirMemorySize`).
 fn size_bytes(node: &NodeInfo, pod: &Pod, size_limit: Option<i128>) -> i128 {
     let pod_limit = Limits::of_pod(pod).memory_bytes.map(i128::from);
     let limits = pod_limit.into_iter().chain(size_limit).filter(|it| *it > 0);

@@ -1,4 +1,5 @@
-//! Why a volume cannot be set up. The texts appear in `FailedMount` events.
+//! The errors of setting up a volume. Their messages appear in `FailedMount` Events, so each
+//! message includes its cause.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Gives a `ReadWriteOncePod` volume to one pod at a time. The scheduler does so too, but a pod
-//! that names its node does not pass the scheduler.
+//! Gives a `ReadWriteOncePod` volume to one pod at a time. The scheduler enforces this too, but a
+//! pod that sets `nodeName` bypasses the scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +22,10 @@ struct State {
 }
 
 impl ExclusiveVolumes {
-    /// Fails if the claim's volume is exclusive, and another pod has it.
+    /// Reserves the claim's volume for a pod if it is `ReadWriteOncePod`. Fails if another pod
+    /// holds the volume.
     pub(crate) fn acquire(&self, cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<(), Error> {
-        // The step that mounts the volume reports why it is missing.
+        // If the volume cannot be found, the step that mounts it reports the cause.
         let Ok(volume) = claims::volume(cache, pod, claim) else {
             return Ok(());
         };
@@ -84,9 +85,13 @@ mod tests {
     use super::*;
     use crate::testing::{agent_in, change};
 
-    /// Assigns the pods `first`, which is in the given phase, and `second`, and returns what
-    /// happens in each of these steps: `second` asks, `first` asks, `second` asks again, and
-    /// `second` asks after `first` has ended.
+    /// Assigns two pods that share a claim: `first` in the given phase, and `second`. Returns the
+    /// results of these steps:
+    ///
+    /// 1. `second` asks for the volume.
+    /// 2. `first` asks.
+    /// 3. `second` asks again.
+    /// 4. `second` asks after `first` has ended.
     fn grants(access_mode: &str, first_phase: &str) -> [bool; 4] {
         let cache = agent_in(None).cache;
         let pod = |name: &str, phase: &str| {

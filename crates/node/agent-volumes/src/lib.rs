@@ -1,5 +1,6 @@
-//! The volumes of pods. Each volume type has its own module; most are directories in the agent's
-//! data directory, which `mirrors` also shows in the kubelet's directory.
+//! Sets up the volumes of pods on a node. Each volume type has its own module. Most volumes are
+//! directories in the agent's data directory, and `mirrors` also makes them visible in the
+//! kubelet's directory.
 
 pub mod atomic_writer;
 pub mod backup;
@@ -61,8 +62,9 @@ use crate::standby::StandbyVolumes;
 use crate::tokens::TokenManager;
 use crate::trust_bundles::TrustBundles;
 
-/// Larger volumes are written on a blocking thread, so that they delay no other pod. Doing that for
-/// all volumes would start a thread for each pod of the node whenever a ConfigMap changes.
+/// Volumes that are larger than this are written on a blocking thread, so that they do not delay
+/// other pods. Doing that for all volumes would start a thread for each pod of the node whenever a
+/// ConfigMap changes.
 const MAX_INLINE_WRITE_BYTES: usize = 256 << 10;
 
 pub struct VolumeManager {
@@ -149,7 +151,8 @@ impl VolumeManager {
         }
         if let Some(host) = &volume.host_path {
             let kind = host.type_.as_deref().unwrap_or("");
-            // A directory in place of a missing device would prevent the device from appearing.
+            // Do not create a directory in place of a missing device, because it would prevent the
+            // device from appearing.
             if kind.is_empty() && is_device {
                 return Ok(());
             }
@@ -166,7 +169,8 @@ impl VolumeManager {
             return size_limit::check(self, pod, volume).await;
         }
         let files = projection.files(volume)?;
-        // The root of the volume is world-writable, so the machine's users must not reach it.
+        // Restrict the parent directory. The root of the volume is world-writable, so the machine's
+        // users must not reach it.
         let parent = self.node.pod_dir(pod.uid()).join(dirs::VOLUMES);
         dirs::make_dir(&parent, 0o750).map_err(with_path(&parent))?;
         // A volume that is already on disk stays there, because containers have mounted it.
@@ -193,7 +197,8 @@ impl VolumeManager {
         }
     }
 
-    /// Lets other pods have the `ReadWriteOncePod` volumes of a pod that has ended.
+    /// Releases the `ReadWriteOncePod` volumes of a pod that has ended, so that other pods can use
+    /// them.
     pub fn release_exclusive_volumes(&self, pod_uid: &str) {
         self.exclusive.release(&self.cache, pod_uid);
     }
@@ -212,8 +217,8 @@ impl VolumeManager {
         if let Some(name) = csi::name(&self.cache, pod, volume) {
             return self.csi.target_path(pod.uid(), &name);
         }
-        // `ensure` has resolved the claim before. If the claim has lost its volume since then, no
-        // other volume takes its place.
+        // `ensure` has resolved the claim before. If the claim has lost its volume since then, fall
+        // back to the pod's own directory, and never to another volume.
         claims::name(pod, volume)
             .and_then(|claim| claims::host_path_of(&self.node, &self.cache, pod, &claim).ok())
             .unwrap_or_else(|| volume_dir(&self.node, pod, &volume.name))

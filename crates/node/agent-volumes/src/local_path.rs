@@ -1,4 +1,5 @@
-//! The directories of the built-in provisioner's volumes.
+//! Creates, lists and deletes the directories of the built-in provisioner's volumes. The name of
+//! such a directory is the volume's handle.
 //!
 //! A directory is only deleted on request: by the control plane for a released volume with the
 //! reclaim policy `Delete`, or by `kontiki volume delete`. A directory without a PersistentVolume
@@ -30,10 +31,11 @@ use super::threads::NamespaceThreads;
 use super::usage::{Reuse, UsageMeter};
 use super::{Error, VolumeManager, copies, dirs, standby};
 
-/// The folder of the volumes, in the data directory.
+/// The subdirectory of the data directory that holds the volumes.
 const VOLUMES: &str = "local-volumes";
-/// The folder with one file for each volume, which names the claim that used it last. It helps to
-/// identify a directory whose PersistentVolume is gone.
+/// The subdirectory of the data directory that has a file for each volume, with the name of the
+/// claim that used the volume last. This helps to identify a directory whose PersistentVolume is
+/// gone.
 const LAST_CLAIMS: &str = "volume-claims";
 
 /// The handle of a local-path volume on this node.
@@ -56,12 +58,12 @@ pub(super) fn is_plain(handle: &str) -> bool {
     !handle.is_empty() && !handle.starts_with('.') && !handle.contains('/')
 }
 
-/// The folder of all volumes, which may be a disk of its own.
+/// The directory that holds all local volumes. It may be the mount point of a separate disk.
 pub(super) fn folder(node: &NodeInfo) -> PathBuf {
     node.data_dir.join(VOLUMES)
 }
 
-/// The PersistentVolumes that this node knows, which include all of its local ones.
+/// The PersistentVolumes in the agent's cache. They include all local volumes of this node.
 pub(super) fn assigned_volumes(cache: &ObjectCache) -> impl Iterator<Item = PersistentVolume> {
     cache.list_json(PERSISTENT_VOLUMES).into_values().filter_map(|json| cache::parse(&json))
 }
@@ -78,17 +80,20 @@ fn last_claim_path(node: &NodeInfo, handle: &str) -> PathBuf {
     node.data_dir.join(LAST_CLAIMS).join(handle)
 }
 
-/// As `namespace/name`; `None` if no pod has used the directory.
+/// The claim that used a directory last, as `namespace/name`. This is only a hint, so it is `None`
+/// both if no pod has used the directory and if the file cannot be read.
 fn last_claim(node: &NodeInfo, handle: &str) -> Option<String> {
     fs::read_to_string(last_claim_path(node, handle)).ok()
 }
 
-/// The namespace whose threads measure and delete a directory; empty if no pod has used it.
+/// The namespace of a claim, which selects the threads that measure and delete its directory. Empty
+/// if no pod has used the directory.
 fn namespace_of(claim: Option<&str>) -> &str {
     claim.and_then(|claim| claim.split_once('/')).map_or("", |(namespace, _)| namespace)
 }
 
-/// Fails during `kontiki volume move`, which would lose what a pod writes meanwhile.
+/// Fails while `kontiki volume move` is moving the volume, because anything that a pod writes
+/// during the move would be lost.
 pub(super) fn check_not_moving(volume: &PersistentVolume) -> Result<(), Error> {
     if local_source(volume).is_some() && annotation(&volume.metadata, MOVING_TO).is_some() {
         return Err(Error::Moving(volume.metadata.name.clone().unwrap_or_default()));
@@ -96,8 +101,9 @@ pub(super) fn check_not_moving(volume: &PersistentVolume) -> Result<(), Error> {
     Ok(())
 }
 
-/// Prepares a volume's directory for a pod. A directory that is known to have existed is not
-/// created again, because a database would take the empty one for a new installation.
+/// Prepares a volume's directory for a pod. If the directory is known to have existed and is now
+/// missing, this fails instead of creating it again, because a database would take an empty
+/// directory for a new installation.
 pub(super) async fn ensure(
     volumes: &VolumeManager,
     pod: &Pod,
@@ -168,7 +174,8 @@ fn delete(node: &NodeInfo, handle: &str) -> io::Result<()> {
     dirs::remove(&last_claim_path(node, handle))
 }
 
-/// The response to `GET /volumes`. `engine_dir` is empty until the engine has reported it.
+/// Builds the response to `GET /volumes`. `engine_dir` is the container engine's data directory,
+/// and is empty until the engine has reported it.
 pub async fn list(volumes: &VolumeManager, engine_dir: PathBuf, query: &str) -> io::Result<Value> {
     let node = &volumes.node;
     let reuse = if query == PERIODIC_QUERY { Reuse::Long } else { Reuse::Briefly };
@@ -232,8 +239,8 @@ fn requested_handle(request: &Value) -> Result<String, Status> {
     Ok(handle)
 }
 
-/// Checks a call like [`VolumeManager::call_local_path`], and reports success without doing
-/// anything.
+/// Validates a call as [`VolumeManager::call_local_path`] does, and then reports success without
+/// doing anything.
 pub fn simulate_call(method: &str, request: &Value) -> Result<Value, Status> {
     if !matches!(method, LIST_CHOICES | RECORD_CHOICE) {
         requested_handle(request)?;
@@ -241,10 +248,11 @@ pub fn simulate_call(method: &str, request: &Value) -> Result<Value, Status> {
     Ok(json!({}))
 }
 
-/// Serves the control plane's calls in the form that CSI drivers have.
+/// The built-in provisioner's driver. The control plane calls it in the same way as a CSI driver.
 #[derive(Default)]
 pub struct LocalPathDriver {
-    /// A deletion continues if its request times out. A repeated request waits for that deletion.
+    /// The threads that delete directories. A deletion continues if its request times out, and a
+    /// repeated request waits for it.
     deletions: NamespaceThreads<1>,
     pub(super) meter: UsageMeter,
 }
@@ -265,7 +273,7 @@ impl VolumeManager {
                 if !is_btrfs_handle(&handle) {
                     return self.local_path.call(node, method, handle).await;
                 }
-                // A task of its own, so that the call is completed even if its request times out.
+                // Spawn a task, so that the call is completed even if its request times out.
                 let call =
                     Arc::clone(&self.standby).call(method.to_owned(), handle, request.clone());
                 let outcome = spawn(TaskKind::Request, call).await.map_err(anyhow::Error::from);

@@ -1,4 +1,4 @@
-//! Mounts of local volumes that exceed their sizes or are superseded.
+//! Tests of mounting local volumes that exceed their sizes, are superseded, or cannot be read.
 
 use std::fs;
 
@@ -20,7 +20,8 @@ fn agent(dir: &TempDir, is_disk_low: bool) -> TestAgent {
     testing::agent(node)
 }
 
-/// Assigns a claim of the pod `p`, and its volume, whose directory is `NAMESPACE-NAME`.
+/// Adds a claim of the pod `p` and its volume to the agent's cache. The volume's directory is
+/// `NAMESPACE-NAME`.
 fn assign(agent: &TestAgent, namespace: &str, name: &str, size: &str, annotations: Value) {
     let handle = format!("{namespace}-{name}");
     let owner =

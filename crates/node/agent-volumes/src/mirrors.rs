@@ -1,4 +1,5 @@
-//! Shows the volumes of pods where a kubelet keeps them, for tools such as Velero and KubeVirt:
+//! Mirrors the volumes of pods to the paths at which a kubelet keeps them. Tools such as Velero and
+//! KubeVirt look for them there:
 //!
 //! ```text
 //! /var/lib/kubelet/pods/UID/.kontiki-OWNER             names the agent that made the mirrors
@@ -6,12 +7,14 @@
 //!                          /volumeDevices/PLUGIN/NAME  a link to a block device
 //! ```
 //!
-//! The data stays where it is, and containers never mount a mirror. So running pods can get
-//! mirrors, earlier releases find all files, and a pod also runs if its mirrors cannot be made.
+//! The data stays where it is, and containers never mount a mirror. This has three benefits:
+//! mirrors can be added for running pods, earlier releases still find all files, and a pod runs
+//! even if its mirrors cannot be created.
 //!
-//! A recursive removal must not reach a claim's data through its mirror. This module therefore only
-//! removes empty directories, and mirrors of persistent data are read-only unless a pod of the node
-//! has write access to the `pods` directory, as a tool that restores backups has.
+//! A recursive removal must not reach a claim's data through its mirror. So this module only
+//! removes empty directories, and mirrors of persistent data are read-only. They become writable
+//! only if a pod on the node has write access to the `pods` directory, as a tool that restores
+//! backups does.
 
 #[cfg(test)]
 mod tests;
@@ -44,15 +47,17 @@ const LOCAL: &str = "kubernetes.io~local-volume";
 const NFS: &str = "kubernetes.io~nfs";
 const NONE: Option<&str> = None;
 
-/// Held while mirrors change, because one pod's worker can change the access to all of them.
+/// Held while mirrors change, because the worker of one pod can make the mirrors of all pods
+/// writable or read-only.
 static CHANGING: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// A directory that ends with its pod.
+    /// A directory that is deleted with its pod.
     Ephemeral,
     Persistent,
-    /// Persistent too, but never examined with `stat`, which blocks if the server is unreachable.
+    /// A persistent volume that must never be examined with `stat`, which blocks if the NFS server
+    /// is unreachable.
     Nfs,
     Device,
 }
@@ -66,20 +71,25 @@ struct Mirror {
 }
 
 impl VolumeManager {
-    /// Creates the mirrors that a pod lacks, and replaces those that show an earlier directory.
+    /// Creates the mirrors that a pod lacks, and replaces those whose volume now has another
+    /// directory.
     pub(super) fn ensure_mirrors(&self, pod: &Pod) {
         static HAS_WARNED: AtomicBool = AtomicBool::new(false);
         let root = self.csi.root();
         if !kubelet_dir::has_entered(root, &self.node) {
             return;
         }
-        // A kubelet empties the volumes of pods that it does not know.
+        // Leave the directory alone if a kubelet uses it, because a kubelet empties the volumes of
+        // pods that it does not know.
         if kubelet_dir::has_kubelet(root) {
             if !HAS_WARNED.swap(true, Ordering::Relaxed) {
                 let file = root.join(kubelet_dir::KUBELET_STATE);
-                tracing::warn!(file = %file.display(), "backup tools will not find volumes in the kubelet's directory, because a \
+                tracing::warn!(
+                    file = %file.display(),
+                    "backup tools will not find volumes in the kubelet's directory, because a \
                      kubelet uses it. If no kubelet runs here any more, remove the file and \
-                     restart the agent.");
+                     restart the agent."
+                );
             }
             return;
         }
@@ -90,9 +100,18 @@ impl VolumeManager {
             };
             let path = mirror.path.display();
             if error.kind() != io::ErrorKind::PermissionDenied {
-                tracing::warn!(%error, pod = log_name(pod), %path, "failed to mirror a volume into the kubelet's directory");
+                tracing::warn!(
+                    %error,
+                    pod = log_name(pod),
+                    %path,
+                    "failed to mirror a volume into the kubelet's directory"
+                );
             } else if !HAS_WARNED.swap(true, Ordering::Relaxed) {
-                tracing::warn!(%error, "the agent may not mount volumes in the kubelet's directory, so backup tools will not find them there");
+                tracing::warn!(
+                    %error,
+                    "the agent may not mount volumes in the kubelet's directory, so backup tools \
+                     will not find them there"
+                );
             }
         }
     }
@@ -112,18 +131,20 @@ impl VolumeManager {
             remove_entry(&target)?;
             return symlink(&mirror.source, &target);
         }
-        // Sharing the directory later would copy its mounts and hide the originals, which could
-        // then never be removed.
+        // Make the directory a shared mount first. Doing so later would copy its mounts and hide
+        // the originals, which could then never be removed.
         let _lock = kubelet_dir::share(self.csi.root())?;
         fs::create_dir_all(&target)?;
         let is_read_only = mirror.is_persistent() && !self.has_writer();
         mirror.bind(&target, is_read_only).inspect_err(|_| {
-            // A backup tool would take an empty directory for an empty volume.
+            // Remove the mount point, because a backup tool would take an empty directory for an
+            // empty volume. The caller reports the error of `bind`.
             let _ = unmount(&target).and_then(|()| fs::remove_dir(&target));
         })
     }
 
-    /// Marks a pod's directory as this agent's. Static pods of two clusters can have the same uid.
+    /// Marks a pod's directory as belonging to this agent. Fails if another agent has marked it,
+    /// which is possible because static pods of two clusters can have the same uid.
     fn mark(&self, dir: &Path) -> io::Result<()> {
         if files::list(dir).any(|path| file_name(&path).starts_with(MARKER_PREFIX)) {
             return Err(io::Error::other("another agent of this machine has a pod with this uid"));
@@ -136,7 +157,11 @@ impl VolumeManager {
     /// pod is gone.
     pub fn remove_mirrors(&self, pod_uid: &str) {
         if let Err(error) = self.try_remove_mirrors(pod_uid) {
-            tracing::warn!(%error, pod = pod_uid, "failed to remove a pod's volumes from the kubelet's directory");
+            tracing::warn!(
+                %error,
+                pod = pod_uid,
+                "failed to remove a pod's volumes from the kubelet's directory"
+            );
         }
     }
 
@@ -159,7 +184,8 @@ impl VolumeManager {
         fs::remove_file(&marker).and_then(|()| remove_entry(&dir)).map_err(with_path(&dir))
     }
 
-    /// Removes the mirrors of pods that are gone, and updates the access to the others.
+    /// Removes the mirrors of pods that are gone, and makes the remaining mirrors writable or
+    /// read-only as needed.
     pub fn sweep_mirrors(&self, is_known: impl Fn(&str) -> bool) {
         for uid in self.mirrored_pods().iter().filter(|uid| !is_known(uid)) {
             self.remove_mirrors(uid);
@@ -214,7 +240,12 @@ impl VolumeManager {
         for (dir, mirror) in persistent {
             if let Err(error) = mirror.set_access(&dir, &table, is_read_only) {
                 let path = dir.join(&mirror.path);
-                tracing::warn!(%error, path = %path.display(), is_read_only, "failed to change the access to a volume");
+                tracing::warn!(
+                    %error,
+                    path = %path.display(),
+                    is_read_only,
+                    "failed to change the access to a volume"
+                );
             }
         }
     }
@@ -231,8 +262,9 @@ impl VolumeManager {
         })
     }
 
-    /// `None` for host paths and images, which a kubelet does not show either, and for the file
-    /// systems of CSI drivers, which are there already.
+    /// The kind of a volume's mirror, and its path in the pod's directory. Returns `None` for host
+    /// paths and images, which a kubelet does not put there either, and for the file systems of CSI
+    /// drivers, which are there already.
     fn mirror_path(&self, pod: &Pod, volume: &Volume) -> Option<(Kind, PathBuf)> {
         let path = |top: &str, plugin: &str, name: &str| Path::new(top).join(plugin).join(name);
         let Some(claim) = claims::name(pod, volume) else {
@@ -284,7 +316,7 @@ impl Mirror {
         matches!(self.kind, Kind::Persistent | Kind::Nfs)
     }
 
-    /// Whether the source is ready, and `target` does not show it.
+    /// Whether the source is ready, but is not mirrored at `target`.
     fn is_outdated(&self, target: &Path) -> io::Result<bool> {
         if self.kind == Kind::Nfs {
             return Ok(dirs::is_mount_point(&self.source)? && !dirs::is_mount_point(target)?);
@@ -296,7 +328,8 @@ impl Mirror {
     fn bind(&self, target: &Path, is_read_only: bool) -> io::Result<()> {
         mount(Some(&self.source), target, NONE, MsFlags::MS_BIND, NONE)?;
         if self.is_persistent() {
-            // Unmounting a peer of the source would also unmount the host's mounts within it.
+            // Make the mirror a slave mount. If it were a peer of the source, unmounting it would
+            // also unmount the host's mounts within the source.
             mount(NONE, target, NONE, MsFlags::MS_SLAVE, NONE)?;
         }
         if is_read_only { remount_read_only(target) } else { Ok(()) }
@@ -314,7 +347,8 @@ impl Mirror {
         if table.containing(&self.source.canonicalize()?).is_some_and(|it| it.is_read_only) {
             return Ok(());
         }
-        // Unlike a remount, a new mount has the source's flags, and reaches running containers.
+        // Mount the mirror again. Unlike a remount, a new mount gets the source's flags, and
+        // reaches running containers.
         unmount(&target)?;
         self.bind(&target, false)
     }
@@ -332,9 +366,10 @@ fn inline_plugin(volume: &Volume) -> Option<&'static str> {
     plugins.into_iter().find_map(|(is_used, plugin)| is_used.then_some(plugin))
 }
 
-/// Whether a mount without propagation contains the `pods` directory. With a kubelet, it would show
-/// the `emptyDir` volumes of later pods, because those are plain directories. A recursively
-/// read-only mount cannot have propagation.
+/// Whether a mount contains the `pods` directory and needs propagation to see the mirrors of later
+/// pods. With a kubelet, such a mount shows later `emptyDir` volumes even without propagation,
+/// because those are plain directories. Recursively read-only mounts are excluded, because they
+/// cannot have propagation.
 fn needs_later_mirrors(root: &Path, mount: &Mount) -> bool {
     let source = Path::new(&mount.source);
     (source == root || source == root.join(PODS))
@@ -361,7 +396,8 @@ fn is_writer(root: &Path, pod: &Pod) -> bool {
     })
 }
 
-/// A remount clears the flags that it omits, which a user namespace may forbid. So all are set.
+/// Remounts a mirror read-only. All restricting flags are set, because a remount clears the flags
+/// that it omits, which a user namespace may forbid.
 fn remount_read_only(target: &Path) -> io::Result<()> {
     let restrictions =
         MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -390,7 +426,7 @@ fn unmount(target: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes a link or an empty directory. Anything else belongs to others, and stays.
+/// Removes a link or an empty directory. Anything else was not created by this module, and is kept.
 fn remove_entry(path: &Path) -> io::Result<()> {
     use io::ErrorKind::{DirectoryNotEmpty, NotADirectory, NotFound};
     match if path.is_symlink() { fs::remove_file(path) } else { fs::remove_dir(path) } {

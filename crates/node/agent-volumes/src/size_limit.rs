@@ -1,8 +1,8 @@
-//! Enforces the sizes of local volumes while their disk is low.
+//! Enforces the sizes of local volumes while their disk is low on space or inodes.
 //!
-//! A directory has no quota, and may exceed its claim's size as long as that harms nobody. The
-//! limit applies well before the eviction threshold, because stopping a claim's pods frees no
-//! space.
+//! A directory has no quota, and may exceed its claim's size as long as the disk has room. Sizes
+//! start to apply well before the disk reaches the eviction threshold, because stopping a claim's
+//! pods frees no space.
 
 use std::path::PathBuf;
 
@@ -18,11 +18,12 @@ use super::tree::TreeUsage;
 use super::usage::Reuse;
 use super::{Error, VolumeManager, claims, local_path};
 
-/// The least distance from the eviction threshold at which sizes apply. A replica on the same disk
-/// needs up to 256 MiB to accept writes.
+/// Sizes apply once the free space is within some headroom of the eviction threshold. This is the
+/// smallest headroom. A control-plane replica on the same disk needs up to 256 MiB to accept
+/// writes.
 const MIN_HEADROOM_BYTES: u64 = 384 << 20;
 const MAX_HEADROOM_BYTES: u64 = 4 << 30;
-/// While inodes are low, a claim may have one file for each of this many bytes of its size.
+/// While inodes are low, a claim may have one file per this many bytes of its size.
 const BYTES_PER_FILE: u64 = 4096;
 
 /// A local volume on this machine.
@@ -35,7 +36,7 @@ pub struct LocalVolume {
 
 impl LocalVolume {
     fn new(node: &NodeInfo, volume: &PersistentVolume) -> Option<Self> {
-        // A file system enforces its size by itself.
+        // Skip btrfs volumes, whose file system enforces their size.
         let own = local_path::handle(node, volume)
             .filter(|handle| !is_btrfs_handle(handle))
             .map(|handle| local_path::path(node, handle));
@@ -57,8 +58,8 @@ impl LocalVolume {
         volumes.local_path.meter.measure(&self.namespace, &self.path, Reuse::Briefly).await
     }
 
-    /// The bytes and the files that the volume has beyond its size. A tree that cannot be measured
-    /// completely may hide any amount.
+    /// The number of bytes and of files by which the volume exceeds its size. A tree that could not
+    /// be measured completely may hide any amount, so it always counts as exceeding.
     fn excess(&self, usage: TreeUsage) -> [u64; 2] {
         let bytes = usage.bytes.saturating_sub(self.size_bytes);
         let n_files = usage.n_files.saturating_sub(self.size_bytes / BYTES_PER_FILE);
@@ -71,7 +72,8 @@ fn levels(node: &NodeInfo) -> [ResourceLevel; 2] {
     disk_levels(node, &local_path::folder(node))
 }
 
-/// Whether space and inodes are low enough for sizes to apply. A threshold of zero turns that off.
+/// Whether space and inodes, in this order, are low enough for sizes to apply. An eviction
+/// threshold of zero turns the check off.
 fn shortages([space, inodes]: [ResourceLevel; 2]) -> [bool; 2] {
     [
         space.threshold > 0 && space.free < space.threshold.saturating_add(headroom(&space)),
@@ -122,13 +124,14 @@ pub async fn check(volumes: &VolumeManager, pod: &Pod, volume: &Volume) -> Resul
     };
     let usage = local.usage(volumes).await.ok_or(Error::NotMeasured)?;
     if is_oversized(&local, usage) {
-        // Its files may have been deleted since.
+        // Do not refuse a pod because of an old measurement. Files may have been deleted since.
         if volumes.local_path.meter.is_outdated(&local.path) {
             return Err(Error::NotMeasured);
         }
         return Err(Error::ExceedsSize { claim, size_bytes: local.size_bytes, usage });
     }
-    // The replacement of an evicted pod gets a new ephemeral volume, and would fill that one next.
+    // Refuse a new ephemeral volume while another claim of the namespace is too large. Otherwise
+    // the replacement of an evicted pod would get an empty volume, and fill that one too.
     if volume.ephemeral.is_some() && usage.n_files == 0 {
         let mut others = measure_all(volumes, Some(pod.namespace())).await.into_iter();
         if let Some((other, _)) = others.find(|(other, usage)| is_oversized(other, *usage)) {
@@ -138,7 +141,8 @@ pub async fn check(volumes: &VolumeManager, pod: &Pod, volume: &Volume) -> Resul
     Ok(())
 }
 
-/// The local volumes of one namespace or of all, as far as they have been measured.
+/// Measures the local volumes of one namespace, or of all namespaces. Volumes whose first
+/// measurement has not finished are left out.
 async fn measure_all(
     volumes: &VolumeManager,
     namespace: Option<&str>,

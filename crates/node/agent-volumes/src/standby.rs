@@ -1,8 +1,9 @@
-//! The volumes of the class `standby` on this node: their folders, and their use by pods.
+//! Creates, opens and deletes this node's copies of volumes of the class `standby`, and tracks
+//! which pods use them.
 //!
-//! A copy is prepared under a hidden name and then renamed, and is renamed again before it is
-//! deleted. So a crash leaves a copy either whole or hidden, and the next agent removes hidden
-//! ones.
+//! A copy is prepared under a hidden name and then renamed. Before it is deleted, it gets a hidden
+//! name again. So after a crash each copy is either complete or hidden, and the agent removes the
+//! hidden ones when it starts.
 
 mod driver;
 mod host;
@@ -41,7 +42,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::host::{NodeHost, names_in};
 use crate::{dirs, local_path, size_limit};
 
-/// The folder of the copies, in that of the local volumes.
+/// The directory that holds the copies, within the directory of the local volumes.
 const COPIES: &str = ".btrfs";
 /// The pause between attempts to open the port for leases, whose address may not exist yet.
 const BIND_RETRY: Duration = Duration::from_secs(2);
@@ -52,12 +53,12 @@ pub struct StandbyVolumes {
     node: Arc<NodeInfo>,
     cache: Arc<ObjectCache>,
     host: Arc<NodeHost>,
-    /// By handle, each with its background task.
+    /// The open copies by handle, each with its background task.
     copies: Mutex<BTreeMap<String, (SharedCopy, AbortOnDropHandle<()>)>>,
-    /// Set once the hidden folders of an earlier agent have been removed.
+    /// Set once the hidden directories that an earlier agent process left have been removed.
     swept: OnceCell<()>,
     creating: AsyncMutex<()>,
-    /// By the handle of the new copy.
+    /// The running conversions of plain directories, by the handle of the new copy.
     conversions: Mutex<BTreeMap<String, AbortOnDropHandle<Result<()>>>>,
     ordered: Notify,
 }
@@ -145,7 +146,8 @@ impl StandbyVolumes {
         self.swept.get_or_init(sweep).await;
     }
 
-    /// Creates a copy. `fill` writes its files, and returns its handle. No copy is ever replaced.
+    /// Creates a copy under a hidden name, and calls `fill` to write its files. The copy is then
+    /// renamed to the handle that `fill` returns. An existing copy is never replaced.
     pub(crate) async fn create_with<T, F: Future<Output = Result<(String, T)>>>(
         &self,
         size_bytes: u64,
@@ -209,7 +211,8 @@ impl StandbyVolumes {
     /// Mounts a copy, and keeps it writable until the pod is released.
     pub(crate) async fn acquire(&self, pod: &Pod, handle: &str) -> Result<()> {
         let copy = self.open(handle)?;
-        // A running pod comes here whenever its volumes are refreshed, and must not wait.
+        // Return early if the pod has the copy already. This is called whenever the volumes of a
+        // running pod are refreshed, and must not wait for the lock then.
         if self.host.handles_of(pod.uid())?.contains(&copy.handle)
             && copy.files.is_writable().unwrap_or(false)
         {
@@ -219,7 +222,8 @@ impl StandbyVolumes {
         Ok(self.host.add_user(pod, handle)?)
     }
 
-    /// Must succeed before each container of a pod is created.
+    /// Puts a pod's sandbox under the leases of its volumes. This must succeed before each
+    /// container of the pod is created.
     pub async fn fence(&self, pod: &Pod) -> Result<()> {
         for handle in self.host.handles_of(pod.uid())? {
             self.open(&handle)?.fence_new_pods().await?;
@@ -227,8 +231,9 @@ impl StandbyVolumes {
         Ok(())
     }
 
-    /// Call this when a pod's containers have ended for good. During a drain it returns only when
-    /// the pod's volumes have moved, so that `kubectl drain` does not end before that.
+    /// Records that a pod no longer uses its copies. Call this when the pod's containers have ended
+    /// for good. During a drain it waits until the pod's volumes have moved, so that `kubectl
+    /// drain` does not end before that.
     pub async fn release(&self, pod_uid: &str) -> Result<()> {
         let handles = self.host.remove_user(pod_uid)?;
         if !handles.is_empty() && self.is_being_drained(pod_uid) {
@@ -253,12 +258,13 @@ impl StandbyVolumes {
                 .is_some_and(|it| it.metadata.deletion_timestamp.is_some())
     }
 
-    /// Call this after the containers are removed.
+    /// Unmounts all copies. Call this after the containers have been removed.
     pub fn unmount_all(&self) -> Result<()> {
         self.names()?.iter().try_for_each(|name| self.files_in(name).unmount())
     }
 
-    /// Mounts all copies, and keeps their leases going. It needs no control plane.
+    /// Mounts all copies, and keeps renewing and granting their leases. This works without a
+    /// control plane.
     pub async fn run(self: Arc<Self>) {
         let mount = async |handle: &str| {
             let copy = self.open(handle)?;
@@ -278,9 +284,10 @@ impl StandbyVolumes {
         tokio::join!(biased; join_all(mounts), self.sweep(), self.grant_leases());
     }
 
-    /// Keeps a port open for as long as a standby grants leases.
+    /// Answers lease requests on a UDP port for as long as any copy grants a lease.
     async fn grant_leases(&self) {
-        // An orphan may still have the address that the node had before it joined again.
+        // Use the address of the newest order. An orphaned copy may still have the address that the
+        // node had before it joined again.
         let wanted = || {
             let copies = self.copies.lock();
             let states = copies.values().map(|(copy, _)| copy.state());
@@ -303,7 +310,8 @@ impl StandbyVolumes {
                     () = lease::serve(socket, find) => {}
                     () = changed => {}
                 },
-                // The owner reports that it gets no lease.
+                // A debug message is enough, because the volume's owner reports that it gets no
+                // lease.
                 Err(error) => {
                     tracing::debug!(%error, %address, "failed to open the port for leases");
                     let _ = timeout(BIND_RETRY, changed).await;

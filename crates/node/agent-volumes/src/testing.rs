@@ -37,7 +37,7 @@ pub fn agent(node: NodeInfo) -> TestAgent {
     TestAgent { node, cache, csi, volumes: Arc::new(volumes) }
 }
 
-/// An agent whose clock stands still.
+/// Creates a test agent whose clock stands still.
 pub fn agent_in(data_dir: Option<PathBuf>) -> TestAgent {
     agent(node_info(ManualClock::new(EPOCH_MS), data_dir))
 }

@@ -1,5 +1,6 @@
-//! Threads for work on volumes that takes as long as their owners like: measuring and deleting
-//! files, and waiting for file servers. Each namespace has its own, so that it delays only itself.
+//! Threads for work on volumes whose duration the volume's users control: measuring and deleting
+//! files, and waiting for file servers. Each namespace has its own threads, so that a slow volume
+//! delays no other namespace.
 
 use std::io;
 
@@ -11,7 +12,8 @@ use tokio::sync::oneshot;
 pub struct NamespaceThreads<const LIMIT: usize>(KeyedSemaphore<String, LIMIT>);
 
 impl<const LIMIT: usize> NamespaceThreads<LIMIT> {
-    /// Work that has begun continues, and counts against the limit, even if the future is dropped.
+    /// Runs `work` on a new thread once the namespace is below its limit. Work that has begun
+    /// continues, and counts against the limit, even if the future is dropped.
     pub fn run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,
         namespace: &str,
@@ -21,8 +23,8 @@ impl<const LIMIT: usize> NamespaceThreads<LIMIT> {
         async move {
             let permit = permit.await;
             let (sender, result) = oneshot::channel();
-            // Not `spawn_blocking`, because the runtime would wait for the thread when the agent
-            // exits.
+            // `spawn_blocking` is not used, because the runtime would wait for the thread when the
+            // agent exits.
             std::thread::Builder::new().name("volume".into()).spawn(move || {
                 let _permit = permit;
                 // The caller may have timed out.

@@ -67,8 +67,8 @@ impl Issuer for NodeServiceClient<Channel> {
 pub struct TokenManager {
     issuer: Mutex<Option<Arc<dyn Issuer>>>,
     cached: Mutex<BTreeMap<TokenKey, CachedToken>>,
-    /// The digest of the cluster's authorities. It changes with each step of a rotation, which also
-    /// replaces the tokens' key.
+    /// The digest of the cluster's CA bundle. It changes with each step of a CA rotation, which
+    /// also replaces the key that signs tokens.
     ca_digest: Mutex<Arc<str>>,
 }
 

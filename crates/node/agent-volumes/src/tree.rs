@@ -1,8 +1,8 @@
-//! Operations on directory trees whose content pods control.
+//! Measures and removes directory trees whose content pods control.
 //!
 //! Each step acts on one name in an open directory and follows no symbolic link. Removal does not
-//! use `fs::remove_dir_all`, which takes stack and a file descriptor for each level, of which a pod
-//! can create any number.
+//! use `fs::remove_dir_all`, because that takes a stack frame and a file descriptor for each level,
+//! and a pod can create any number of levels.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -26,7 +26,7 @@ const MAX_MEASURED_DEPTH: usize = 256;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-/// What a tree takes on its disk.
+/// The disk usage of a directory tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TreeUsage {
     pub bytes: u64,
@@ -129,7 +129,7 @@ fn remove_entries(top: &File, dir: &File, depth: usize, n_moved: &mut u64) -> io
     Ok(())
 }
 
-/// Returns whether the entry is a directory, which stays.
+/// Removes an entry unless it is a directory. Returns whether it is a directory.
 fn unlink_unless_dir(dir: &File, name: &OsStr) -> io::Result<bool> {
     match unlinkat(dir, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(false),

@@ -1,7 +1,7 @@
 //! Measures the directories of local volumes, for statistics, `kontiki volume list` and evictions.
 //!
-//! A measurement reads a whole tree, which can take minutes. So it outlasts callers that stop
-//! waiting, and each namespace has a queue of its own.
+//! A measurement reads a whole tree, which can take minutes. So it continues in the background if
+//! its caller stops waiting, and each namespace has its own queue of measurements.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,15 +17,16 @@ use super::tree::{self, TreeUsage};
 
 /// How many files of a volume are counted. A backup has the same limit.
 const MAX_FILES: u64 = 10_000_000;
-/// How long a caller waits for a measurement before it gets the previous one.
+/// How long a caller waits for a new measurement before it gets the previous result.
 const WAIT: Duration = Duration::from_secs(2);
 const MAX_BRIEF_REUSE: Duration = Duration::from_secs(60);
 
-/// How long a result is reused. A multiple of the time that it took bounds the load on the disk.
+/// How long a result is reused. The period is a multiple of the time that the measurement took,
+/// which bounds the load on the disk.
 #[derive(Debug, Clone, Copy)]
 pub enum Reuse {
     Briefly,
-    /// For the health checks, which ask all day.
+    /// For the health checks, which ask around the clock.
     Long,
 }
 
@@ -53,7 +54,8 @@ pub struct UsageMeter {
 }
 
 impl UsageMeter {
-    /// `None` until the directory's first measurement has finished.
+    /// Returns the usage of a directory, and starts a new measurement if the last one is too old.
+    /// Returns `None` until the first measurement has finished.
     pub async fn measure(&self, namespace: &str, dir: &Path, reuse: Reuse) -> Option<TreeUsage> {
         let state = self.directories.lock().entry(dir.to_owned()).or_default().clone();
         let mut updates = state.subscribe();
@@ -75,11 +77,12 @@ impl UsageMeter {
                 state.send_replace(Measurement { last, is_running: false, finished });
             });
         }
+        // After a timeout, the previous result is returned.
         let _ = timeout(WAIT, updates.wait_for(|it| !it.is_running)).await;
         updates.borrow().last
     }
 
-    /// Whether the last result is much older than it would be if it were reused only briefly.
+    /// Whether the last result is missing, or much older than [`Reuse::Briefly`] would allow.
     pub fn is_outdated(&self, dir: &Path) -> bool {
         let finished = self.directories.lock().get(dir).and_then(|it| it.borrow().finished);
         finished.is_none_or(|(at, took)| at.elapsed() > 2 * (MAX_BRIEF_REUSE + took))

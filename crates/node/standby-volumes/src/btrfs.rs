@@ -1,4 +1,5 @@
-//! A copy as a btrfs file system in a preallocated file. Its folder has these entries:
+//! Stores one copy of a volume as a btrfs file system in a preallocated file. The copy's directory
+//! has these entries:
 //!
 //! ```text
 //! image                    the file system, mounted through a loop device
@@ -36,7 +37,7 @@ use crate::{ByteStream, FileSystem, State};
 const SUBVOLUME_INODE: u64 = 256;
 const NEARLY_FULL_PERCENT: u64 = 95;
 
-/// Fails unless the node can spare this many bytes of its disk.
+/// A function that fails unless the node can spare the given number of bytes on its disk.
 pub type SpaceCheck = Arc<dyn Fn(u64) -> Result<()> + Send + Sync>;
 
 #[derive(Clone)]
@@ -45,12 +46,13 @@ pub struct Btrfs {
     pub check_space: SpaceCheck,
 }
 
-/// The files of the copy in `folder`, as pods see them.
+/// The directory that pods mount, for the copy that is stored in `folder`.
 pub fn data_path(folder: &Path) -> PathBuf {
     folder.join("mount/data")
 }
 
-/// Does not follow a symbolic link, which a stream could have put in a snapshot's place.
+/// Whether `path` is the root of a subvolume. It does not follow symbolic links, because a received
+/// stream could have put a link in a snapshot's place.
 fn is_subvolume(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|it| it.is_dir() && it.ino() == SUBVOLUME_INODE)
 }
@@ -82,7 +84,7 @@ impl Btrfs {
         Ok(path)
     }
 
-    /// Creates and mounts an empty copy. The folder must not exist.
+    /// Creates and mounts an empty copy. The copy's directory must not exist yet.
     pub async fn create(&self, size_bytes: u64, is_writable: bool) -> Result<()> {
         self.format(size_bytes).await?;
         self.mount(0).await?;
@@ -115,14 +117,16 @@ impl Btrfs {
         run(btrfs("filesystem sync").arg(self.mount_point())).await.map(drop)
     }
 
-    /// The bytes that are not available for new files, and the size. Snapshots count as used.
+    /// Returns the used bytes and the size of the file system, or `None` if it is not mounted or
+    /// cannot be examined. Snapshots count as used.
     pub fn usage(&self) -> Option<(u64, u64)> {
         let stats = rustix::fs::statvfs(self.snapshots()).ok()?;
         let used = stats.f_blocks.saturating_sub(stats.f_bavail);
         Some((used * stats.f_frsize, stats.f_blocks * stats.f_frsize))
     }
 
-    /// Takes a snapshot that stays until [`Self::end_backup`].
+    /// Takes a snapshot for a backup to read, and returns its path. [`Self::end_backup`] deletes
+    /// the snapshot.
     pub async fn begin_backup(&self, name: &str) -> Result<PathBuf> {
         self.end_backup().await?;
         let path = self.backups().join(name);
@@ -205,7 +209,8 @@ impl FileSystem for Btrfs {
     }
 
     async fn take_snapshot(&self, snapshot: Snapshot) -> Result<()> {
-        // The last snapshot before a move must also have the writes that no pod has synced.
+        // Sync first, because the last snapshot before a move must include the writes that no pod
+        // has synced.
         self.sync().await?;
         self.snapshot_to(&self.snapshot_path(snapshot)).await
     }

@@ -1,4 +1,5 @@
-//! One copy of a volume, and how it carries out the leader's orders.
+//! The state machine of one copy of a volume. The leader sends an [`Order`] with the copy's desired
+//! state, and the copy carries it out and responds with a [`Report`].
 //!
 //! ```text
 //!            seal: a last snapshot, once no pod uses the copy
@@ -7,8 +8,8 @@
 //!            promote: the newest snapshot becomes writable
 //! ```
 //!
-//! The methods that change the copy must run to their end, so callers that can be cancelled spawn
-//! them.
+//! The methods that change the copy are not cancel safe. A caller that can be cancelled must run
+//! them in a task of their own.
 
 mod fencing;
 mod transfer;
@@ -26,11 +27,13 @@ use tokio::time::{Instant, timeout};
 use self::fencing::Leases;
 use crate::{FileSystem, Host, State};
 
-/// How long a report waits for the file system. A slow disk must not hide the state of a lease.
+/// How long a report waits for the file system to carry out an order. The limit keeps a slow disk
+/// from delaying the report of the lease's state.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
-/// How long a request waits for earlier ones.
+/// How long a request waits for earlier requests to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the deletion of a pod waits for the next order, and for the whole move.
+/// How long the deletion of a pod waits for the leader's next order. `MOVE_TIMEOUT` limits its wait
+/// for the whole move.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -38,7 +41,7 @@ pub struct VolumeCopy<F> {
     pub handle: String,
     pub files: F,
     host: Arc<dyn Host>,
-    /// Only changes after it has been saved.
+    /// The state as it is on disk. A change is saved before it is made here.
     state: Mutex<State>,
     saving: AsyncMutex<()>,
     /// Held while the file system changes.
@@ -46,10 +49,12 @@ pub struct VolumeCopy<F> {
     /// Held while an order is accepted, or a fence changes.
     fencing: AsyncMutex<()>,
     order: watch::Sender<Option<Order>>,
-    /// The revision of the last order that the file system has followed, or why it has not.
+    /// The revision of the last order that the file system has carried out, or the error of the
+    /// last attempt.
     applied: Mutex<Result<u64>>,
     leases: Mutex<Leases>,
-    /// When the snapshots were last of use to a standby.
+    /// When a standby last asked for a snapshot or read from one. `keep_space` deletes the
+    /// snapshots of a full volume if that was long ago.
     last_sent: Arc<Mutex<Instant>>,
 }
 
@@ -85,13 +90,14 @@ impl<F: FileSystem> VolumeCopy<F> {
         Ok(())
     }
 
-    /// Keeps the file system from changing.
+    /// Locks the file system, so that nothing else changes it until the guard is dropped.
     pub async fn lock(&self) -> Result<OwnedMutexGuard<()>> {
         let locked = timeout(LOCK_TIMEOUT, Arc::clone(&self.disk).lock_owned()).await;
         locked.with_context(|| format!("the file system {} is busy", self.handle))
     }
 
-    /// Mounts the copy, and keeps it writable until the result is dropped.
+    /// Mounts and locks the copy, which then stays writable until the guard is dropped. Fails if
+    /// the copy is read-only.
     pub async fn lock_writable(&self) -> Result<OwnedMutexGuard<()>> {
         let guard = self.lock().await?;
         self.files.mount(0).await?;
@@ -99,13 +105,14 @@ impl<F: FileSystem> VolumeCopy<F> {
         Ok(guard)
     }
 
-    /// Whether the copy has nothing that the owner's snapshot `last_number` lacks. Call this with
-    /// the lock.
+    /// Whether the copy can be deleted, because the owner's snapshot `last_number` contains all of
+    /// its data. The caller must hold [`Self::lock`].
     pub async fn is_redundant(&self, last_number: u64) -> Result<bool> {
         self.files.mount(0).await?;
         Ok(!self.files.is_writable()? && self.state().last_number <= last_number)
     }
 
+    /// Starts to carry out an order of the leader, and reports the copy's state.
     pub async fn follow(self: &Arc<Self>, order: Order) -> Result<Report> {
         self.accept(&order).await?;
         let mut is_busy = true;
@@ -122,7 +129,8 @@ impl<F: FileSystem> VolumeCopy<F> {
             Ok(revision) => (*revision == order.revision, None),
             Err(error) => (false, Some(format!("{error:#}"))),
         };
-        // Read after `applied`, so that a sealed copy reports its last snapshot.
+        // Read the state after `applied`, so that the report of a sealed copy includes its last
+        // snapshot.
         let state = self.state();
         Ok(Report {
             is_busy,
@@ -170,7 +178,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         if lease != before.lease {
             self.leases.lock().forget_renewal();
         }
-        // This comes before the write, so that a full disk keeps no database cut off.
+        // Remove the fence before saving the state. Otherwise a full disk would keep the pods cut
+        // off from the network.
         if before.is_fenced && !is_fenced {
             self.remove_fence().await?;
         }
@@ -236,7 +245,8 @@ impl<F: FileSystem> VolumeCopy<F> {
     pub async fn wait_for_move(&self) {
         let mut orders = self.order.subscribe();
         let waiting = async {
-            // The first order may have left the leader before the node was cordoned.
+            // Wait for two orders that keep the volume here, because the leader may have sent the
+            // first one before the node was cordoned.
             let mut n_staying = 0;
             while n_staying < 2 && timeout(ORDER_TIMEOUT, orders.changed()).await.is_ok() {
                 match orders.borrow_and_update().as_ref().map(|it| &it.role) {
@@ -251,7 +261,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         }
     }
 
-    /// Renews the lease and watches the free space, also without a control plane. Never returns.
+    /// Renews the lease and watches the free space. This works without a control plane, and never
+    /// returns.
     pub async fn run(self: Arc<Self>) {
         tokio::join!(self.keep_lease(), self.keep_space());
     }

@@ -1,5 +1,5 @@
-//! The datagrams by which an owner renews its lease. They go directly from node to node, so that
-//! databases keep running without a control plane.
+//! The UDP protocol by which the owner of a volume renews its lease with the standby. The datagrams
+//! go directly from node to node, so that databases keep running without a control plane.
 //!
 //! ```text
 //! request   HMAC("request" ‖ nonce ‖ handle) ‖ nonce ‖ handle
@@ -52,7 +52,7 @@ pub async fn request(lease: &Lease) -> Result<()> {
     granted.with_context(|| format!("the standby at {} has not granted the lease", lease.address))
 }
 
-/// Answers requests for the copies that `find` returns by their handles. Never returns.
+/// Answers lease requests on `socket`. `find` looks up a copy by its handle. Never returns.
 pub async fn serve<F: FileSystem>(
     socket: UdpSocket,
     find: impl Fn(&str) -> Option<Arc<VolumeCopy<F>>>,

@@ -1,8 +1,10 @@
-//! A node's copies of the volumes of the class `standby`. `docs/design/standby-volumes.md` explains
-//! the design.
+//! Stores a node's copies of the volumes of the class `standby`. Such a volume has a writable copy
+//! (the owner) on one node, and a read-only copy (the standby) on another.
+//! `docs/design/standby-volumes.md` explains the design.
 //!
-//! [`VolumeCopy`] has the rules that keep data safe whatever the leader orders. It reaches the disk
-//! and the rest of the node through two traits, so that the coordinator's simulation can run it.
+//! [`VolumeCopy`] enforces the rules that keep data safe whatever the leader asks for. It accesses
+//! the disk through [`FileSystem`] and the rest of the node through [`Host`], so that the
+//! coordinator's simulation can run it.
 //!
 //! Not here: Kubernetes objects, HTTP, and the choice of a volume's nodes.
 
@@ -40,7 +42,8 @@ pub struct State {
     pub is_fenced: bool,
     /// The lease that this copy grants as the standby.
     pub granted_lease: Option<Lease>,
-    /// The revision at which this copy grants no lease.
+    /// The revision at which the lease was revoked. The copy grants no lease until it gets an order
+    /// with a later revision.
     pub revoked_at: Option<u64>,
 }
 
@@ -57,27 +60,29 @@ pub trait FileSystem: Send + Sync + 'static {
     async fn create_writable(&self, from: Snapshot) -> Result<()>;
     async fn delete_writable(&self) -> Result<()>;
     async fn take_snapshot(&self, snapshot: Snapshot) -> Result<()>;
-    /// Deletes all other snapshots, and whatever an unfinished stream has left.
+    /// Deletes all snapshots except `snapshots`, and whatever an unfinished stream has left.
     async fn retain(&self, snapshots: &[Snapshot]) -> Result<()>;
     fn send(&self, header: StreamHeader) -> Result<ByteStream>;
     async fn receive(&self, snapshot: Snapshot, stream: ByteStream) -> Result<()>;
 }
 
-/// The end of a lease on both clocks. Pods lose their network when either has passed.
+/// The end of a lease on the monotonic clock and on the wall clock. Pods lose their network when
+/// either time has passed.
 #[derive(Debug, Clone, Copy)]
 pub struct Deadline {
     pub monotonic: Instant,
     pub unix_ms: u64,
 }
 
-/// The rest of the node.
+/// What a [`VolumeCopy`] needs from the node besides its file system.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
     fn unix_ms(&self) -> u64;
     fn new_key(&self) -> String;
     /// Whether a pod may still write to a copy.
     fn is_in_use(&self, handle: &str) -> Result<bool>;
-    /// Has the kernel cut off the pods of a copy at a deadline, or with `None` never.
+    /// Tells the kernel to cut off the network of a copy's pods at `deadline`. `None` removes the
+    /// fence.
     async fn fence(&self, handle: &str, deadline: Option<Deadline>) -> Result<()>;
     /// Succeeds if the standby has granted the lease during this call.
     async fn request_lease(&self, lease: &Lease) -> Result<()>;

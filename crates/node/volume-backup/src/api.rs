@@ -14,8 +14,8 @@
 //! | `POST /volumebackups/verify-snapshots` | | [`SnapshotVerification`] |
 //! | `POST /volumebackups/reset` | | the emptied locations that now accept backups again |
 //!
-//! A job can take hours. So the response begins at once, has a line feed every few seconds, and
-//! ends with a [`Reply`].
+//! A job can take hours. To keep the connection open, the response begins at once and sends a line
+//! feed every few seconds. It ends with a [`Reply`].
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ pub const PATH: &str = "/volumebackups";
 pub const ANNOTATION_PREFIX: &str = "backup.kontiki.io/";
 /// A restore appends this to the name of a file or directory that lacks some of its content.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
-/// The size limit of an [`Excerpt`]. Several of them fit into one message from an agent.
+/// The size limit of an [`Excerpt`]. One message from an agent must have room for several excerpts.
 const MAX_EXCERPT_BYTES: usize = 128 << 10;
 /// How many items an [`Excerpt`] shows within a message.
 const DISPLAYED_ITEMS: usize = 3;
@@ -71,7 +71,7 @@ pub struct Listing {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupRequest {
-    /// The backup is the last one before a move, and fails if the volume is in use.
+    /// Whether this is the last backup before a move. Such a backup fails if the volume is in use.
     pub is_final: bool,
 }
 
@@ -83,10 +83,11 @@ pub struct RestoreRequest {
     pub id: String,
     pub node: String,
     pub handle: String,
-    /// The directory to create instead if files are damaged. Without it, damage fails the restore.
+    /// The directory to create in place of `handle` if some files are damaged. If this is not set,
+    /// damage fails the restore.
     #[serde(default)]
     pub partial_handle: Option<String>,
-    /// The size of the file system, if the handle names one.
+    /// The size of the file system to create, if `handle` names a btrfs volume.
     #[serde(default)]
     pub size_bytes: Option<u64>,
 }
@@ -104,7 +105,8 @@ pub struct Restored {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct VerifyRequest {
-    /// The node that reads the data; by default the claim's, or else that of the newest backup.
+    /// The node that reads the data. The default is the claim's node, or else the node that took
+    /// the newest backup.
     pub node: Option<String>,
 }
 
@@ -114,7 +116,7 @@ pub struct VerifyRequest {
 pub struct Verification {
     /// The ids of the backups that can be restored completely, the newest first.
     pub intact: Excerpt,
-    /// The ids of the others.
+    /// The ids of the backups that cannot be restored completely.
     pub damaged: Excerpt,
     /// What was wrong with the repository's files, whether or not it could be repaired.
     pub findings: Excerpt,
@@ -131,18 +133,19 @@ pub struct SnapshotVerification {
     pub damaged: Vec<String>,
     /// The locations of the snapshots that have no checksum, or are on another replica's disk.
     pub unchecked: Vec<String>,
-    /// The images that a cluster restored from them needs; `None` if it keeps no images.
+    /// The state of the image backups that a restored cluster needs. `None` if the cluster keeps no
+    /// images.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<ImageVerification>,
 }
 
-/// The state of the backups of the cluster's images, each of which is listed by its reference.
+/// The state of the backups of the cluster's images. The lists contain image references.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ImageVerification {
     pub intact: Vec<String>,
     pub damaged: Vec<String>,
-    /// Those that have not reached the destination yet, or are on another replica's disk.
+    /// The images that have not reached the destination yet, or are on another replica's disk.
     pub unchecked: Vec<String>,
 }
 

@@ -17,8 +17,10 @@ use crate::files::File;
 use crate::source::{ROOT, Source};
 use crate::storage::{Content, Storage};
 
-/// The first error of a job. `rustic_core` skips files that it cannot read and saves a snapshot
-/// without them, so errors are also recorded here. Setting an error cancels the job.
+/// The first error of a job, as text with all its causes. Setting it cancels the job.
+///
+/// `rustic_core` skips files that it cannot read, and saves a snapshot without them. Recording
+/// errors here makes such a job fail instead.
 #[derive(Clone, Default)]
 pub struct Failure(Arc<OnceLock<String>>);
 
@@ -34,8 +36,8 @@ impl Failure {
         }
     }
 
-    /// Converts a result of `rustic_core`, whose errors often only describe a consequence of the
-    /// job's first error.
+    /// Converts a result of `rustic_core`. The job's first error takes precedence, because
+    /// `rustic_core` often reports only a consequence of it.
     fn explain<T>(&self, result: RusticResult<T>) -> Result<T> {
         self.check()?;
         result.map_err(|error| {
@@ -47,7 +49,8 @@ impl Failure {
 
 pub(crate) struct Backend {
     pub(crate) storage: Arc<Storage>,
-    /// The archiver sees only these index files. Others may promise data that is lost.
+    /// The only index files that the archiver sees. Other index files may list data that has been
+    /// lost.
     pub(crate) index_files: Vec<Id>,
 }
 
@@ -81,7 +84,8 @@ impl Backend {
     }
 }
 
-/// This error does not cancel the job, because the archiver can do without a parent's tree.
+/// The error for a missing or damaged file. It does not cancel the job, because the archiver can
+/// work without the trees of the parent snapshot.
 fn damaged(file: File) -> Box<RusticError> {
     RusticError::new(ErrorKind::Backend, format!("{} is missing or damaged", file.path()))
 }

@@ -1,4 +1,4 @@
-//! The files of one repository, and their place at the destination of backups.
+//! Names the files of a repository, and accesses them at the destination of backups.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use kontiki_backup_store::{Store, is_not_found};
 use rustic_core::{FileType, Id};
 use serde::{Deserialize, Serialize};
 
-/// A file of a repository. Nodes send this instead of a path, so they cannot name files outside of
-/// the repository.
+/// Identifies a file of a repository. Nodes send this instead of a path, so they cannot name files
+/// outside of the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct File {
     pub kind: FileType,
@@ -40,10 +40,10 @@ pub trait Files: Send + Sync + 'static {
     fn remove(&self, file: File) -> BoxFuture<'_, Result<()>>;
 }
 
-/// A repository in a folder or a bucket.
+/// A repository in a directory or a bucket.
 pub struct StoredFiles {
     pub store: Arc<Store>,
-    /// The repository's folder within the store.
+    /// The repository's directory within the store.
     pub path: String,
 }
 
@@ -58,8 +58,8 @@ impl StoredFiles {
         format!("{}/{}/{id}", self.location(), FileType::Snapshot.dirname())
     }
 
-    /// Whether the repository exists. Packs do not count, because a running backup goes on writing
-    /// them after the destination has been emptied.
+    /// Whether the repository exists. Packs (restic's data files) do not count, because a running
+    /// backup goes on writing packs after the destination has been emptied.
     pub async fn exists(&self) -> Result<bool> {
         for kind in [FileType::Config, FileType::Key, FileType::Snapshot] {
             match self.list(kind).await {

@@ -1,5 +1,8 @@
-//! The parts of restic's repository format that `rustic_core` keeps private: encryption, index
-//! files and pack headers. A repair has to read and write them one by one.
+//! Implements the parts of restic's repository format that `rustic_core` keeps private: encryption,
+//! index files and pack headers. A repair needs them to read and write single files.
+//!
+//! In restic's terms, a blob is a chunk of a file or a directory listing (a tree). A pack is a file
+//! with many blobs, and an index file says which pack holds which blob.
 
 use std::io::Read as _;
 
@@ -21,7 +24,7 @@ const ENCRYPTION_OVERHEAD: u32 = 32;
 const COMPRESSED_FILE: u8 = 2;
 /// The size limit of an index or snapshot file after decompression.
 const MAX_JSON_BYTES: u64 = 256 << 20;
-/// The bits of the first byte of an entry in a pack's header.
+/// Flags in the first byte of each entry of a pack's header.
 const TREE_BIT: u8 = 1;
 const COMPRESSED_BIT: u8 = 2;
 
@@ -37,12 +40,12 @@ pub(crate) struct IndexFile {
 pub(crate) struct IndexEntry {
     pub(crate) id: Id,
     pub(crate) blobs: Vec<Blob>,
-    /// For a pack to delete, when it was marked.
+    /// When the pack was marked for deletion. Only set in `packs_to_delete`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) time: Option<String>,
 }
 
-/// A chunk of a file or the listing of a directory, and its place in a pack.
+/// A blob (a chunk of a file, or the listing of a directory) and its position in a pack.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Blob {
     pub(crate) id: Id,
@@ -72,7 +75,8 @@ pub(crate) fn pack_size(blobs: &[Blob]) -> u64 {
     content + u64::from(ENCRYPTION_OVERHEAD) + size_of::<u32>() as u64
 }
 
-/// Blobs, and all files but the config, are named by their SHA-256.
+/// The SHA-256 of `content`, which restic uses as the id of each blob and of each file except the
+/// config.
 pub(crate) fn id_of(content: &[u8]) -> Id {
     Id::new(digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

@@ -1,11 +1,12 @@
-//! Which blobs a repository really has: its index files, corrected by the packs that exist.
+//! Tracks which blobs a repository has. It reads the index files, and corrects them by comparing
+//! them with the packs that exist. Each pack is in one of three states:
 //!
 //! ```text
 //! Live ── damaged, or mostly unused ──▶ Retired ── a day later, if nothing needs it ──▶ Missing
 //! ```
 //! Only live packs count for deduplication, for a check, and for restic. A retired pack can still
-//! be read, and never becomes live again: `repair` copies the blobs that are needed. So jobs of
-//! several clusters can use a repository at the same time without a lock.
+//! be read, but never becomes live again. Instead, `repair` copies the needed blobs into a new
+//! pack. This lets jobs of several clusters use a repository at the same time without a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use crate::files::File;
 use crate::format::{Blob, IndexEntry, IndexFile, pack_size};
 use crate::storage::{Content, Storage};
 
-/// An index file is closed once it has this many blobs, as in restic.
+/// A new index file is started once the current one has this many blobs, as in restic.
 const BLOBS_PER_FILE: usize = 50_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +38,9 @@ pub(crate) struct Pack {
 pub(crate) struct Index<'a> {
     pub(crate) storage: &'a Storage,
     pub(crate) now: Timestamp,
-    /// Other fields refer to a pack by its position here.
+    /// All known packs. The other fields refer to a pack by its position in this list.
     pub(crate) packs: Vec<Pack>,
-    /// Each copy of a blob, with its pack and its position in that pack.
+    /// Each copy of a blob, as its id, its pack, and its position in that pack.
     blobs: BTreeSet<(Id, u32, u32)>,
     /// The states that each index file records for its packs.
     files: BTreeMap<Id, Vec<(usize, State)>>,
@@ -53,7 +54,8 @@ impl<'a> Index<'a> {
         let (packs, blobs, files, obsolete) = Default::default();
         let mut index = Self { storage, now, packs, blobs, files, obsolete };
         index.read_files()?;
-        // Packs are written before their index file, so they have to be listed after it.
+        // A job writes packs before their index file. Listing the packs after reading the index
+        // ensures that a new pack does not look missing.
         let mut sizes = storage.list(FileType::Pack)?;
         for pack in &mut index.packs {
             let size = sizes.remove(&pack.id);
@@ -90,8 +92,8 @@ impl<'a> Index<'a> {
                         let problem = format!("cannot be decoded: {error:#}");
                         self.storage.report(File { kind: FileType::Index, id }, &problem);
                     }
-                    // Replacing the file loses no data, because `adopt` rebuilds its entries from the
-                    // headers of the packs.
+                    // Replacing the file loses no data, because `adopt` rebuilds its entries from
+                    // the headers of the packs.
                     self.obsolete.push(id);
                     continue;
                 }
@@ -106,7 +108,8 @@ impl<'a> Index<'a> {
                 let position = *positions
                     .entry(id)
                     .or_insert_with(|| self.add(Pack { id, blobs: Vec::new(), state }));
-                // rustic retires a pack that it finds in no index file without listing its blobs.
+                // An entry may have no blobs: rustic omits them when it retires a pack that was in
+                // no index file.
                 if self.packs[position].blobs.is_empty() {
                     self.set_blobs(position, blobs);
                 }
@@ -118,7 +121,8 @@ impl<'a> Index<'a> {
         Ok(())
     }
 
-    /// Adds a pack whose index file is lost, or was never written.
+    /// Adds a pack that no index file lists, by reading the pack's header. Its index file may have
+    /// been lost, or never written.
     fn adopt(&mut self, id: Id) -> Result<()> {
         let content = self.storage.read(FileType::Pack, id)?;
         let retired = State::Retired { since: self.now };
@@ -161,8 +165,8 @@ impl<'a> Index<'a> {
         self.packs[pack].state == State::Live
     }
 
-    /// The copies of a blob and their packs, the live ones first. A tree and a chunk with the same
-    /// id have the same bytes, so each is a copy of the other.
+    /// Returns each copy of a blob with its pack, those in live packs first. A tree and a chunk
+    /// with the same id have the same bytes, so either can stand in for the other.
     pub(crate) fn copies(&self, id: Id) -> Vec<(usize, Blob)> {
         let mut copies: Vec<_> = (self.blobs.range((id, 0, 0)..=(id, u32::MAX, u32::MAX)))
             .map(|&(_, pack, idx)| (pack as usize, self.packs[pack as usize].blobs[idx as usize]))
@@ -205,8 +209,8 @@ impl<'a> Index<'a> {
         tree.transpose().with_context(|| format!("the directory {id} has an unknown format"))
     }
 
-    /// Makes the next [`save`](Self::save) merge the small index files, of which each backup adds
-    /// one.
+    /// Makes the next [`save`](Self::save) merge the small index files. Each backup adds such a
+    /// file.
     pub(crate) fn compact(&mut self) {
         let small = self.files.extract_if(.., |_, recorded| {
             let sizes = recorded.iter().map(|(pack, _)| self.packs[*pack].blobs.len());
@@ -259,7 +263,7 @@ impl<'a> Index<'a> {
         Ok(())
     }
 
-    /// The index files that are accurate after [`save`](Self::save).
+    /// The ids of the index files that are accurate. Call [`save`](Self::save) first.
     pub(crate) fn into_files(self) -> Vec<Id> {
         self.files.into_keys().collect()
     }

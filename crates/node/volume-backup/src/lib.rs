@@ -5,11 +5,13 @@
 //!                                                                                           │ tunnel
 //! replica:                              folder or S3 ◀─ files::StoredFiles ◀─ protocol::serve
 //! ```
-//! A node gets the password of one repository, and reaches its files only through the replica that
-//! asked for the job. So it needs neither the destination's credentials nor a route to it.
+//! A node gets the password of one repository, and reaches the repository's files only through the
+//! replica that asked for the job. So the node needs neither credentials for the destination nor a
+//! route to it.
 //!
-//! The destination may lose or damage any file. `storage` checks what it reads, `index` knows which
-//! blobs are left, and `repair` finds out whether those are enough for a backup.
+//! The destination may lose or damage any file. `storage` checks each file that it reads, `index`
+//! tracks which blobs are left, and `repair` finds out whether those blobs are enough to restore a
+//! backup.
 
 pub mod api;
 mod backend;

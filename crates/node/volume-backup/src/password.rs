@@ -4,14 +4,15 @@ use ring::hmac;
 use rustic_core::repofile::MasterKey;
 use serde::{Deserialize, Serialize};
 
-/// 256 bits in hexadecimal. It has no `Debug`, so that it cannot be logged.
+/// A repository's password: 256 bits in hexadecimal. The type has no `Debug`, so that it cannot be
+/// logged.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Password(String);
 
 impl Password {
-    /// The password of the repository at `path`. It reveals neither the cluster's secret nor other
-    /// passwords.
+    /// Derives the password of the repository at `path`. The result reveals neither the cluster's
+    /// secret nor the passwords of other repositories.
     pub fn derive(cluster_secret: &str, path: &str) -> Self {
         Self(hex::encode(derive(cluster_secret, path)))
     }
@@ -20,9 +21,11 @@ impl Password {
         &self.0
     }
 
-    /// Derives the repository's master key. restic generates that key at random and unlocks it with
-    /// scrypt, which makes guessing a password slow. A random password needs no such protection,
-    /// so the key is derived from the password, and only restic reads the repository's key file.
+    /// Derives the repository's master key from the password.
+    ///
+    /// restic generates the master key at random, and stores it in a key file that is protected by
+    /// scrypt, to make guessing the password slow. A random password needs no such protection. So
+    /// Kontiki derives the key directly, and only restic needs the key file.
     pub(crate) fn master_key(&self) -> MasterKey {
         let mut key = MasterKey::new();
         key.encrypt = derive(&self.0, "encrypt");
@@ -41,8 +44,8 @@ fn derive(secret: &str, label: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The values are those of `openssl dgst -sha256 -hmac`. If they change, existing backups
-    /// cannot be opened.
+    /// The expected values come from `openssl dgst -sha256 -hmac`. If the derivation changes,
+    /// existing backups cannot be opened.
     #[test]
     fn derived_keys_never_change() {
         let password = Password::derive("secret", "volumes/a/shop/db");

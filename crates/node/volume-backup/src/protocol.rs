@@ -23,26 +23,29 @@ use crate::files::{File, Files};
 use crate::format::id_of;
 use crate::{Backup, Claim, Failure, Password};
 
-/// The agent's path, and the value of the `Upgrade` header.
+/// The path at which the agent accepts jobs. `UPGRADE` is the value of the `Upgrade` header.
 pub const PATH: &str = "/volumebackups";
 pub const UPGRADE: &str = "kontiki-volume-backup/1";
 
 const MAX_HEADER_BYTES: usize = 1 << 20;
-/// Packs are much smaller, unless they hold the tree of a huge directory.
+/// The size limit of a message's body. Packs are much smaller, unless they hold the tree of a huge
+/// directory.
 const MAX_BODY_BYTES: usize = 256 << 20;
-/// Replicas decompress snapshot files to list them, so a node may only write small ones.
+/// The size limit of a snapshot file that a node writes. It is small, because replicas decompress
+/// these files to list the backups.
 const MAX_SNAPSHOT_BYTES: usize = 16 << 10;
 const KEEP_ALIVE_PERIOD: Duration = Duration::from_secs(2);
 /// How long a replica waits for a request to arrive, or for the agent to read the response.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// How long an agent waits for a response. It covers the destination's retries.
+/// How long an agent waits for a response. This must cover the time for which the replica retries
+/// the destination.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Job {
     pub password: Password,
-    /// The name of the volume's directory. A restore creates it.
+    /// The name of the volume's directory. A restore creates this directory.
     pub handle: String,
     pub action: Action,
 }
@@ -56,9 +59,11 @@ pub enum Action {
         claim: Claim,
         /// How many backups are kept; 0 for all.
         keep: usize,
-        /// The backup is the last one before a move, and fails if the volume is in use.
+        /// Whether this is the last backup before a move. Such a backup fails if the volume is in
+        /// use.
         is_final: bool,
-        /// Earlier backups may be damaged, so they are checked even if this job meets no damage.
+        /// Whether to check the earlier backups even if this job finds no damage. It is set if they
+        /// may be damaged.
         #[serde(default)]
         checks_all: bool,
     },
@@ -74,7 +79,8 @@ pub enum Action {
     Verify,
 }
 
-/// Both `backup` and `error` are set if a backup was saved and a later step failed.
+/// The result of a job. Both `backup` and `error` are set if a backup was saved and a later step
+/// failed.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outcome {
@@ -87,7 +93,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Records a failure, after any earlier one.
+    /// Records an error. If there is one already, the new error is appended.
     pub fn add_error(&mut self, error: &anyhow::Error) {
         let error = ErrorChain(error.as_ref());
         self.error = Some(match self.error.take() {
@@ -121,7 +127,8 @@ pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection for T {}
 
-/// The replica's side: sends a job, and serves the agent's requests until it has finished.
+/// Runs the replica's side of the protocol: sends a job, and serves the agent's requests until the
+/// job has finished.
 pub async fn serve(
     mut connection: impl Connection,
     job: &Job,
@@ -176,7 +183,7 @@ async fn respond(request: Request, body: Bytes, job: &Job, files: &dyn Files) ->
     Ok(Bytes::new())
 }
 
-/// Whether a repair may delete a file, because no backup is lost with it.
+/// Whether a repair may delete a file. That is allowed if no backup can be lost with the file.
 async fn is_replaceable(file: File, files: &dyn Files) -> Result<bool> {
     Ok(match file.kind {
         FileType::Index => true,
@@ -185,7 +192,7 @@ async fn is_replaceable(file: File, files: &dyn Files) -> Result<bool> {
     })
 }
 
-/// The agent's side: the files of the job's repository.
+/// The agent's side of the protocol, which accesses the repository's files through the replica.
 pub struct RemoteFiles(
     /// `None` after a call has failed partway.
     Mutex<Option<Box<dyn Connection>>>,
@@ -198,8 +205,8 @@ impl RemoteFiles {
         Ok((job, Self(Mutex::new(Some(Box::new(connection))))))
     }
 
-    /// Runs a job to its end, and reports its outcome. If the replica goes away meanwhile, the job
-    /// is cancelled through `failure` instead of being dropped, so that it can clean up.
+    /// Runs a job to its end, and reports its outcome. If the replica goes away meanwhile,
+    /// `failure` is set, which cancels the job. The job is not dropped, so that it can clean up.
     pub async fn run(&self, failure: &Failure, job: impl Future<Output = Outcome>) -> Result<()> {
         let (running, mut ended) = oneshot::channel::<()>();
         let job = async {

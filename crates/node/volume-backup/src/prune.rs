@@ -1,7 +1,7 @@
 //! Frees the space of blobs that no backup needs.
 //!
-//! `rustic_core`'s own prune fails as long as any backup is damaged, and of a tree and a chunk with
-//! the same id it keeps only one.
+//! `rustic_core`'s own prune is not used for two reasons. It fails as long as any backup is
+//! damaged. And if a tree and a chunk have the same id, it keeps only one of them.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -14,9 +14,10 @@ use crate::index::{Index, State};
 use crate::repair::{BlobSet, needed_blobs, salvage};
 use crate::settings::PACK_BYTES;
 
-/// A retired pack stays for as long as a job can run, because a job of another cluster may use it.
+/// How long a retired pack is kept. This must exceed the longest job, because a job of another
+/// cluster may still use the pack.
 const DELETION_DELAY: SignedDuration = SignedDuration::from_hours(24);
-/// Packs are rewritten until their unused bytes are at most this share of the used ones.
+/// Packs are rewritten until their unused bytes are at most this percentage of the used bytes.
 const MAX_UNUSED_PERCENT: u64 = 5;
 /// One prune copies at most this share of the used bytes, or `MIN_REPACK_BYTES` if that is more.
 const MAX_REPACK_PERCENT: u64 = 10;
@@ -30,7 +31,8 @@ pub(crate) fn prune(mut index: Index, roots: &[Id], has_unreadable_backups: bool
     let storage = index.storage;
     let needed = needed_blobs(&mut index, roots)?;
     let lacks_trees = salvage(&mut index, &needed)?.iter().any(|it| it.0 == BlobType::Tree);
-    // A file that is unreadable today may return, and refer to blobs that look unused now.
+    // Delete nothing while a snapshot or a tree is unreadable. It may become readable again, and
+    // refer to blobs that look unused now.
     if storage.has_unreadable_files() && (lacks_trees || has_unreadable_backups) {
         return index.save();
     }
@@ -72,7 +74,7 @@ fn wasteful_packs(index: &Index, needed: &BlobSet) -> Vec<usize> {
     };
     let live = (0..index.packs.len()).filter(|pack| index.is_live(*pack));
     let mut packs: Vec<Usage> = live.map(usage).collect();
-    // The packs that free the most for each copied byte come first.
+    // Sort the packs so that those that free the most space for each copied byte come first.
     packs.sort_by_key(|it| it.used_bytes * 1000 / (it.used_bytes + it.unused_bytes).max(1));
 
     let used_bytes: u64 = used.values().sum();

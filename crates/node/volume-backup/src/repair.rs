@@ -1,4 +1,5 @@
-//! Finds the blobs that backups need, and gives each of them a copy in a live pack.
+//! Finds the blobs that backups need, and makes sure that each of them has a copy in a live pack.
+//! `index` describes the states of packs.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,7 +12,8 @@ use crate::format::Blob;
 use crate::index::{Index, Pack, State};
 use crate::settings::PACK_BYTES;
 
-/// A file can have the same bytes as the listing of a directory, so an id alone is ambiguous.
+/// Blobs by type and id. The id alone is ambiguous, because a file can have the same bytes as the
+/// listing of a directory.
 pub(crate) type BlobSet = HashSet<(BlobType, Id)>;
 
 /// Reads the selected live packs, and retires those that are damaged. Returns the bytes read.
@@ -49,7 +51,7 @@ pub(crate) fn needed_blobs(index: &mut Index, roots: &[Id]) -> Result<BlobSet> {
     Ok(needed)
 }
 
-/// The trees that lack a blob at any depth.
+/// Returns the trees that are lost, or contain a lost blob at any depth.
 pub(crate) fn incomplete_trees(
     index: &mut Index,
     roots: &[Id],
@@ -93,10 +95,11 @@ fn subtrees(tree: &Tree) -> impl Iterator<Item = Id> {
     tree.nodes.iter().filter_map(|node| node.subtree).map(|id| *id)
 }
 
-/// Copies the needed blobs that no live pack has into new packs: from retired packs, or from a blob
-/// of the other type. Returns those that have no intact copy.
+/// Copies each needed blob that is in no live pack into a new pack. The source is a retired pack,
+/// or a blob of the other type with the same id. Returns the blobs that have no intact copy.
 pub(crate) fn salvage(index: &mut Index, needed: &BlobSet) -> Result<BlobSet> {
-    // Reading a pack can retire it, which takes another round. Each blob is copied at most once.
+    // Reading a pack can retire it, and its blobs then need another round. The loop ends because
+    // each blob is tried at most once.
     let mut tried = BlobSet::new();
     loop {
         let mut absent: Vec<_> = (needed.iter().copied())

@@ -1,5 +1,5 @@
-//! A claim's repository: taking, listing, verifying, restoring and removing its backups. All calls
-//! block.
+//! Takes, lists, verifies, restores and removes the backups in the repository of one claim. All
+//! calls block.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,12 +23,13 @@ use crate::source::Source;
 use crate::storage::Storage;
 use crate::{prune, restore, settings};
 
-/// Pruning reads the trees of all backups, so it only runs once in this many backups, or in `keep`
-/// backups if that is fewer.
+/// A prune runs after this many backups, or after `keep` backups if that is fewer. It does not run
+/// each time, because it reads the trees of all backups.
 const MAX_BACKUPS_PER_PRUNE: u64 = 24;
-/// Each pack is read back once in this many backups.
+/// Each backup reads back a share of the packs, so that every pack is checked once in this many
+/// backups.
 pub(crate) const READ_BACK_PERIOD: u64 = 32;
-/// How often one backup reads the volume if the destination keeps losing its data.
+/// How many times one backup uploads the volume if the destination keeps losing data.
 const MAX_PASSES: usize = 3;
 const VANISHED: &str =
     "the repository disappeared during the backup. Check the destination of backups.";
@@ -40,7 +41,8 @@ pub struct BackupOptions {
     pub cluster: String,
     pub node: String,
     pub claim: Claim,
-    /// Reads all files, whatever their timestamps, and fails if one changes meanwhile.
+    /// Whether to read all files regardless of their timestamps, and to fail if a file changes
+    /// during the backup.
     pub is_strict: bool,
 }
 
@@ -66,7 +68,8 @@ impl Repository {
         Ok(Self { storage: Arc::new(storage), password: password.clone(), now })
     }
 
-    /// The readable and the unreadable backups; none if the repository does not exist.
+    /// Lists the readable and the unreadable backups. Both lists are empty if the repository does
+    /// not exist.
     pub fn list(&self) -> Result<Listing> {
         settings::read_config(&self.storage)?;
         let Snapshots { readable, unreadable } = Snapshots::read(&self.storage)?;
@@ -74,8 +77,8 @@ impl Repository {
         Ok(Listing { backups, unreadable, ..Listing::default() })
     }
 
-    /// Creates the repository, or reads the next share of its data back. This precedes a backup,
-    /// so that the backup replaces what turns out to be damaged.
+    /// Creates the repository if necessary, and reads back the next share of its packs. Call this
+    /// before a backup, so that the backup replaces any data that turns out to be damaged.
     pub fn prepare(&self, cluster: &str) -> Result<()> {
         settings::create_or_repair(&self.storage, &self.password)?;
         let share = Snapshots::read(&self.storage)?.next_sequence(cluster) % READ_BACK_PERIOD;
@@ -84,8 +87,8 @@ impl Repository {
         index.save()
     }
 
-    /// Backs up a volume to a prepared repository. The snapshot file is written last, once all that
-    /// it refers to has been found at the destination.
+    /// Backs up a volume after [`prepare`](Self::prepare). The snapshot file is written last, once
+    /// all the data that it refers to has been found at the destination.
     pub fn back_up(&self, options: BackupOptions) -> Result<Backup> {
         let storage = &*self.storage;
         let source =
@@ -99,7 +102,8 @@ impl Repository {
         let handle = options.volume.file_name().context("the volume has no name")?;
         let handle = handle.to_string_lossy().into_owned();
         let earlier = Snapshots::read(storage)?;
-        // The times of files are only comparable within one directory of one node.
+        // The archiver skips files whose times match those in the parent snapshot. Times are only
+        // comparable within one directory of one node.
         let parent = if options.is_strict {
             None
         } else {
@@ -124,7 +128,8 @@ impl Repository {
         snapshot::save(storage, file, details)
     }
 
-    /// Stores the volume's trees and chunks, until the destination has all of them.
+    /// Uploads the volume's trees and chunks, and repeats that until the destination has all of
+    /// them.
     fn upload(&self, source: &Source, node: &str, mut parent: Option<Id>) -> Result<SnapshotFile> {
         let mut index = self.index()?;
         index.save()?;
@@ -153,10 +158,13 @@ impl Repository {
         )
     }
 
-    /// Removes all but the last `keep` backups of the claim that `newest` belongs to; 0 keeps all.
-    /// Backups of an earlier claim with the same name stay, so that an empty claim that replaces
-    /// one deleted by mistake does not displace them. Backups by the cluster that this one was
-    /// restored from stay too, because that cluster may still be running.
+    /// Removes all but the last `keep` backups of the claim that `newest` belongs to. If `keep` is
+    /// 0, all are kept. Two kinds of backups are never removed:
+    ///
+    /// - Backups of an earlier claim with the same name. If a claim was deleted by mistake, backups
+    ///   of its empty replacement must not displace them.
+    /// - Backups that another cluster took. The cluster that this one was restored from may still
+    ///   be running.
     pub fn apply_retention(&self, newest: &Backup, keep: usize) -> Result<()> {
         if keep == 0 {
             return Ok(());
@@ -183,8 +191,9 @@ impl Repository {
         !self.storage.damage().is_empty()
     }
 
-    /// Reads all data, and finds out which backups can be restored. It repairs what the repository
-    /// has enough data for, and drops the rest from the index, so the next backup uploads it again.
+    /// Reads all data, and finds out which backups can be restored. Damage is repaired if the
+    /// repository has another copy of the data. Otherwise the data is dropped from the index, so
+    /// that the next backup uploads it again.
     pub fn verify(&self) -> Result<Verification> {
         self.check(|_| true)
     }
@@ -196,7 +205,8 @@ impl Repository {
 
     fn check(&self, reads_pack: impl Fn(Id) -> bool) -> Result<Verification> {
         let snapshots = Snapshots::read(&self.storage)?;
-        // An emptied destination must stay empty, so that backups notice it.
+        // Write nothing to an emptied destination. It must stay empty, so that the next backup
+        // notices the loss.
         if snapshots.readable.is_empty() && self.storage.list(FileType::Pack)?.is_empty() {
             let damaged = Excerpt::new(snapshots.unreadable);
             return Ok(Verification { damaged, ..Verification::default() });
@@ -220,8 +230,8 @@ impl Repository {
         })
     }
 
-    /// Writes what is left of a backup to the new directory `target`, whose parent only the caller
-    /// may write to.
+    /// Restores a backup, as far as its data is intact, into the new directory `target`. Only the
+    /// caller may have write access to the parent of `target`.
     pub fn restore(&self, id: &str, target: &Path) -> Result<Restored> {
         let mut snapshots = Snapshots::read(&self.storage)?.readable.into_iter();
         let snapshot = (snapshots.find(|it| it.backup.id == id))

@@ -1,6 +1,6 @@
-//! Writes a snapshot to a new directory: first all entries, then the contents in the order of their
-//! packs, then owners, modes and times. An entry that lacks some of its content gets another name,
-//! so that no application takes it for the original.
+//! Restores a snapshot into a new directory. It first creates all entries, then writes the contents
+//! in the order of their packs, and finally sets owners, modes and times. An entry that lacks some
+//! of its content is renamed, so that no application takes it for the original.
 //!
 //! `rustic_core`'s own restore panics if a read fails, only logs a failure to set an owner, and
 //! trusts the names in the snapshot, which another node may have written.
@@ -27,7 +27,7 @@ use crate::source::{
 
 struct Restorer<'a> {
     index: Index<'a>,
-    /// A directory comes before its entries.
+    /// The entries that have been created. A directory comes before its own entries.
     created: Vec<Created>,
     chunks: Vec<Chunk>,
     /// The position in `created` of each file with hard links, by device and inode.
@@ -45,7 +45,8 @@ struct Created {
     is_symlink: bool,
 }
 
-/// The order of the fields is the order in which chunks are read.
+/// A piece of a file that has yet to be written. Chunks are read in sorted order, so the order of
+/// the fields matters.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Chunk {
     pack: usize,
@@ -57,11 +58,11 @@ struct Chunk {
     file_offset: u64,
 }
 
-/// Fills `target`, which is missing or empty, durably. Returns the incomplete entries. Nobody else
-/// may write to it or to its parent meanwhile.
+/// Restores `tree` into `target`, which must be missing or empty, and syncs it. Returns the
+/// incomplete entries. Nobody else may write to `target` or to its parent meanwhile.
 pub(crate) fn restore(mut index: Index, tree: Id, target: &Path) -> Result<Excerpt> {
-    let unlisted = "the destination has lost the backup's list of files. Run `kontiki backup verify` to see \
-         which backups are intact.";
+    let unlisted = "the destination has lost the backup's list of files. Run \
+                    `kontiki backup verify` to see which backups are intact.";
     let mut top = index.read_tree(tree)?.context(unlisted)?.nodes.into_iter();
     let root = top.find(|node| node.is_dir() && node.name == ROOT);
     let root = root.context("the backup does not contain a volume")?;
@@ -154,8 +155,8 @@ impl Restorer<'_> {
         let mut file_offset = 0_u64;
         let ids = node.content.iter().flatten();
         let copies: Vec<_> = ids.map(|id| self.index.copies(**id).first().copied()).collect();
-        // The index has no length for a lost chunk, but all chunks before the last have the same
-        // length, which is a power of two.
+        // The index has no length for a lost chunk. The length can be inferred, because all chunks
+        // of a file except the last have the same length, which is a power of two.
         let average = node.meta.size.min(MAX_VOLUME_BYTES).div_ceil(copies.len().max(1) as u64);
         for copy in copies {
             let Some((pack, blob)) = copy else {
@@ -177,8 +178,8 @@ impl Restorer<'_> {
         Ok(File::create_new(path)?.set_len(file_offset)?)
     }
 
-    /// Refuses a restore that would certainly fill the disk. Equal chunks count once, because they
-    /// may be holes.
+    /// Refuses a restore that would certainly fill the disk. Identical chunks count once, because
+    /// they may be the holes of a sparse file.
     fn check_space(&self, target: &Path) -> Result<()> {
         let distinct = self.chunks.chunk_by(|a, b| a.id == b.id);
         let needed: u64 = distinct.map(|equal| u64::from(equal[0].length)).sum();
@@ -228,8 +229,8 @@ impl Restorer<'_> {
     }
 }
 
-/// Renames a damaged entry, and returns its new path. The name is random if the usual one is taken
-/// or too long.
+/// Appends `DAMAGED_SUFFIX` to an entry's name, and returns the new path. If that name is taken or
+/// too long, the entry gets a random name with the suffix.
 fn add_suffix(path: &Path) -> Result<PathBuf> {
     let rename = |to: PathBuf| {
         rustix::fs::renameat_with(CWD, path, CWD, &to, RenameFlags::NOREPLACE).map(|()| to)
@@ -248,15 +249,15 @@ impl Created {
     fn set_metadata(&self) -> Result<()> {
         let path = &self.path;
         let metadata = &self.metadata;
-        // The owner goes first, because a change of it clears the setuid bit and file capabilities.
+        // Set the owner first, because changing it clears the setuid bit and file capabilities.
         lchown(path, metadata.uid, metadata.gid)?;
         if !self.is_symlink {
             let attributes = metadata.extended_attributes.iter();
             for attribute in attributes.filter(|it| is_kept_attribute(&it.name)) {
                 let value = attribute.value.as_deref().unwrap_or(&[]);
                 match rustix::fs::lsetxattr(path, &attribute.name, value, XattrFlags::empty()) {
-                    // As under Docker, a file system that has no such attributes gets the file
-                    // without them.
+                    // If the file system does not support the attribute, the file is restored
+                    // without it, as Docker does.
                     Err(Errno::NOTSUP) => {}
                     written => written?,
                 }

@@ -1,5 +1,7 @@
-//! A repository's config file and key file. Neither holds anything that the password does not
-//! give, so a restore needs neither, and a backup replaces them if they are damaged.
+//! Reads and writes a repository's config file and key file.
+//!
+//! A restore needs neither file, because the master key is derived from the password. So a backup
+//! simply replaces them if they are damaged or unreadable.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -11,14 +13,15 @@ use crate::files::File;
 use crate::format::{Cipher, random_bytes};
 use crate::storage::{Content, Storage};
 
-/// Databases overwrite scattered pages of 4 to 16 KiB. With restic's chunks of about 1 MiB, a
-/// change of 1% of the pages would store most of the volume again.
+/// The initial chunk size. It is small, because databases overwrite scattered pages of 4 to 16 KiB.
+/// With restic's chunks of about 1 MiB, a change of 1% of the pages would store most of the volume
+/// again.
 const MIN_CHUNK_BYTES: usize = 16 << 10;
 const MAX_CHUNK_BYTES: usize = 1 << 20;
-/// A backup takes some hundred bytes of memory for each chunk, so a volume that would have more
-/// chunks than this gets larger chunks.
+/// A volume that would have more chunks than this gets larger chunks. A backup takes a few hundred
+/// bytes of memory for each chunk.
 const TARGET_CHUNKS: u64 = 1 << 20;
-/// A pack is in memory as a whole, on the node and on the replica.
+/// The target size of a pack. Both the node and the replica hold a whole pack in memory.
 pub(crate) const PACK_BYTES: u32 = 8 << 20;
 /// restic requires an irreducible polynomial, although chunks of a fixed size do not use it.
 const CHUNKER_POLYNOMIAL: u64 = 0x3d_a335_8b4d_c173;
@@ -32,7 +35,8 @@ pub(crate) fn read_config(storage: &Storage) -> Result<Option<ConfigFile>> {
     {
         return storage.cipher.decode_file(&content).map(Some);
     }
-    // A config that does not decrypt looks damaged, but a snapshot has a checksum in its name.
+    // A config that does not decrypt is either damaged or has another key. A snapshot tells which,
+    // because its name is a checksum that shows whether it is intact.
     for id in storage.list(FileType::Snapshot)?.into_keys() {
         if let Content::Intact(content) = storage.read(FileType::Snapshot, id)? {
             ensure!(
@@ -66,7 +70,8 @@ pub(crate) fn create_or_repair(storage: &Storage, password: &Password) -> Result
     let mut has_key = false;
     for id in storage.list(FileType::Key)?.into_keys() {
         match storage.read(FileType::Key, id)? {
-            // The keys that users add with restic have a host name, and another password.
+            // Look for Kontiki's own key file. The keys that users add with restic have a host
+            // name, and another password.
             Content::Intact(json) => {
                 let key = serde_json::from_slice::<KeyFile>(&json);
                 has_key |= key.is_ok_and(|key| key.hostname.is_none());
@@ -87,7 +92,7 @@ pub(crate) fn save_config(storage: &Storage, config: &ConfigFile) -> Result<()> 
     storage.save(FileType::Config, content.into()).map(drop)
 }
 
-/// The file from which restic gets the master key.
+/// Creates the key file, from which restic gets the master key.
 fn key_file(password: &Password) -> Result<Bytes> {
     let mut file = KeyFile {
         hostname: None,
@@ -106,8 +111,8 @@ fn key_file(password: &Password) -> Result<Bytes> {
     Ok(serde_json::to_vec(&file)?.into())
 }
 
-/// The new chunk size, if a volume has outgrown the current size. The size grows in large steps,
-/// because after each step, changed files are stored again in full.
+/// Returns a larger chunk size if a volume has outgrown the current size. The size grows in large
+/// steps, because after each step, changed files are stored again in full.
 pub(crate) fn larger_chunks(config: &ConfigFile, volume_bytes: u64) -> Option<usize> {
     let mut chunk_bytes = MIN_CHUNK_BYTES;
     while chunk_bytes < MAX_CHUNK_BYTES && volume_bytes > chunk_bytes as u64 * TARGET_CHUNKS {

@@ -27,23 +27,23 @@ pub struct Claim {
     pub storage: String,
 }
 
-/// One of restic's snapshots.
+/// Describes one backup, which is a snapshot in restic's terms.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Backup {
     pub id: String,
-    /// Orders the backups of a repository, whatever the nodes' clocks said. It is 0 if another
-    /// program took the backup.
+    /// A serial number that orders the backups of a repository regardless of the nodes' clocks. It
+    /// is 0 if another program took the backup.
     pub number: u64,
     pub unix_ms: u64,
-    /// The full id of the cluster that took it.
+    /// The full id of the cluster that took the backup.
     pub cluster: String,
     pub node: String,
     /// The name of the volume's directory on that node.
     pub handle: String,
     pub claim: Claim,
     pub size_bytes: u64,
-    /// The bytes of the packs that it added to the repository.
+    /// The size of the packs that the backup added to the repository.
     pub added_bytes: u64,
     /// Whether no file changed while the backup ran, so that the backup shows a single point in
     /// time.
@@ -56,8 +56,9 @@ pub struct Backup {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Details {
     pub(crate) number: u64,
-    /// Unlike `number`, this counts only the backups of one cluster, so periodic work skips no turn
-    /// when clusters share a repository.
+    /// A serial number that decides when to prune and which packs to read back. Unlike `number`, it
+    /// counts only the backups of one cluster, so no turn is skipped when clusters share a
+    /// repository.
     pub(crate) sequence: u64,
     pub(crate) cluster: String,
     pub(crate) handle: String,
@@ -77,7 +78,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Snapshots {
     /// From the oldest to the newest.
     pub(crate) readable: Vec<Snapshot>,
-    /// The ids of the others.
+    /// The ids of the snapshot files that cannot be read or decoded.
     pub(crate) unreadable: Vec<String>,
 }
 
@@ -119,7 +120,7 @@ pub(crate) fn save(
         details.claim.labels.clear();
     }
     file.description = Some(serde_json::to_string(&details)?);
-    // The archiver has set the id of the file that it would have saved.
+    // Clear the id, which the archiver has set to that of the file that it would have saved.
     file.id = Default::default();
     let id = storage.save(FileType::Snapshot, storage.cipher.encode_file(&file)?)?;
     Ok(describe(id, &file).backup)

@@ -1,7 +1,7 @@
-//! Blocking access to a repository's [`Files`] that does not trust the destination.
+//! Gives blocking access to a repository's [`Files`], and verifies each file that it reads.
 //!
-//! An error means that the destination as a whole has failed, and ends the job. A problem with one
-//! file is a value of [`Content`], so that the job can go on without the file.
+//! An `Err` means that the destination as a whole has failed, and ends the job. A problem with one
+//! file is returned as a variant of [`Content`], so that the job can continue without the file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,18 +17,19 @@ use crate::backend::Failure;
 use crate::files::{File, Files};
 use crate::format::{Cipher, id_of};
 
-/// Blobs are too small for a request each, so whole files are read, and the latest ones are kept.
+/// The limits of the cache of recently read files. Whole files are read and cached, because blobs
+/// are too small for a request each.
 const CACHE_BYTES: usize = 64 << 20;
 const CACHE_FILES: usize = 1024;
-/// How often a file is read or written while its content comes back wrong.
+/// How many times a file is read or written before wrong content counts as a failure.
 const MAX_ATTEMPTS: usize = 3;
 
 #[derive(Clone)]
 pub(crate) enum Content {
     Intact(Bytes),
-    /// Two reads returned these bytes, which do not match the file's name.
+    /// Two reads returned these same bytes, which do not match the checksum in the file's name.
     Corrupt(Bytes),
-    /// The destination fails to return this file, but returns others. The file may be intact.
+    /// Reading this file fails, although other files can be read. The file may be intact.
     Unreadable,
     /// The file has been deleted since it was listed.
     Missing,
@@ -52,7 +53,7 @@ pub(crate) struct Storage {
     runtime: Handle,
     pub(crate) failure: Failure,
     pub(crate) cipher: Cipher,
-    /// The most recently used file comes last.
+    /// Recently read files. The most recently used file comes last.
     cache: Mutex<VecDeque<(File, Content)>>,
     /// What is wrong with each damaged file that the job has met, by path.
     damage: Mutex<BTreeMap<String, String>>,
@@ -141,7 +142,8 @@ impl Storage {
         }
     }
 
-    /// Tells a bad file from an outage or a missing permission, by reading another small file.
+    /// Whether another small file can be read. This distinguishes one bad file from an outage or a
+    /// missing permission.
     fn can_read_other_than(&self, file: File) -> bool {
         let kind = if file.kind == FileType::Config { FileType::Key } else { FileType::Config };
         let first = self.list(kind).ok().and_then(|files| files.into_keys().next());
@@ -174,8 +176,9 @@ impl Storage {
         self.call(|files| async move { files.remove(File { kind, id }).await })
     }
 
-    /// Removes a file that a repair has replaced. The destination may forbid deletions, and only
-    /// restic is misled by such a file, so a failure does not end the job.
+    /// Removes a file that a repair has replaced. A failure is reported as damage and does not end
+    /// the job, because the destination may forbid deletions, and the leftover file only misleads
+    /// restic.
     pub(crate) fn discard(&self, kind: FileType, id: Id) {
         if let Err(error) = self.remove(kind, id) {
             let problem = format!("must be deleted before restic can be used: {error:#}");

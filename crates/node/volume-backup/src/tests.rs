@@ -1,7 +1,8 @@
-//! Backups and restores of real directories. `scripts/test` installs `restic`.
+//! Tests that back up and restore real directories. Some need `restic`, which `scripts/test`
+//! installs.
 
 mod damage;
-// Its files belong to root, and a restore sets their owners.
+// A system test, because the golden files belong to root and a restore sets their owners.
 #[cfg(system_tests)]
 mod golden;
 #[cfg(system_tests)]
@@ -45,7 +46,8 @@ impl Fixture {
         Self::within(tempfile::tempdir().unwrap())
     }
 
-    /// A restore syncs its whole file system, which takes long on a busy disk.
+    /// Creates the fixture in `/dev/shm` if possible. A restore syncs its whole file system, which
+    /// takes long on a busy disk.
     fn in_memory() -> Self {
         Self::within(tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap())
     }
@@ -298,7 +300,7 @@ fn failed_backup_saves_no_snapshot() {
     let fixture = Fixture::new();
     fs::write(fixture.path("volume/file"), "content").unwrap();
     fixture.open().prepare("cluster").unwrap();
-    // No pack can be written, because a file has the name of their folder.
+    // Block all writes of packs by putting a file in the place of their directory.
     fs::write(fixture.path("repository/data"), "").unwrap();
     let error = fixture.back_up_with(|_| {}).unwrap_err().to_string();
     assert!(error.contains("cannot write"), "{error}");

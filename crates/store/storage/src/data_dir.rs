@@ -174,8 +174,8 @@ impl DataDir {
         parsed.map(Some).ok_or_else(|| Error::damaged(&path, "expected `REPLICA CLUSTER`"))
     }
 
-    /// Writes the identity of a new directory. Fails if it contains a log, which must belong to
-    /// some replica.
+    /// Writes the identity file of a new directory. Fails if the directory contains a log, because
+    /// that log belongs to an unknown replica.
     fn claim(&self, identity: &Identity) -> Result<(), Error> {
         if self.log().try_exists().map_err(Error::io(&self.log()))? {
             return Err(Error::damaged(
@@ -207,7 +207,10 @@ mod tests {
         assert_eq!(DataDir::open(temp.path(), &one).unwrap().format(), 2);
         std::fs::write(&format, "4\n").unwrap();
         let refused = DataDir::open(temp.path(), &one).unwrap_err().to_string();
-        assert!(refused.contains("format 4, this build knows up to 3"), "{refused}");
+        assert!(
+            refused.contains("format 4, but this build only reads formats up to 3"),
+            "{refused}"
+        );
         assert!(DataDir::open_existing(temp.path()).is_err());
         std::fs::remove_file(&format).unwrap();
         DataDir::open(temp.path(), &one).unwrap();

@@ -1,8 +1,9 @@
 //! Disk space that a replica sets aside, so that it can still start and record deletions after
 //! something else has filled its disk.
 //!
-//! A running replica frees only one of the two halves. Whatever fills the disk may take that space
-//! too, and the other half then lets the replica start again.
+//! The reserve consists of two files. A running replica frees only one of them, because whatever
+//! fills the disk may take that space too. The second file is freed at the next start, so that the
+//! replica can always start again.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -14,11 +15,11 @@ use crate::{Error, files};
 const FOR_RUNNING: &str = "reserve-running";
 const FOR_STARTING: &str = "reserve-starting";
 const HALF_BYTES: i64 = 32 << 20;
-/// Reserved space is freed when the disk has less than this. A new write-ahead log and the table
-/// that replaces the old one take about 9 MiB.
+/// Reserved space is freed when the disk has less free space than this. A new write-ahead log and
+/// the table that replaces the old log take about 9 MiB.
 const RELEASE_BELOW_BYTES: u64 = 16 << 20;
-/// Space is only reserved while the disk has more than this, so that reserving it never keeps a
-/// replica from accepting writes.
+/// Space is only reserved while the disk has more free space than this, so that reserving it never
+/// keeps a replica from accepting writes.
 const RESERVE_ABOVE_BYTES: u64 = 384 << 20;
 
 /// Frees half of the reserve if the disk is full, and restores the reserve if the disk has room.
@@ -47,8 +48,9 @@ fn adjust_to(dir: &Path, free_bytes: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// The file's length stays zero, so that programs that read the data directory have nothing to
-/// copy. A copy has no blocks, and gets them here.
+/// Allocates the blocks of a reserve file, unless it has them. The file's length stays zero, so
+/// that programs that copy the data directory have nothing to read. In such a copy the file has no
+/// blocks, until this function allocates them.
 fn allocate(path: &Path) -> Result<(), Error> {
     if allocated_bytes(path) >= HALF_BYTES.unsigned_abs() {
         return Ok(());

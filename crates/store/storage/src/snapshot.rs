@@ -23,7 +23,8 @@ use crate::{DataDir, Error, LogId, Meta, StateStore, files};
 
 const MANIFEST: &str = "KONTIKI-SNAPSHOT";
 const INCOMING: &str = "incoming-";
-/// Far more snapshots than are ever in use at once.
+/// How many names are tried for snapshots of the same log entry. This is far more than are ever in
+/// use at once.
 const MAX_SNAPSHOTS_OF_ENTRY: u32 = 100_000;
 
 /// One file of a snapshot.
@@ -101,8 +102,9 @@ impl Drop for SnapshotFiles {
         if *self.kept.get_mut() {
             return;
         }
-        // Renamed first, so that the next start finishes the deletion if this one is interrupted.
-        // A number, because the last snapshot of the same name may not be deleted yet.
+        // Rename the directory first, so that the next start finishes the deletion if it is
+        // interrupted. The new name has a counter, because an earlier snapshot of the same name may
+        // still be being deleted.
         static DELETIONS: AtomicU64 = AtomicU64::new(0);
         let doomed = format!("{INCOMING}deleted-{}", DELETIONS.fetch_add(1, Ordering::Relaxed));
         let doomed = self.path.with_file_name(doomed);
@@ -114,7 +116,7 @@ impl Drop for SnapshotFiles {
 
 impl SnapshotDir {
     /// Creates a snapshot of the state. `tag` distinguishes snapshots that are built at the same
-    /// time. Tables that `previous`, the previous snapshot, contains too are not read again.
+    /// time. The checksums of tables that are also in the `previous` snapshot are reused.
     pub fn build(
         dir: &DataDir,
         state: &StateStore,
@@ -218,8 +220,8 @@ impl SnapshotDir {
         })
     }
 
-    /// The manifest's entry of a table, if `path` is a hard link to the same file. Tables never
-    /// change once they are written.
+    /// Returns this snapshot's checksum of the table `name`, if `path` is a hard link to the same
+    /// file. Tables never change once they are written.
     fn checksum_if_linked(&self, name: &str, path: &Path) -> Option<FileChecksum> {
         let mut tables = self.manifest().files.iter();
         let table = tables.find(|file| file.name == name && name.ends_with(".sst"))?;
@@ -286,8 +288,9 @@ fn finish(dir: &DataDir, incoming: &Path, manifest: Manifest) -> Result<Snapshot
     Ok(SnapshotDir::new(path, manifest))
 }
 
-/// Another snapshot of the same entry may still be read, or be finished at this moment. Only the
-/// rename itself tells reliably whether a name is taken.
+/// Renames `incoming` to the first free name for a snapshot of the entry `id`. Another snapshot of
+/// that entry may still be in use, or be completed at this moment, so only the rename itself tells
+/// reliably whether a name is taken.
 fn rename_to_free_name(dir: &DataDir, incoming: &Path, id: LogId) -> Result<PathBuf, Error> {
     for n in 0..MAX_SNAPSHOTS_OF_ENTRY {
         let path = dir.snapshots().join(format!("{:016x}-{:016x}-{n}", id.term, id.index));

@@ -1,5 +1,5 @@
-//! `kontiki volume adopt`: makes a directory the volume of a claim. With `--replace`, it chooses
-//! among the copies of a claim that has a volume.
+//! `kontiki volume adopt`: attaches an existing directory to a claim as its volume. If the claim
+//! has a volume already, `--replace` switches it to the given directory.
 
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::Node;
@@ -39,7 +39,8 @@ pub async fn run(args: Args) -> Result<()> {
     })?;
     let claim = Claim::read(&client, &wanted.parse()?).await?;
     let named = claim.volume_name();
-    // Choosing the directory that the claim already has makes an outdated copy current again.
+    // The directory must be orphaned, unless it is the claim's own. Adopting the claim's own
+    // directory makes an outdated copy current again.
     if !args.replace || directory.volume.as_deref() != Some(named) {
         super::inventory::check_orphaned(&directory)?;
     }
@@ -58,7 +59,8 @@ pub async fn run(args: Args) -> Result<()> {
         );
         claim.directory()?;
         Consumers::of(&client, &claim.name).await?.check_replaceable()?;
-        // From here on, Ctrl-C could leave the claim without a volume.
+        // Ignore Ctrl-C from here on, because an interruption could leave the claim without a
+        // volume.
         let _ignored = shutdown_signal()?;
         claim.replace_volume(&client, &owner, handle).await?;
         Consumers::of(&client, &claim.name).await?.delete(&client).await?;
@@ -67,7 +69,7 @@ pub async fn run(args: Args) -> Result<()> {
         );
         return Ok(());
     }
-    // A new claim must not exceed its size from the start.
+    // If the claim has to be created, make it large enough for the existing files.
     let storage = match directory.size_bytes {
         Some(bytes) => format!("{}Mi", bytes >> 20),
         None => format!("{}Gi", directory.used_bytes.unwrap_or(0) / GIB + 1),

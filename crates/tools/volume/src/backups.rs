@@ -1,5 +1,5 @@
-//! `kontiki volume backup`, `backups` and `password`, and the requests to the replica that serves
-//! the backups of volumes.
+//! The commands `kontiki volume backup`, `backups` and `password`, and the client for the replica's
+//! API for volume backups.
 
 use anyhow::{Result, bail};
 use kontiki_apimachinery::time;
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::claim::ClaimName;
 
-/// As many digits of an id as restic shows.
+/// The length of an abbreviated backup id, as in restic.
 const SHORT_ID_CHARS: usize = 8;
 
 #[derive(Debug, clap::Args)]

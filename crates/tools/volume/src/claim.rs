@@ -1,4 +1,5 @@
-//! A claim as the commands see it, and how it gets a directory as its volume.
+//! Reads a PersistentVolumeClaim and its volume, and attaches a directory to the claim. The
+//! commands of `kontiki volume` share this code.
 
 use std::fmt;
 use std::str::FromStr;
@@ -77,7 +78,7 @@ impl Claim {
         format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")
     }
 
-    /// Empty if the claim names no volume.
+    /// The name of the claim's PersistentVolume. Empty if the claim is missing or names no volume.
     pub fn volume_name(&self) -> &str {
         self.object.as_ref().map_or("", claim_volume_name)
     }
@@ -86,8 +87,8 @@ impl Claim {
         format!("{VOLUMES}/{}", self.volume_name())
     }
 
-    /// The node and the handle of the claim's directory, or `None` if it has no volume. Fails
-    /// unless the claim can get another directory.
+    /// The node and the handle (name) of the claim's directory, or `None` if the claim has no
+    /// volume. Fails if the claim's directory cannot be replaced.
     pub fn directory(&self) -> Result<Option<(&str, &str)>> {
         let (name, Some(object)) = (&self.name, &self.object) else {
             return Ok(None);
@@ -108,8 +109,11 @@ impl Claim {
         Ok(Some(source))
     }
 
-    /// A name for the claim's next directory, which also says whether that is a file system. A
-    /// converted claim keeps its class, so its volume or its backup counts for more than that.
+    /// Generates the name of the claim's next directory. The name's suffix says whether the
+    /// directory is a btrfs file system.
+    ///
+    /// A converted claim keeps its old StorageClass. So the claim's current volume, or else its
+    /// backup, takes precedence over the class.
     pub async fn new_handle(&self, client: &ApiClient, backup: Option<&Backup>) -> Result<String> {
         let is_btrfs = match (self.volume.as_ref().and_then(local_source), &self.object) {
             (Some((_, handle)), _) => is_btrfs_handle(handle),
@@ -124,7 +128,8 @@ impl Claim {
         Ok(new_handle(is_btrfs))
     }
 
-    /// The size of the claim, or of the one that would be created.
+    /// The size of the claim. If the claim does not exist, this is the size that it would be
+    /// created with.
     pub fn size_bytes(&self, description: &Description) -> Result<u64> {
         let size = match &self.object {
             Some(claim) => requested_storage(claim),
@@ -134,7 +139,7 @@ impl Claim {
         Ok(size.value().try_into()?)
     }
 
-    /// Fails if [`attach`](Self::attach) would, as far as that can be known in advance.
+    /// Checks in advance, as far as possible, that [`attach`](Self::attach) would succeed.
     pub async fn check_attach(
         &self,
         client: &ApiClient,
@@ -160,8 +165,8 @@ impl Claim {
         Ok(())
     }
 
-    /// Creates a volume with the policy `Retain` for a claim that has none, and the claim unless it
-    /// exists.
+    /// Creates a PersistentVolume with the reclaim policy `Retain` for a claim that has no volume.
+    /// Also creates the claim if it does not exist.
     pub async fn attach(
         &self,
         client: &ApiClient,
@@ -169,8 +174,8 @@ impl Claim {
         node: &Node,
         handle: &str,
     ) -> Result<()> {
-        // The claim comes first and names its volume, so that it gets no other one if this command
-        // is interrupted.
+        // Create the claim first, with the name of its volume. If this command is interrupted, the
+        // claim then cannot be bound to another volume.
         let claim = self.get_or_create(client, description, handle, "").await?;
         let named = claim_volume_name(&claim);
         let name = if named.is_empty() { handle } else { named };
@@ -185,7 +190,8 @@ impl Claim {
         Ok(())
     }
 
-    /// The record that a directory supersedes all that the claim has used before.
+    /// Creates the [`Choice`] by which the directory `handle` supersedes all directories that the
+    /// claim has used before.
     async fn choose(&self, client: &ApiClient, node: &Node, handle: &str) -> Result<Choice> {
         let claim = self.name.to_string();
         let inventory = Inventory::read(client, None).await?;
@@ -232,13 +238,14 @@ impl Claim {
         self.volume.as_ref()?.metadata.uid.as_deref()
     }
 
-    /// Keeps pods from starting with the volume, or with `None` lets them start again.
+    /// Marks the volume as moving to `node`, which keeps pods from starting with it. `None` removes
+    /// the mark.
     pub async fn set_moving_to(&self, client: &ApiClient, node: Option<&str>) -> Result<()> {
         let metadata = json!({"uid": self.volume_uid(), "annotations": {MOVING_TO: node}});
         self.patch_volume(client, metadata).await?.check()
     }
 
-    /// Sets an annotation of the claim, or with `None` removes it.
+    /// Sets an annotation of the claim. `None` removes the annotation.
     pub async fn annotate(&self, client: &ApiClient, key: &str, value: Option<&str>) -> Result<()> {
         let headers = [(CONTENT_TYPE, "application/merge-patch+json")];
         let body = json!({"metadata": {"annotations": {key: value}}}).to_string().into();
@@ -256,7 +263,8 @@ impl Claim {
         client.send_with("PATCH", &self.volume_path(), &headers, body).await
     }
 
-    /// Replaces the volume by one that differs only in its directory. The old directory stays.
+    /// Replaces the claim's PersistentVolume with one that differs only in its directory. The old
+    /// directory is kept.
     ///
     /// The source of a volume and the volume of a claim are immutable, so the PersistentVolume is
     /// deleted and created again. The claim is `Lost` in between.
@@ -294,8 +302,9 @@ impl Claim {
         Ok(())
     }
 
-    /// Fails if the volume has changed since it was read as `old`. Changes of its status and of its
-    /// standby do not count, because the leader writes those shortly after each replacement.
+    /// Deletes the PersistentVolume, unless it has changed since it was read as `old`. Changes to
+    /// its status and its standby record are ignored, because the leader writes those shortly after
+    /// each replacement.
     async fn delete_unchanged(&self, client: &ApiClient, old: &PersistentVolume) -> Result<()> {
         let path = self.volume_path();
         let essence = |it: &PersistentVolume| {
@@ -335,7 +344,7 @@ pub fn new_handle(is_btrfs: bool) -> String {
     format!("pvc-{}{}", random_hex(8), if is_btrfs { BTRFS_SUFFIX } else { "" })
 }
 
-/// A node that can receive a volume.
+/// Reads a node, and fails unless it is ready to receive a volume.
 pub async fn ready_node(client: &ApiClient, name: &str) -> Result<Node> {
     let unknown = || format!("the cluster has no node {name}. Choose a node with --node.");
     ensure!(dns1123_subdomain(name).is_empty(), "{}", unknown());

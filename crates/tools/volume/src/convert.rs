@@ -20,7 +20,7 @@ use super::relocate::replace_while_stopped;
 use super::restore::print_old_directory;
 
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-/// Metadata and snapshots need the rest of the file system.
+/// How much of the claim's size its files may take. Metadata and snapshots need the rest.
 const MAX_USED_PERCENT: u64 = 80;
 
 pub async fn run(args: ClaimArgs) -> Result<()> {
@@ -44,7 +44,8 @@ pub async fn run(args: ClaimArgs) -> Result<()> {
              find out why."
         )
     })?;
-    // If the node is still measuring the directory, the copy itself finds out whether it fits.
+    // The usage is unknown while the node is still measuring the directory. The copy then simply
+    // fails if the files do not fit.
     let used = directory.used_bytes.unwrap_or(0);
     let size_bytes = claim.size_bytes(&Default::default())?;
     ensure!(

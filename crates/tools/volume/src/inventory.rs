@@ -32,7 +32,7 @@ pub(crate) fn check_orphaned(directory: &Directory) -> Result<()> {
     )
 }
 
-/// The row of `kontiki volume list`.
+/// Formats a directory as a row of `kontiki volume list`.
 pub(crate) fn row(directory: &Directory) -> Vec<String> {
     let modified_s = directory.modified_unix_seconds.filter(|seconds| *seconds > 0);
     let optional = [
@@ -58,7 +58,7 @@ pub(crate) fn row(directory: &Directory) -> Vec<String> {
 #[derive(Default)]
 pub struct Inventory {
     pub directories: Vec<Directory>,
-    /// What the volumes and the nodes together know about the copies of each claim.
+    /// The choice of each claim's current copy, merged from the volumes and the nodes.
     pub choices: BTreeMap<String, Choice>,
     /// The nodes that could not be asked, and why.
     pub unreachable: Vec<(String, anyhow::Error)>,
@@ -72,8 +72,8 @@ impl Inventory {
         let add_node = |node: Node| {
             let name = name_of(&node);
             if is_selected(name) {
-                // A node with a full disk may not be ready, but still lists and deletes
-                // directories.
+                // Ask each node that is connected, even if it is not ready. A node with a full disk
+                // still lists and deletes directories.
                 let ready = node_condition(&node, "Ready");
                 nodes.push((name.to_owned(), ready.is_some_and(|it| it.status != "Unknown")));
             }
@@ -108,7 +108,8 @@ impl Inventory {
         self.directories.iter().find(|it| it.node == location.node && it.name == location.name)
     }
 
-    /// The claim whose current copy is at `location`, while its volume refers to an outdated one.
+    /// Finds a claim whose current copy is at `location`, but whose volume still refers to an
+    /// outdated copy.
     pub fn claim_waiting_for(&self, location: &Location) -> Option<&str> {
         let mut stale = self.directories.iter().filter(|it| it.status == Status::Superseded);
         stale.find(|it| it.superseded_by.as_ref() == Some(location))?.claim.as_deref()

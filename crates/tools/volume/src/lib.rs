@@ -150,7 +150,7 @@ async fn delete(args: Orphan) -> Result<()> {
     Ok(())
 }
 
-/// Calls a method of the built-in driver on a node's directory.
+/// Calls a method of the built-in volume driver on a node.
 async fn call_driver(
     client: &ApiClient,
     node: &str,

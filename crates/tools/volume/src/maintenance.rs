@@ -1,4 +1,5 @@
-//! `kontiki backup`: looks after the destination that holds snapshots and the backups of volumes.
+//! `kontiki backup`: verifies, deletes and resets the backups at the destination, which holds the
+//! cluster's snapshots and the backups of volumes.
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
@@ -107,7 +108,8 @@ async fn verify(client: &ApiClient, args: VerifyArgs) -> Result<()> {
     Ok(())
 }
 
-/// Prints a result unless the output is a document, and returns its part of that document.
+/// Prints a result, unless the output format is JSON or YAML. Returns the result as JSON for those
+/// formats.
 fn report<T: Serialize>(
     subject: &str,
     result: Result<T>,

@@ -3,8 +3,9 @@
 //! ```text
 //! mark the volume ─▶ stop its pods ─▶ back up ─▶ restore ─▶ replace the volume ─▶ delete the waiting pods
 //! ```
-//! The pods that controllers create meanwhile wait on the old node, because of the mark. If a step
-//! fails, the mark is removed, and they start there.
+//! The mark is an annotation that keeps pods from starting. So the pods that controllers create
+//! during the move wait on the old node. If a step fails, the mark is removed, and those pods start
+//! there.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
@@ -45,9 +46,10 @@ pub async fn run(args: Args) -> Result<()> {
         "node {target} is cordoned, so the claim's pods could not run there"
     );
     let status = status_of(&client, old_node, old_handle).await.map_err(|error| {
-    anyhow!(
-        "cannot move {name}, because node {old_node} is down or cannot be asked ({error:#}). Run \
-         `kontiki volume restore` to use the last backup instead.")
+        anyhow!(
+            "cannot move {name}, because node {old_node} is down or cannot be asked ({error:#}). \
+             Run `kontiki volume restore` to use the last backup instead."
+        )
     })?;
     ensure!(
         status != Status::Superseded,
@@ -61,7 +63,7 @@ pub async fn run(args: Args) -> Result<()> {
     );
     let handle = claim.new_handle(&client, None).await?;
     claim.check_attach(&client, &Default::default(), &node, &handle).await?;
-    // No pod is stopped unless the destination of backups works.
+    // Check that the destination of backups works before any pod is stopped.
     backups::listing(&client, name).await?;
     let copy = async {
         println!("Backing up {name}.");
@@ -76,7 +78,8 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Stops the claim's pods, has `copy` create the directory `handle`, and restarts them with that.
+/// Stops the claim's pods, runs `copy` to create the directory `handle`, and restarts the pods with
+/// the new directory.
 pub async fn replace_while_stopped(
     client: &ApiClient,
     claim: &Claim,
@@ -119,7 +122,8 @@ pub async fn replace_while_stopped(
 async fn switch(client: &ApiClient, before: &Claim, node: &Node, handle: &str) -> Result<()> {
     let now = Claim::read(client, &before.name).await?;
     let annotations = now.volume.as_ref().and_then(|it| it.metadata.annotations.as_ref());
-    // Without the mark, a pod may have written to the old directory since the backup.
+    // If somebody has removed the mark, a pod may have written to the old directory since the
+    // backup.
     let marked_for = annotations.and_then(|it| it.get(MOVING_TO));
     ensure!(
         now.volume_uid() == before.volume_uid() && marked_for == node.metadata.name.as_ref(),

@@ -1,5 +1,5 @@
-//! `kontiki volume restore`: writes a backup to a new directory, and makes that the claim's volume.
-//! It deletes and overwrites no files.
+//! `kontiki volume restore`: restores a backup into a new directory, and attaches that directory to
+//! the claim. It never deletes or overwrites files.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
@@ -64,7 +64,7 @@ async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
             continue;
         };
         let claim = Claim::read(client, &name.parse()?).await?;
-        // A released volume still names its claim.
+        // Skip released volumes, which still name their former claim.
         if Some(claim.volume_name()) != directory.volume.as_deref() {
             continue;
         }
@@ -83,8 +83,11 @@ async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// The newest complete standby, or else one whose node cannot be asked. A former standby counts
-/// unless it is older than the backup. Also returns whether the copy's node has answered.
+/// Finds a standby copy that may be newer than `backup`, and also returns whether its node has
+/// answered.
+///
+/// This is the newest complete standby, or else a standby whose node cannot be asked. A former
+/// standby counts too, unless it is older than the backup.
 fn usable_copy<'a>(
     record: &'a Record,
     inventory: &Inventory,
@@ -132,7 +135,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         && let Some((copy, is_reachable)) =
             usable_copy(&record, &Inventory::read(client, None).await?, backup)
     {
-        // A silent node may still run the pods, and `adopt` would add a second writer.
+        // A node that does not answer may still run the pods. `adopt` would then add a second
+        // writer, so it is not suggested in that case.
         let remedy = match old {
             _ if !is_reachable => {
                 format!("Wait for node {}, which has the copy, or retire that node", copy.node)
@@ -159,7 +163,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     }
     let node_name = args.node.as_deref().or(old.map(|(node, _)| node)).unwrap_or(&backup.node);
     let node = ready_node(client, node_name).await?;
-    // Pods that wait for a missing directory start as soon as it is back.
+    // If the directory is missing on the target node, restore it under its old name. The pods that
+    // wait for it then start by themselves.
     let in_place = old.filter(|(node, _)| is_missing && *node == node_name);
     let handle = match in_place {
         Some((_, handle)) => handle.to_owned(),
@@ -174,7 +179,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let size = output::size(backup.size_bytes);
     println!("Restoring the backup {id} of {source} from {time} ({size}) on node {node_name}.");
     backups::warn_if_inconsistent(backup);
-    // No application starts on incomplete files unless the user has asked for that.
+    // Damaged files go to a separate directory, so that no application starts on them unless the
+    // user has asked for that.
     let accepts_damage = args.partial || (args.to.is_some() && claim.object.is_none());
     let partial_handle =
         if accepts_damage { handle.clone() } else { new_handle(is_btrfs_handle(&handle)) };
@@ -196,7 +202,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
          or accept this one with --partial. {verify}"
     );
     if in_place.is_none() {
-        // From here on, Ctrl-C could leave the claim without a volume.
+        // Ignore Ctrl-C from here on, because an interruption could leave the claim without a
+        // volume.
         let _ignored = shutdown_signal()?;
         let switching = async {
             let now = Claim::read(client, name).await?;
@@ -239,8 +246,9 @@ fn print_damaged(files: &Excerpt) {
     }
 }
 
-/// The newest backup of this cluster, or else of the cluster that it was restored from. A copy of
-/// the cluster, such as a rehearsal, writes its outdated volumes to the same repository.
+/// The newest backup that this cluster took, or else the newest one of the cluster that it was
+/// restored from. Other backups are skipped, because a copy of the cluster, such as a rehearsal of
+/// a restore, writes its outdated volumes to the same repository.
 pub fn newest(listing: &Listing) -> Result<&Backup> {
     let Listing { backups, clusters, .. } = listing;
     if let Some(own) = clusters.iter().find_map(|id| backups.iter().rfind(|it| it.cluster == *id)) {

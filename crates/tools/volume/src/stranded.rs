@@ -1,5 +1,5 @@
-//! The claims whose volumes are on a dead node, and how `kontiki retire` gives them new ones. No
-//! directory is deleted.
+//! Finds the claims whose volumes are on a dead node, and gives them new volumes on other nodes.
+//! `kontiki retire` uses this. No directory is deleted.
 
 mod placement;
 
@@ -25,8 +25,9 @@ use super::inventory::Inventory;
 use super::restore::{newest, not_switched, write_directory};
 use super::{backups, call_driver};
 
-/// The annotation of a claim with the node that it is leaving. The claim has no volume for a
-/// moment, and a run that follows an interruption then finds it by this.
+/// The annotation of a claim that names the node that it is leaving. While its volume is replaced,
+/// the claim has no volume. If the command is interrupted at that moment, the next run finds the
+/// claim by this annotation.
 const LEAVING_NODE: &str = "storage.kontiki.io/leaving-node";
 
 pub struct StrandedClaim {
@@ -34,21 +35,23 @@ pub struct StrandedClaim {
     uid: Option<String>,
     /// The newest backup, or why none can be used.
     pub backup: Result<Backup>,
-    /// How many backups are lost or unreadable. One of them may be newer.
+    /// How many backups are lost or unreadable. One of them may be newer than `backup`.
     pub n_unreadable: usize,
     /// The node that gets the volume; `None` if none suits the claim's pods.
     pub target: Option<String>,
     /// The newest standby copy, and the time of its files in Unix milliseconds. `None` if the
     /// backup is newer.
     pub standby: Option<(Location, u64)>,
-    /// The node of the claim's standby copy, if it cannot be asked.
+    /// The node of the claim's standby copy, if that node cannot be asked.
     pub unreachable_standby: Option<String>,
-    /// The claim's current copy on another node, if its volume refers to an outdated one, as after
-    /// the restore of an older snapshot.
+    /// The claim's current copy, if that is on another node and the claim's volume refers to an
+    /// outdated copy. This can happen after the cluster is restored from an older snapshot.
     pub current_copy: Option<Location>,
 }
 
-/// The record is gone if an earlier run was interrupted while it replaced the volume.
+/// Finds the newest complete standby copy of a claim, and the time of its files in Unix
+/// milliseconds. `volume` is `None` if an earlier run was interrupted while it replaced the volume.
+/// Then there is no record, and any standby copy of the claim counts.
 fn newest_standby(
     inventory: &Inventory,
     name: &ClaimName,
@@ -69,14 +72,14 @@ fn newest_standby(
         .max_by_key(|(_, unix_ms)| *unix_ms)
 }
 
-/// Whether a backup was taken after a standby copy. Nodes report a copy's time in whole seconds, so
-/// a backup from the same second may well be the older one.
+/// Whether a backup is newer than a standby copy. Nodes report a copy's time in whole seconds, so a
+/// backup from the same second does not count as newer.
 fn is_newer(backup: &Backup, standby_unix_ms: u64) -> bool {
     backup.unix_ms / 1000 > standby_unix_ms / 1000
 }
 
-/// The node of the newest copy that may be complete, if that node cannot be asked. A former standby
-/// is the newest until its successor is complete.
+/// Returns the node of the newest standby that may be complete, if that node cannot be asked. A
+/// former standby counts as the newest until its successor is complete.
 fn unreachable_standby(record: &Record, inventory: &Inventory, dead: &str) -> Option<String> {
     let is_complete =
         |copy: &Location| inventory.find(copy).is_some_and(|it| it.age_seconds.is_some());
@@ -87,8 +90,9 @@ fn unreachable_standby(record: &Record, inventory: &Inventory, dead: &str) -> Op
         .map(|copy| copy.node.clone())
 }
 
-/// The claims of the node `dead`. With `target`, all but promoted standbys go to that node.
-/// The standbys of the claims in `empty` are not promoted.
+/// Finds the claims whose volumes are on the node `dead`, and chooses a new node for each. A claim
+/// with a usable standby goes to the standby's node, unless the claim is listed in `empty`. The
+/// other claims go to `target`, if that is set.
 pub async fn find(
     client: &ApiClient,
     dead: &str,
@@ -162,7 +166,8 @@ pub async fn find(
             current_copy: current_copy.filter(|it| it.node != dead),
         });
     }
-    // The standbys are placed first, because the other claims of their pods have to follow them.
+    // The claims with standbys have been placed above, because the other claims of their pods have
+    // to go to the same node.
     for claim in &mut stranded {
         let fixed = claim.standby.as_ref().map(|(copy, _)| &*copy.node).or(target);
         claim.target = fixed.map(str::to_owned).or_else(|| placement.choose(&claim.name));
@@ -171,12 +176,13 @@ pub async fn find(
 }
 
 impl StrandedClaim {
-    /// Whether a backup was taken of a deleted claim that had this one's name.
+    /// Whether `backup` belongs to a deleted claim that had the same name as this claim.
     pub fn is_of_earlier_claim(&self, backup: &Backup) -> bool {
         self.uid.as_ref() != Some(&backup.claim.uid)
     }
 
-    /// Gives the claim a directory on `target` with the files of a backup, or else an empty one.
+    /// Gives the claim a new directory on the node `target`. The directory has the files of
+    /// `backup`, or is empty if there is no backup.
     pub async fn resettle(
         &self,
         client: &ApiClient,

@@ -1,5 +1,5 @@
-//! The requests of the leader to the nodes that hold a volume's copies. They go through the node's
-//! tunnel. Messages are JSON, and can gain optional fields.
+//! The requests that the leader sends to the nodes that hold a volume's copies. They go through
+//! each node's tunnel. Messages are JSON, and later releases may add optional fields.
 //!
 //! | request | body | response |
 //! |---|---|---|
@@ -17,14 +17,15 @@ use serde::{Deserialize, Serialize};
 pub const PATH: &str = "/standbyvolumes";
 /// The HTTP header with a [`StreamHeader`].
 pub const STREAM_HEADER: &str = "kontiki-snapshot";
-/// The limit of a message other than a stream.
+/// The size limit of any message other than a btrfs stream.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
-/// The calls of the built-in driver that take a [`FileSystemRequest`]. Agents of earlier releases
-/// refuse them, whereas `CreateVolume` would create a plain directory there.
+/// The calls of the built-in driver that take a [`FileSystemRequest`]. They are separate from
+/// `CreateVolume` so that agents of earlier releases refuse them, instead of creating a plain
+/// directory.
 pub const CREATE_FILE_SYSTEM: &str = "CreateFileSystem";
 pub const GROW_FILE_SYSTEM: &str = "GrowFileSystem";
-/// Has to be repeated until its response has `"done": true`.
+/// This call has to be repeated until its response has `"done": true`.
 pub const CONVERT_DIRECTORY: &str = "ConvertDirectory";
 
 /// How long fenced pods keep their network after the owner has asked for a renewal. Both ends of a
@@ -43,7 +44,7 @@ pub struct FileSystemRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Snapshot {
-    /// Exceeds the numbers of all its ancestors.
+    /// Greater than the numbers of all ancestors of this snapshot.
     pub number: u64,
     pub unix_ms: u64,
 }
@@ -61,7 +62,8 @@ pub struct Lease {
     pub address: SocketAddr,
     /// The standby's handle.
     pub handle: String,
-    /// Authenticates the datagrams. The standby chooses it, and it is never stored in the cluster.
+    /// The secret that authenticates the datagrams. The standby chooses it, and it is never stored
+    /// in the cluster.
     pub key: String,
 }
 
@@ -69,7 +71,8 @@ pub struct Lease {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Order {
-    /// The revision of the PersistentVolume. A node refuses an order that is older than its last.
+    /// The revision of the PersistentVolume. A node refuses an order that is older than the last
+    /// one that it has accepted.
     pub revision: u64,
     /// As `namespace/name`.
     pub claim: String,
@@ -86,16 +89,17 @@ pub enum Role {
         seal: bool,
         /// The volume is about to move, so the deletion of its last pod should wait for that.
         is_leaving: bool,
-        /// The standby has this snapshot, so older ones can go.
+        /// A snapshot that the standby has received. Older snapshots can be deleted.
         acknowledged: Option<Snapshot>,
-        /// If `None`, a fenced owner keeps the lease that it has.
+        /// The lease to renew. If this is `None` and `fence` is set, the owner keeps its current
+        /// lease.
         lease: Option<Lease>,
         fence: bool,
     },
     Standby {
         /// Where to grant leases; `None` to grant none.
         lease_address: Option<SocketAddr>,
-        /// If the lease has expired, grant no further one at this revision.
+        /// If the lease has expired, do not grant it again at this revision.
         revoke: bool,
     },
 }
@@ -104,19 +108,20 @@ pub enum Role {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
-    /// The oldest first.
+    /// The copy's snapshots, the oldest first.
     pub snapshots: Vec<Snapshot>,
     pub last_number: u64,
-    /// The file system is still being worked on, so the snapshots may change.
+    /// Whether the node is still changing the file system, in which case `snapshots` may change.
     pub is_busy: bool,
-    /// Why the last work on the file system has failed.
+    /// The error of the last change to the file system, if that failed.
     pub error: Option<String>,
     pub is_in_use: bool,
-    /// The last snapshot has all writes, and no other can happen at this revision.
+    /// Whether the last snapshot contains all writes, and no further write can happen at this
+    /// revision.
     pub is_sealed: bool,
-    /// The owner has renewed its lease lately.
+    /// Whether the owner has renewed its lease recently.
     pub has_lease: bool,
-    /// All of the owner's pods depend on the lease.
+    /// Whether all of the owner's pods lose their network if the lease expires.
     pub is_fenced: bool,
     pub fence_error: Option<String>,
     /// The lease that a standby offers.

@@ -22,7 +22,7 @@ pub struct S3Config {
     pub credentials_file: Option<PathBuf>,
     /// Get the access key from the IAM role of this EC2 instance
     #[arg(long = "s3-instance-role")]
-    // Older versions reject the key, even if it is false.
+    // Left out if false, because older versions reject the key whatever its value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub instance_role: bool,
     /// CA certificates of the S3 server, in PEM [default: the system's]
@@ -31,11 +31,12 @@ pub struct S3Config {
     /// Put the bucket's name into the endpoint's host name instead of its path
     #[arg(long = "s3-virtual-host")]
     pub virtual_host: bool,
-    /// Takes the place of `credentials_file`, for settings that do not come from a machine.
+    /// Replaces `credentials_file` if the settings come from the cluster and not from a machine's
+    /// files.
     #[arg(skip)]
     #[serde(skip)]
     pub access_key: Option<AccessKey>,
-    /// Likewise takes the place of `ca_file`.
+    /// Replaces `ca_file` in the same case.
     #[arg(skip)]
     #[serde(skip)]
     pub ca_bundle: Option<String>,

@@ -19,7 +19,8 @@ const INCOMPLETE: &str = "no aws_access_key_id and aws_secret_access_key in the 
 pub struct AccessKey(Credentials);
 
 impl AccessKey {
-    /// Reads text in the format of `~/.aws/credentials`. The error does not quote it.
+    /// Parses text in the format of `~/.aws/credentials`. The error does not quote the text, which
+    /// is secret.
     pub fn parse(text: &str) -> Result<Self> {
         parse(text).map(Self).context(INCOMPLETE)
     }
@@ -39,8 +40,8 @@ pub(super) enum CredentialSource {
 }
 
 impl CredentialSource {
-    /// The configuration takes precedence over the environment, and an access key in the
-    /// environment over the metadata service.
+    /// Chooses the source of credentials. In order of precedence, these are the configuration, an
+    /// access key in the environment, and the metadata service.
     pub(super) fn new(config: &S3Config, var: impl Fn(&str) -> Option<String>) -> Result<Self> {
         if let Some(AccessKey(credentials)) = &config.access_key {
             ensure!(!config.instance_role, "specify either credentials or the instance role");

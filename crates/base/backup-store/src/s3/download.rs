@@ -26,7 +26,7 @@ struct Download {
     etag: Option<HeaderValue>,
     body: Incoming,
     delivered_bytes: u64,
-    /// The bytes at the start of `body` that have been delivered already.
+    /// How many bytes at the start of `body` have been delivered already, and must be skipped.
     repeated_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Signs requests to an S3 server, sends them, and repeats those that may succeed later.
+//! Signs and sends requests to an S3 server, and retries them after transient errors.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -133,7 +133,8 @@ impl Session<'_> {
         }
     }
 
-    /// Signs each attempt anew, because temporary credentials can expire during a long upload.
+    /// Signs and sends one attempt. Each attempt is signed again, because temporary credentials can
+    /// expire during a long upload.
     async fn send(
         &self,
         sign: &impl Fn(&Credentials) -> Result<SignedRequest>,

@@ -1,4 +1,5 @@
-//! The S3 client against mock servers on loopback. No test reads the process's environment.
+//! Tests of the S3 client against mock servers on loopback. No test reads the process's
+//! environment.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -65,7 +66,7 @@ fn store(endpoint: &str) -> Store {
     Store(Backend::S3(client(endpoint, &ACCESS_KEY).into()))
 }
 
-/// A metadata service whose keys are numbered, and valid for an hour.
+/// Starts a mock of the EC2 metadata service. Its access keys are numbered, and valid for an hour.
 async fn metadata_service(clock: Arc<ManualClock>, is_down: Arc<AtomicBool>) -> String {
     let n_keys = AtomicU32::new(0);
     serve(move |request| {
@@ -213,8 +214,9 @@ async fn ranges_and_missing_files_are_recognized() {
     assert!(store.delete("wrong-server").await.is_err());
 }
 
-/// Starts a server that sends these responses in turn, and closes the connection after each one
-/// that ends in `|`. It logs the connection's number and the range of each request.
+/// Starts a server that sends `responses` in turn, and closes the connection after a response that
+/// ends in `|`. Returns a store for that server, and a log with the connection number and the range
+/// of each request.
 async fn scripted(responses: &[&'static str]) -> (Store, Arc<Mutex<Vec<(u32, String)>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let store = store(&format!("http://{}", listener.local_addr().unwrap()));
@@ -256,7 +258,8 @@ async fn connections_are_reused() {
     for _ in 0..20 {
         assert_eq!(store.read("file").await.unwrap(), "abcdef");
     }
-    // A request can start just before the previous one's connection has become idle.
+    // Allow a second connection, because a request can start just before the first connection has
+    // become idle.
     assert!(requests.lock().unwrap().iter().all(|(connection, _)| *connection <= 2));
 }
 

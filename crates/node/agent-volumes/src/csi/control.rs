@@ -21,8 +21,8 @@ use super::messages::{
 };
 use crate::csi::{CsiDrivers, VolumeRecord};
 
-/// Calls a driver and returns its response or its error as JSON. `call_local_path` takes the
-/// requests for the built-in provisioner.
+/// Calls a driver and returns its response or its error as JSON. Requests for the built-in
+/// provisioner go to `call_local_path`.
 pub async fn serve<F: Future<Output = Result<Value, Status>>>(
     csi: &CsiDrivers,
     driver: &str,
@@ -99,7 +99,7 @@ where
     serde_json::to_value(response).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// The path at which a volume is published for any pod, and its record.
+/// Finds a path at which a volume is published for some pod, and the record of that mount.
 fn published(
     csi: &CsiDrivers,
     driver: &Driver,

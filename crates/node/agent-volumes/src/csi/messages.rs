@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Error;
 use super::request::VolumeRequest;
 
-/// The capabilities of a node service that change the calls to it.
+/// The capabilities of a driver's node service that affect how the agent calls it.
 #[derive(Clone, Copy)]
 pub(super) enum Capability {
     StageUnstageVolume = 1,
@@ -184,8 +184,8 @@ impl Driver {
         self.capabilities.contains(&(capability as i32))
     }
 
-    /// How a pod uses a volume, in the terms that this driver knows. As with a kubelet, only the
-    /// volume's first access mode counts.
+    /// Describes how a pod uses a volume, with the features that this driver supports. As with a
+    /// kubelet, only the volume's first access mode counts.
     pub(super) fn capability_of(&self, volume: &VolumeRequest) -> VolumeCapability {
         let counts_writers = self.has(Capability::SingleNodeMultiWriter);
         let mode = match volume.access_modes.first().map(String::as_str) {
@@ -207,7 +207,8 @@ impl Driver {
         }
     }
 
-    /// The bytes and the inodes of a published volume; zero where the driver reports none.
+    /// Asks for the usage of a published volume in bytes and in inodes. A figure that the driver
+    /// does not report is zero.
     pub(super) async fn stats(
         &self,
         handle: &str,

@@ -23,9 +23,11 @@ use crate::{VolumeError, VolumeManager, kubelet_dir};
 /// Polls a VolumeAttachment for ten seconds before its volume is reported as not attached.
 const WAIT_FOR_ATTACHMENT: Policy = Policy::attempts(21).with_delay(Duration::from_millis(500));
 
-/// Publishes the volumes of a pod that are not published yet. Returns whether a driver wants to be
-/// asked again from time to time, because what it shows changes. An error of one volume keeps no
-/// other from being published. The first error is returned, with the name of its volume.
+/// Publishes the CSI volumes of a pod that are not published yet. Returns whether a driver has
+/// `requiresRepublish`, in which case the call has to be repeated periodically.
+///
+/// If one volume fails, the others are still published. The first error is returned, with the name
+/// of its volume.
 pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, VolumeError> {
     let mut all = Ok(false);
     for volume in pod.used_volumes() {
@@ -85,7 +87,8 @@ async fn publish_one(
         changes: spec.requires_republish == Some(true),
     };
     let root = volumes.csi.root();
-    // Sharing the directory later would hide the mounts of a driver that runs outside of a pod.
+    // Make the directory a shared mount now. Doing so later would hide the mounts of a driver that
+    // runs outside of a pod.
     if is_first
         && !kubelet_dir::has_kubelet(root)
         && let Err(error) = kubelet_dir::share(root)
@@ -93,7 +96,8 @@ async fn publish_one(
         tracing::warn!(%error, "failed to make the kubelet's directory a shared mount");
     }
     let _guard = volumes.csi.lock_volume(&record).await;
-    // Written before the volume is mounted, so that whatever happens, it can be unmounted.
+    // Write the record before the volume is mounted, so that the volume can be unmounted whatever
+    // happens next.
     let dir = target.parent().unwrap_or(target);
     // A record that cannot be read still shows that the volume may be mounted.
     let had_record = is_published(dir);
@@ -105,7 +109,7 @@ async fn publish_one(
         && let Some(staging) = &staged
         && let Err(error) = stage(volumes, &driver, &volume, staging, &publish_context).await
     {
-        // Nothing was mounted, so the pod can end without the driver.
+        // Nothing was mounted. Without the record, the pod can end even if the driver is gone.
         if error.is_final() && !had_record {
             remove_record(dir)?;
             volumes.csi.changed.notify_one();
@@ -140,7 +144,7 @@ async fn publish_one(
     Ok(record.changes)
 }
 
-/// Mounts a volume where all pods of the node share it.
+/// Stages a volume: mounts it at the one path that all pods of the node share.
 async fn stage(
     volumes: &VolumeManager,
     driver: &Driver,
@@ -234,7 +238,8 @@ fn attachment_metadata(
         return Err(Error::NotAttached(name.to_owned()));
     };
     let message = error.message.unwrap_or_default();
-    // Only with a driver that updates its limit does the scheduler learn to avoid this node.
+    // The scheduler only learns to avoid this node if the driver updates its limit periodically.
+    // Without that, this is an ordinary failure.
     let is_exhausted = error.error_code == Some(tonic::Code::ResourceExhausted.into());
     if is_exhausted && spec.node_allocatable_update_period_seconds.is_some() {
         return Err(Error::AttachLimitExceeded(message));

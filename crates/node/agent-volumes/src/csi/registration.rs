@@ -29,8 +29,8 @@ impl CsiDrivers {
         self.registered.lock().remove(name);
     }
 
-    /// Asks each driver whose update is due how many volumes the node can attach now. Returns
-    /// whether a limit has changed.
+    /// Asks drivers how many volumes the node can attach now. `due_ms` holds the time of each
+    /// driver's next update. Returns whether a limit has changed.
     pub async fn update_limits(
         &self,
         node: &NodeInfo,
@@ -66,7 +66,11 @@ impl CsiDrivers {
             let fresh = match tokio::time::timeout(REGISTRATION_TIMEOUT, query).await {
                 Ok(Ok(fresh)) => fresh,
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, driver = name, "failed to ask a CSI driver for its limit of volumes");
+                    tracing::warn!(
+                        %error,
+                        driver = name,
+                        "failed to ask a CSI driver for its limit of volumes"
+                    );
                     continue;
                 }
                 Err(_) => {
@@ -85,8 +89,8 @@ impl CsiDrivers {
         has_changed
     }
 
-    /// Updates the CSINode object, which lists the drivers. Its owner is the Node with the uid
-    /// `own_uid`.
+    /// Updates the CSINode object, which lists the drivers. `own_uid` is the uid of the Node, which
+    /// owns that object.
     pub async fn update_csi_node(
         &self,
         node: &NodeInfo,

@@ -13,7 +13,8 @@ use crate::claims;
 
 #[derive(Debug, Default)]
 pub(super) struct VolumeRequest {
-    /// The directory name: that of the inline volume, or of the PersistentVolume.
+    /// The name of the volume's directory. It is the name of the inline volume, or of the
+    /// PersistentVolume.
     pub name: String,
     pub driver: String,
     pub handle: String,
@@ -30,8 +31,8 @@ pub(super) struct VolumeRequest {
 }
 
 impl VolumeRequest {
-    /// Fails unless the driver's `volumeLifecycleModes` allow this volume. The author of a pod
-    /// chooses the attributes of an inline volume, and Pod Security relies on this check.
+    /// Fails unless the driver's `volumeLifecycleModes` allow this volume. Pod Security relies on
+    /// this check, because the author of a pod can choose any attributes for an inline volume.
     pub(super) fn check_lifecycle_mode(&self, driver_spec: &CSIDriverSpec) -> Result<(), Error> {
         let mode = if self.is_inline { "Ephemeral" } else { "Persistent" };
         let modes = driver_spec.volume_lifecycle_modes.as_deref().unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Unstages a volume after its last pod on this machine.
+//! Unstages a CSI volume once no pod on this machine uses it.
 //!
-//! As with a kubelet, a failure does not keep the pod from ending. The volume's record moves beside
-//! the staging directory instead. It keeps the volume in use, and so attached, until a retry has
-//! succeeded or another pod uses the volume.
+//! As with a kubelet, a failure does not keep the pod from ending. Instead, the volume's record is
+//! moved beside the staging directory. That record keeps the volume in use, and therefore attached,
+//! until a retry succeeds or another pod uses the volume.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,11 @@ impl CsiDrivers {
             match self.unstage(&record).await {
                 Ok(()) => self.changed.notify_one(),
                 Err(error) => {
-                    tracing::warn!(%error, volume = record.handle, "failed to unstage a volume; retrying");
+                    tracing::warn!(
+                        %error,
+                        volume = record.handle,
+                        "failed to unstage a volume; retrying"
+                    );
                 }
             }
         }
@@ -68,7 +72,8 @@ impl CsiDrivers {
     }
 }
 
-/// Removes a staging directory and the record beside it. Any other files belong to the driver.
+/// Removes a staging directory and the record beside it. Errors are ignored, because the record may
+/// not exist, and a directory that is not empty holds files of the driver.
 pub(super) fn remove_staging_dir(staged: &Path) {
     let _ = fs::remove_dir(staged);
     if let Some(dir) = staged.parent() {

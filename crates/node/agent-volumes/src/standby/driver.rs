@@ -1,4 +1,5 @@
-//! The calls of the built-in driver that concern a file system, and its entry in `GET /volumes`.
+//! Handles the calls of the built-in driver for btrfs volumes, and describes these volumes in `GET
+//! /volumes`.
 
 use std::sync::Arc;
 
@@ -37,7 +38,8 @@ impl StandbyVolumes {
         Ok(json!({}))
     }
 
-    /// Starts to copy a directory into a new file system, and returns whether that is complete.
+    /// Starts to copy a directory into a new file system, unless that has been started already.
+    /// Returns whether the copy is complete.
     async fn convert(self: &Arc<Self>, request: FileSystemRequest) -> Result<bool> {
         let FileSystemRequest { volume_id: handle, size_bytes, source } = request;
         let finished = {
@@ -69,7 +71,8 @@ impl StandbyVolumes {
         }
     }
 
-    /// Adds what only a file system has to the description of its directory.
+    /// Adds `usedBytes` and `sizeBytes` to a volume's entry in `GET /volumes`. For a read-only
+    /// copy, also adds the time and the age of the newest snapshot.
     pub(crate) fn describe(&self, copy: &SharedCopy, entry: &mut Value) {
         entry["usedBytes"] = json!(copy.files.usage().map(|(used, _)| used));
         entry["sizeBytes"] = json!(copy.files.usage().map(|(_, size)| size));

@@ -1,7 +1,8 @@
-//! Which pods use a copy, and the fences in their network namespaces.
+//! Tracks which pods use a copy, and sets the fences in their network namespaces. A fence cuts a
+//! pod off from the network when the volume's lease expires.
 //!
-//! A pod has one file for each of its copies in its directory, so an agent that starts without a
-//! control plane still knows them.
+//! A pod's directory has one marker file for each copy that the pod uses. So an agent that starts
+//! without a control plane still knows the users of each copy.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -24,9 +25,9 @@ use kontiki_volume_copies::standby::protocol::Lease;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// The folder of these files, in a pod's directory.
+/// The subdirectory of a pod's directory that holds the marker files.
 const USED_COPIES: &str = "standby-volumes";
-/// A file in a pod's directory that exists if a fence would not hold the pod.
+/// A file in a pod's directory that exists if the pod could bypass a fence.
 const UNFENCEABLE: &str = "unfenceable";
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -36,11 +37,13 @@ type Namespaces = BTreeMap<u64, PathBuf>;
 pub(super) struct NodeHost {
     node: Arc<NodeInfo>,
     runtime: Arc<dyn Runtime>,
-    /// By the pod's uid. They keep a pod's lease going while the runtime does not answer.
+    /// The last known network namespaces, by pod uid. They allow extending a pod's fence while the
+    /// container runtime does not answer.
     last_namespaces: Mutex<BTreeMap<String, Namespaces>>,
 }
 
-/// Unlike `files::list`, this does not take an unreadable directory for an empty one.
+/// Lists the names in a directory, or nothing if it does not exist. Unlike `files::list`, this
+/// fails if the directory cannot be read.
 pub(super) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -48,7 +51,7 @@ pub(super) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     }
 }
 
-/// `None` if the process has ended.
+/// The inode of a process's network namespace. `None` if the process has ended.
 fn inode(namespace: &Path) -> io::Result<Option<u64>> {
     match fs::metadata(namespace) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -78,7 +81,8 @@ impl NodeHost {
         names_in(&self.used_copies(pod_uid))
     }
 
-    /// Returns the handles that the pod has used.
+    /// Records that a pod no longer uses any copy. Returns the handles of the copies that it has
+    /// used.
     pub(super) fn remove_user(&self, pod_uid: &str) -> io::Result<Vec<String>> {
         let handles = self.handles_of(pod_uid)?;
         if !handles.is_empty() {
@@ -88,7 +92,7 @@ impl NodeHost {
         Ok(handles)
     }
 
-    /// The uids of a copy's pods.
+    /// The uids of the pods that use a copy.
     pub(super) fn users(&self, handle: &str) -> io::Result<Vec<String>> {
         let mut users = Vec::new();
         for uid in names_in(&self.node.data_dir.join("pods"))? {
@@ -99,7 +103,8 @@ impl NodeHost {
         Ok(users)
     }
 
-    /// Includes the containers' namespaces, because they can outlive their sandbox.
+    /// Finds the network namespaces of a pod. All running containers are examined, because they can
+    /// outlive their sandbox.
     async fn namespaces(&self, pod_uid: &str) -> Result<Namespaces> {
         let mut namespaces = Namespaces::new();
         let listed = self.runtime.list(self.node.pod_label_selector(pod_uid)).await?;
@@ -124,7 +129,7 @@ impl NodeHost {
         let found = found.context("the container runtime does not answer").flatten();
         let known = self.last_namespaces.lock().get(uid).cloned();
         for (known_inode, path) in known.iter().flatten() {
-            // The process may have ended, and another one may have got its id.
+            // The process may have ended, and another process may have reused its pid.
             ensure!(
                 inode(path)? == Some(*known_inode),
                 "one of the pod's containers has just ended"
@@ -136,7 +141,8 @@ impl NodeHost {
                 None => fence::remove(path, handle).await?,
             }
         }
-        // An outdated list has all fences that exist, but may lack a sandbox that needs one.
+        // The last known namespaces are enough to remove fences, because they include every fence
+        // that exists. Setting fences needs a fresh list, because the pod may have a new sandbox.
         if deadline.is_none() && known.is_some() { Ok(()) } else { found.map(drop) }
     }
 }

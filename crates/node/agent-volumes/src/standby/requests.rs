@@ -1,5 +1,5 @@
-//! The requests of the leader, which `kontiki_volume_copies::standby::protocol` defines. Each must
-//! run to its end, even if the leader stops waiting.
+//! Handles the leader's requests, which `kontiki_volume_copies::standby::protocol` defines. Each
+//! method must run to its end, even if the leader stops waiting.
 
 use anyhow::Result;
 use kontiki_standby_volumes::{ByteStream, btrfs};
@@ -9,7 +9,7 @@ use super::StandbyVolumes;
 use crate::size_limit;
 
 impl StandbyVolumes {
-    /// Fails with the reason why the node cannot create a copy of this size.
+    /// Checks that the node can create a copy of this size. The error says why it cannot.
     pub async fn probe(&self, size_bytes: u64) -> Result<()> {
         btrfs::check_support().await?;
         size_limit::check_room(&self.node, btrfs::image_bytes(size_bytes))

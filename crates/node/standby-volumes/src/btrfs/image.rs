@@ -1,10 +1,11 @@
-//! The file that holds a copy's file system, and its loop device.
+//! Creates, mounts and grows the image file that holds a copy's file system, and manages its loop
+//! device.
 
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::Mutex;
@@ -13,11 +14,13 @@ use tokio::task::spawn_blocking;
 use super::Btrfs;
 use super::programs::{btrfs, command, run};
 
-/// Below this size, the metadata of btrfs leaves too little room.
+/// The smallest size of an image. In a smaller one, the metadata of btrfs leaves too little room
+/// for files.
 const MIN_BYTES: u64 = 256 << 20;
 const MOUNT_OPTIONS: &str = "nodiscard";
 
-/// Held from the check of the free space until it has been taken.
+/// Held from checking the free space until the space has been allocated, so that two copies do not
+/// count on the same space.
 static ALLOCATING: Mutex<()> = Mutex::const_new(());
 
 /// The disk space that a copy of this size takes.
@@ -25,7 +28,7 @@ pub fn image_bytes(size_bytes: u64) -> u64 {
     size_bytes.max(MIN_BYTES).checked_next_multiple_of(1 << 20).unwrap_or(u64::MAX)
 }
 
-/// Fails with the reason why this machine cannot hold copies.
+/// Checks that this machine can hold btrfs volumes. The error says what is missing.
 pub async fn check_support() -> Result<()> {
     for program in ["btrfs", "mkfs.btrfs"] {
         run(&mut command(program, "--version"))
@@ -54,7 +57,8 @@ impl Btrfs {
     }
 
     pub(super) async fn format(&self, size_bytes: u64) -> Result<()> {
-        // The machine's users must not reach the lease's key, or setuid files of a stream.
+        // The directory is private, because the machine's users must reach neither the lease's key
+        // nor setuid files that a stream has created.
         let create = || {
             DirBuilder::new().mode(0o700).create(&self.folder)?;
             fs::create_dir(self.mount_point())?;
@@ -62,14 +66,16 @@ impl Btrfs {
         };
         create().with_context(|| format!("cannot create {}", self.folder.display()))?;
         self.allocate(image_bytes(size_bytes)).await?;
-        // With mixed block groups, metadata cannot run out of space while data still has some, so
-        // nobody has to balance them. Their small nodes also halve what a database's commit writes.
+        // With mixed block groups, metadata cannot run out of space while there is still room for
+        // data, so nobody has to run `btrfs balance`. Their smaller tree nodes also halve the bytes
+        // that a database's commit writes.
         let mut mkfs =
             command("mkfs.btrfs", "--quiet --nodiscard --mixed --data single --metadata single");
         run(mkfs.arg(self.image())).await.map(drop)
     }
 
-    /// Reserves the blocks now, because btrfs turns read-only if its device runs out of space.
+    /// Grows the image to `bytes`, and allocates its blocks now. btrfs turns read-only if its
+    /// device runs out of space later.
     async fn allocate(&self, bytes: u64) -> Result<()> {
         let _allocating = ALLOCATING.lock().await;
         let file = File::options().write(true).open(self.image())?;
@@ -88,8 +94,9 @@ impl Btrfs {
         allocated.await?.with_context(|| format!("cannot allocate {}", self.image().display()))
     }
 
-    /// Reuses the image's device if it has one. Mounting it through two would corrupt it. That
-    /// also undoes [`Self::detach`].
+    /// Attaches the image to a loop device, and returns the device's path. An existing device is
+    /// reused, because mounting the image through two devices would corrupt it. Reusing a device
+    /// also cancels a pending [`Self::detach`].
     async fn loop_device(&self) -> Result<String> {
         let mut losetup = command("losetup", "--find --show --nooverlap --sector-size 4096");
         Ok(run(losetup.arg(self.image())).await?.trim().to_owned())
@@ -97,15 +104,20 @@ impl Btrfs {
 
     pub(super) async fn attach(&self) -> Result<()> {
         let device = self.loop_device().await?;
-        // Direct I/O avoids caching each page twice, but not every file system has it.
+        // Direct I/O avoids caching each page twice, but not every file system supports it.
         if let Err(error) = run(command("losetup", "--direct-io=on").arg(&device)).await {
             tracing::debug!(device, "failed to turn on direct I/O: {error:#}");
         }
-        // `fstrim` would otherwise punch holes into the image, and so undo its preallocation.
+        // Turn off discards. Otherwise `fstrim` would punch holes into the image, which undoes the
+        // preallocation.
         let queue = Path::new("/sys/block").join(device.trim_start_matches("/dev/")).join("queue");
         if let Err(error) = fs::write(queue.join("discard_max_bytes"), "0") {
-            tracing::warn!(%error, device, "failed to turn off discards for a volume's loop device. Do not run fstrim on the \
-                 volume.");
+            tracing::warn!(
+                %error,
+                device,
+                "failed to turn off discards for a volume's loop device. Do not run fstrim on the \
+                 volume."
+            );
         }
         let source = device.clone();
         let target = self.mount_point();
@@ -118,8 +130,8 @@ impl Btrfs {
         Ok(mounted?)
     }
 
-    /// Has the kernel release the loop device once it is unmounted. Until then, even a deleted
-    /// image keeps its space.
+    /// Tells the kernel to release the loop device once the file system is unmounted. As long as
+    /// the device exists, even a deleted image takes up disk space.
     pub async fn detach(&self) -> Result<()> {
         if self.image().try_exists()? {
             let mut list = command("losetup", "--list --noheadings --output NAME --associated");
@@ -140,7 +152,7 @@ impl Btrfs {
         self.change(btrfs("filesystem resize max").arg(self.mount_point())).await
     }
 
-    /// Containers that still have the file system keep it until they end.
+    /// Unmounts the file system lazily. Containers that have mounted it keep it until they end.
     pub fn unmount(&self) -> Result<()> {
         if self.mount_point().try_exists()? && self.is_mounted()? {
             let path = self.mount_point();

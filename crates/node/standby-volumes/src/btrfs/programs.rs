@@ -1,4 +1,5 @@
-//! Runs the programs of btrfs-progs and util-linux, never through a shell, and within limits.
+//! Runs the programs of btrfs-progs and util-linux. No shell is involved, and both the running time
+//! and the captured output are limited.
 
 use std::io;
 use std::process::Stdio;
@@ -16,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::ByteStream;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The limit of a program that reads or writes a whole volume.
+/// The timeout of a program that reads or writes a whole volume.
 const COPY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// How long a stream may pause.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,7 +25,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_OUTPUT_BYTES: u64 = 1024;
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// `words` are the first arguments, separated by spaces.
+/// Prepares a command. `words` are its first arguments, separated by spaces.
 pub(super) fn command(program: &str, words: &str) -> Command {
     let mut command = Command::new(program);
     command.args(words.split(' ')).kill_on_drop(true);
@@ -71,7 +72,7 @@ async fn read_start(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<String> 
     Ok(String::from_utf8_lossy(&start).into_owned())
 }
 
-/// Returns the start of the program's output.
+/// Runs a program to its end, and returns the first `MAX_OUTPUT_BYTES` of its output.
 pub(super) async fn run(command: &mut Command) -> Result<String> {
     Process::start(command)?.finish(TIMEOUT).await
 }
@@ -80,8 +81,8 @@ pub(super) async fn run_long(command: &mut Command) -> Result<()> {
     Process::start(command)?.finish(COPY_TIMEOUT).await.map(drop)
 }
 
-/// The program's output, which ends with an error if the program fails. Dropping it kills the
-/// program.
+/// Starts a program and streams its output. The stream ends with an error if the program fails.
+/// Dropping the stream kills the program.
 pub(super) fn output_of(command: &mut Command) -> Result<ByteStream> {
     let mut process = Process::start(command)?;
     let stdout = process.child.stdout.take().context("the program has no output")?;

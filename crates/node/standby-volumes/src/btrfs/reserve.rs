@@ -1,5 +1,7 @@
-//! A file that keeps some space from pods, because btrfs needs room even to take or delete a
-//! snapshot. A volume that pods have filled can then still be backed up, moved and grown.
+//! Reserves some space in a volume by filling a file that pods cannot reach.
+//!
+//! btrfs needs free space even to take or delete a snapshot. With the reserve, a volume that pods
+//! have filled can still be backed up, moved and grown.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -20,13 +22,15 @@ impl Btrfs {
         self.mount_point().join("reserve")
     }
 
-    /// Runs a command that changes the file system. If that is full, the command gets the reserve.
+    /// Runs a command that changes the file system. If the command fails on a nearly full file
+    /// system, the reserve is released and the command runs again.
     pub(super) async fn change(&self, command: &mut Command) -> Result<()> {
         let mut outcome = run(command).await;
         if outcome.is_err() && self.is_nearly_full() && self.release_reserve().await? {
             outcome = run(command).await;
         }
-        // A standby has no pods, and needs the room for what a full owner sends.
+        // Only the owner keeps a reserve. A standby has no pods, and needs the space to receive the
+        // files of a full owner.
         if self.is_writable()? {
             self.fill_reserve().await?;
         } else {
@@ -35,7 +39,7 @@ impl Btrfs {
         outcome.map(drop)
     }
 
-    /// Returns whether there was one.
+    /// Deletes the reserve, and returns whether it existed.
     async fn release_reserve(&self) -> Result<bool> {
         let path = self.reserve_path();
         let exists = path.try_exists()?;
@@ -46,7 +50,8 @@ impl Btrfs {
         Ok(exists)
     }
 
-    /// Takes as much as is free. The next change tries to get the rest.
+    /// Allocates as much of the reserve as there is space for. The next change tries to allocate
+    /// the rest.
     async fn fill_reserve(&self) -> Result<()> {
         let path = self.reserve_path();
         let filled = spawn_blocking(move || {

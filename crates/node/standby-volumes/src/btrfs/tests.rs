@@ -1,4 +1,4 @@
-//! Copies on real file systems. These tests need root, loop devices and btrfs-progs.
+//! Tests of volume copies on real btrfs file systems. They need root, loop devices and btrfs-progs.
 
 use std::ops::Deref;
 use std::os::unix::fs::symlink;
@@ -102,8 +102,8 @@ impl TestCopy {
 
 type Attribute<'a> = (u16, &'a [u8]);
 
-/// A stream of these commands with their attributes, by the numbers of the kernel's `send.h`. It
-/// begins a subvolume with this name, and ends properly.
+/// Builds a btrfs send stream that creates the subvolume `name`, runs `commands`, and ends
+/// properly. Commands and attributes are given by their numbers in the kernel's `send.h`.
 fn stream_of(name: &str, commands: &[(u16, &[Attribute])]) -> Vec<u8> {
     let begin: [(u16, &[u8]); 3] = [(15, name.as_bytes()), (1, &[7; 16]), (2, &[1; 8])];
     let inode: Attribute = (3, &[1; 8]);
@@ -232,7 +232,7 @@ async fn size_is_enforced_and_grows_and_snapshots_give_way() {
     write("more", 250).unwrap();
     let mut devices = command("losetup", "--list --noheadings --output AUTOCLEAR --associated");
     assert_eq!(run(devices.arg(copy.files.folder.join("image"))).await.unwrap().trim(), "1");
-    // It fails if the device takes no discards.
+    // The result is ignored, because `fstrim` fails if the device has discards turned off.
     let _ = run(command("fstrim", "--").arg(copy.files.data())).await;
     assert!(fs::metadata(copy.files.folder.join("image")).unwrap().blocks() * 512 >= 512 * MIB);
 }

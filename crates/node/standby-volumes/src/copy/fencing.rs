@@ -1,7 +1,10 @@
-//! Both ends of the lease that a standby grants to the owner.
+//! Implements both ends of the lease that a standby grants to the owner of a volume. If the owner
+//! cannot renew the lease, its pods are fenced: they lose their network, so that the standby can be
+//! promoted safely.
 //!
-//! The owner counts a lease from before its request, and the standby from after it. So the owner's
-//! pods are cut off before the standby considers the lease expired.
+//! The owner starts the lease's clock before it sends its request, and the standby starts it after
+//! receiving the request. So the owner's pods are cut off before the standby considers the lease
+//! expired.
 
 use std::time::Duration;
 
@@ -13,10 +16,11 @@ use super::VolumeCopy;
 use crate::{Deadline, FileSystem, State};
 
 const RENEWAL_PERIOD: Duration = Duration::from_secs(2);
-/// After this time without a renewal, the owner reports the lease as lost. The rest of the lease
-/// is left for the leader to turn fencing off.
+/// After this time without a renewal, the owner reports the lease as lost. The leader can use the
+/// rest of the lease's duration to turn fencing off.
 const LOST_AFTER: Duration = Duration::from_secs(10);
-/// Covers clocks that run at different rates, and packets that are still on their way.
+/// How much longer the standby waits before it considers a lease expired. This covers clocks that
+/// run at different rates, and packets that are still on their way.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Leases {
@@ -26,12 +30,14 @@ pub(super) struct Leases {
     fenced: Option<Result<()>>,
     last_grant: Instant,
     last_grant_unix_ms: u64,
-    /// Takes effect at once, before [`State::revoked_at`] has been saved.
+    /// The revision at which the lease was revoked. Unlike [`State::revoked_at`], this takes effect
+    /// before the state has been saved.
     revoked_at: Option<u64>,
 }
 
 impl Leases {
-    /// The previous agent may have granted a lease just before this one started.
+    /// Starts as if a lease had just been granted, because the previous agent process may have
+    /// granted one right before it ended.
     pub(super) fn new(state: &State, now_ms: u64) -> Self {
         Self {
             deadline: None,
@@ -47,7 +53,8 @@ impl Leases {
         self.fenced = None;
     }
 
-    /// Returns the revision of the last revocation.
+    /// Revokes the lease at `revision`, if that is set and the lease has expired. Returns the
+    /// revision of the last revocation.
     pub(super) fn revoke_if_expired(&mut self, revision: Option<u64>) -> Option<u64> {
         if self.last_grant.elapsed() > LEASE_DURATION + EXPIRY_MARGIN {
             self.revoked_at = self.revoked_at.max(revision);
@@ -69,7 +76,8 @@ impl Leases {
 }
 
 impl<F: FileSystem> VolumeCopy<F> {
-    /// Decides on a request that has been authenticated with this key.
+    /// Returns whether the lease is granted to a request that has been authenticated with `key`,
+    /// and records the grant.
     pub fn grant_lease(&self, key: &str) -> bool {
         let mut leases = self.leases.lock();
         let state = self.state.lock();
@@ -82,7 +90,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         is_granted
     }
 
-    /// Fences new sandboxes, if the volume needs that. No container may start before this succeeds.
+    /// Puts the sandboxes of new pods under the lease, if the volume uses fencing. No container may
+    /// start before this succeeds.
     pub async fn fence_new_pods(&self) -> Result<()> {
         let _fencing = self.fencing.lock().await;
         if !self.state().is_fenced {

@@ -38,7 +38,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         self.files.retain(&self.state().snapshots).await
     }
 
-    /// Streams the changes from `parent` up to now.
+    /// Streams the changes since the snapshot `parent`, or the whole volume if there is no parent.
+    /// A writable copy takes a new snapshot first.
     pub async fn send(&self, parent: Option<Snapshot>) -> Result<(StreamHeader, ByteStream)> {
         let _disk = self.lock().await?;
         *self.last_sent.lock() = Instant::now();
@@ -48,7 +49,7 @@ impl<F: FileSystem> VolumeCopy<F> {
             "the owner does not have the standby's newest snapshot"
         );
         if self.files.is_writable()? {
-            // The newest one stays, because it may still be arriving at the standby.
+            // Keep the newest snapshot too, because the standby may still be receiving it.
             self.retain(|it| Some(*it) == parent || Some(it) == before.last()).await?;
             self.take_snapshot().await?;
         }
@@ -59,8 +60,9 @@ impl<F: FileSystem> VolumeCopy<F> {
         Ok((header, stream.boxed()))
     }
 
-    /// Replaces the copy's snapshot by a descendant. Anything else could put older files in the
-    /// place of newer ones, so a full copy is only accepted once.
+    /// Receives a snapshot that replaces the copy's current one. The new snapshot must descend from
+    /// the current one, because anything else could replace newer files with older ones. So only an
+    /// empty standby accepts a full copy.
     pub async fn receive(&self, header: StreamHeader, stream: ByteStream) -> Result<()> {
         let StreamHeader { snapshot, parent } = header;
         let _disk = self.lock().await?;
@@ -78,7 +80,8 @@ impl<F: FileSystem> VolumeCopy<F> {
             "the snapshot is not a successor of the standby's newest snapshot"
         );
         self.retain(|it| Some(*it) == parent).await?;
-        // A stream from a dead machine must not delay the promotion.
+        // Stop receiving if the copy is promoted. A stalled stream from a dead machine must not
+        // delay the promotion.
         let promoted = async { drop(orders.wait_for(|it| !is_standby(it)).await) };
         tokio::select! {
             biased;
@@ -89,7 +92,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         self.retain(|it| *it == snapshot).await
     }
 
-    /// Gives up the snapshots that wait for an absent standby, before they fill the volume.
+    /// Deletes the owner's snapshots if the volume is nearly full and the standby has been absent
+    /// for long. The snapshots hold on to deleted files, and would fill the volume. Never returns.
     pub(super) async fn keep_space(&self) {
         loop {
             sleep(SPACE_CHECK_PERIOD).await;

@@ -1,4 +1,4 @@
-//! Backups, verifications and restores after specific damage to a repository.
+//! Tests of backups, verifications and restores after specific damage to a repository.
 
 use anyhow::ensure;
 use futures::future::BoxFuture;
@@ -26,7 +26,7 @@ fn lose(path: &Path) {
 }
 
 impl Fixture {
-    /// A volume with one backup, whose largest pack holds the chunks of `dir/photo`.
+    /// Creates a volume and one backup of it. The largest pack holds the chunks of `dir/photo`.
     fn with_photo() -> (Self, Backup) {
         let fixture = Self::in_memory();
         fs::create_dir(fixture.path("volume/dir")).unwrap();
@@ -45,7 +45,7 @@ impl Fixture {
     }
 }
 
-/// A destination that forbids deletions, and the reading of some files.
+/// A destination that forbids all deletions, and reads of the files that `is_readable` rejects.
 struct Restricted {
     files: Arc<StoredFiles>,
     is_readable: fn(File) -> bool,
@@ -74,7 +74,8 @@ impl Files for Restricted {
 
 #[test]
 fn backup_restores_after_any_one_file_was_lost_or_truncated() {
-    // The config, a key, and two packs, an index file and a snapshot for each of two backups.
+    // The repository has ten files: the config, a key, and for each of two backups two packs, an
+    // index file and a snapshot.
     for (position, damage) in (0..10).flat_map(|it| [lose, truncate].map(|damage| (it, damage))) {
         let (fixture, _) = Fixture::with_photo();
         fs::write(fixture.path("volume/ledger"), "entry").unwrap();
@@ -177,7 +178,8 @@ fn chunk_stands_in_for_a_directory_with_the_same_id() {
     let with_empty_tree = fixture.largest_pack();
     fs::write(fixture.path("volume/cluster.json"), EMPTY_TREE).unwrap();
     let backup = fixture.back_up();
-    // The archiver leaves a repository in this state if it stores the chunk first.
+    // Lose the tree, so that only the chunk has this id. The archiver produces the same state if it
+    // stores the chunk first.
     lose(&with_empty_tree);
     assert!(fixture.restores(&backup));
 
@@ -202,7 +204,8 @@ fn pruning_by_a_rehearsal_frees_its_own_space_and_spares_the_original() {
         let backup = fixture.back_up_to(&repository, |it| it.cluster = "rehearsal".into());
         repository.apply_retention(&backup.unwrap(), 1).unwrap();
     }
-    // The original's photo, the rehearsal's, and the one that waits for its deletion.
+    // Three photos remain: one of the original cluster, the newest of the rehearsal, and one in a
+    // retired pack.
     assert_eq!(fixture.stored_bytes() / 70_000, 3);
     assert_eq!(fixture.stored("index").len(), 1);
     assert!(fixture.read_backup(&fixture.open(), &original.id).unwrap().0 == expected);

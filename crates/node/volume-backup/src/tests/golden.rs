@@ -1,4 +1,5 @@
-//! A repository that release 21fc088e has written and pruned: four backups, of which it kept two.
+//! Tests that a repository of release 21fc088e stays usable. That release took four backups, kept
+//! two, and pruned the rest.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Seeded histories of writes, backups and prunes, at a destination that loses, truncates,
-//! corrupts, delays and refuses at random.
+//! Runs random sequences (histories) of writes, backups and prunes against a faulty destination.
+//! The destination loses, truncates and corrupts files, and delays and refuses requests.
 //!
 //! `KONTIKI_BACKUP_HISTORIES` is the number of histories, and `KONTIKI_BACKUP_SEED` the first seed.
 //! A seed fixes the steps. Which file a fault hits also depends on random nonces and on the
@@ -104,7 +104,8 @@ struct History<'a> {
     now_ms: u64,
     /// When the volume last changed.
     written_ms: Cell<u64>,
-    /// The volume at the time of each attempt. A failed attempt may have saved its backup too.
+    /// The contents of the volume at each attempt to back it up, by time. Failed attempts are
+    /// included, because they may have saved a backup too.
     volumes: BTreeMap<u64, Contents>,
     counts: &'a mut BTreeMap<&'static str, u64>,
 }
@@ -172,8 +173,8 @@ impl History<'_> {
         Ok(backup)
     }
 
-    /// A restore may fail or list damaged files, but every other file must be right. Returns
-    /// whether it was complete.
+    /// Restores a backup, and returns whether it was complete. The restore may fail or list damaged
+    /// files, but every file that it does not list must be correct.
     fn restore(&self, repository: &Repository, backup: &Backup) -> bool {
         let Ok((restored, damaged)) = self.fixture.read_backup(repository, &backup.id) else {
             return false;
@@ -232,7 +233,8 @@ impl History<'_> {
         self.restore_with_restic(&new);
         let after = self.reliable().verify().unwrap().intact.items;
         assert!(before.intact.items.iter().chain([&new.id]).all(|id| after.contains(id)));
-        // Data that neither the destination nor the volume has cannot come back.
+        // A damaged backup can only stay damaged if the volume has changed since, and so no longer
+        // has the lost data.
         for backup in rejected {
             if after.contains(&backup.id) {
                 assert!(self.restore(&self.reliable(), &backup));

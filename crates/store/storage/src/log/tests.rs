@@ -245,7 +245,8 @@ fn unreadable_watermark_is_reported_with_its_cause_and_not_as_missing() {
     assert!(matches!(error, Error::Io { .. }), "{error}");
 }
 
-/// Otherwise a replica would stop at its next write to the watermark if the disk were full.
+/// Both slots must be allocated from the start. Otherwise a full disk would stop the replica at its
+/// next write to the watermark.
 #[test]
 fn new_watermark_has_no_hole() {
     let temp = tempfile::tempdir().unwrap();
@@ -255,7 +256,8 @@ fn new_watermark_has_no_hole() {
     assert!([0, 4096].iter().all(|slot| file[*slot] != 0), "a slot has not been written");
 }
 
-/// The format version is unchanged, so older versions may open the directory.
+/// Adding the committed index did not change the format version, so older versions may still open
+/// the directory.
 #[test]
 fn older_versions_can_read_the_watermark() {
     let temp = tempfile::tempdir().unwrap();
@@ -273,8 +275,8 @@ fn older_versions_can_read_the_watermark() {
     assert_eq!((last, vote_term), (id(1, 4), 0));
 }
 
-/// Otherwise each new file of entries would overlap with the last one, and compaction would rewrite
-/// all entries.
+/// If the vote shared a file with entries, each new file of entries would overlap with that file,
+/// and compaction would rewrite all entries.
 #[test]
 fn compaction_keeps_the_vote_in_a_separate_file() {
     let temp = tempfile::tempdir().unwrap();

@@ -23,7 +23,8 @@ pub(super) struct Mark {
     pub(super) last: Option<LogId>,
     /// The term of the last saved vote.
     pub(super) vote_term: u64,
-    /// Last entry known to be committed. This is only stored here because it changes as often.
+    /// The last entry that is known to be committed. It is stored in this file only because it
+    /// changes as often as `last`.
     pub(super) committed: Option<LogId>,
 }
 
@@ -65,7 +66,8 @@ impl Watermark {
         let mut watermark =
             Self { path: path.to_owned(), file, sequence: 0, mark: Mark::default() };
         if fresh {
-            // Both slots get their blocks now. A later write into a hole would fail on a full disk.
+            // Write both slots now to allocate their blocks. A later write into a hole would fail
+            // on a full disk.
             watermark.write(Mark::default())?;
             watermark.write(Mark::default())?;
             files::sync_dir(path.parent().unwrap_or(Path::new("/")))?;

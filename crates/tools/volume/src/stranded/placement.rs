@@ -1,5 +1,5 @@
-//! Chooses the node for a restored volume. The claim's pods can only run there, so it has to suit
-//! them.
+//! Chooses the node for a restored volume. The claim's pods can only run on that node, so it must
+//! satisfy their scheduling constraints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,8 +29,9 @@ impl Placement {
         *self.n_volumes.entry(node.to_owned()).or_default() += 1;
     }
 
-    /// Places a claim beside the other claims of its pods. Otherwise it prefers a node without a
-    /// pod of the same controller, and then one with few volumes.
+    /// Chooses and records a node for a claim. If the claim's pods use other local volumes, it must
+    /// be the node of those. Otherwise, nodes without a pod of the same controller come first, and
+    /// then nodes with few volumes.
     pub(super) fn choose(&mut self, claim: &ClaimName) -> Option<String> {
         let pods = (self.pods.iter())
             .filter(|pod| namespace_of(*pod) == claim.namespace && !pod.phase().is_terminal());
@@ -68,7 +69,8 @@ fn controller(pod: &Pod) -> Option<&str> {
     owners.find(|it| it.controller == Some(true)).map(|it| it.uid.as_str())
 }
 
-/// Considers the pod's node selector, node affinity and tolerations, but not its requests.
+/// Whether a pod may run on a node. This considers the pod's node selector, node affinity and
+/// tolerations, but not its resource requests.
 fn suits(node: &Node, pod: &Pod) -> bool {
     let tolerations =
         pod.spec.as_ref().and_then(|it| it.tolerations.as_deref()).unwrap_or_default();
