@@ -233,7 +233,10 @@ impl BackupJobs {
         }
         // A failed `after` command may mean that the backup is useless, so no older backup is
         // removed.
-        let (Some((backup, repository)), None) = (saved, &outcome.error) else {
+        if outcome.error.is_some() {
+            return Ok(outcome);
+        }
+        let Some((backup, repository)) = saved else {
             return Ok(outcome);
         };
         let finishing = run_blocking(move || {

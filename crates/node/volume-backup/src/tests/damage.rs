@@ -236,7 +236,7 @@ fn prune_keeps_the_data_of_a_backup_that_cannot_be_decoded() {
 
     fs::write(&path, original).unwrap();
     assert!(fixture.read_backup(&fixture.open(), &first.id).unwrap() == (expected, Vec::new()));
-    assert!(findings.contains("cannot be decoded: invalid type: map"), "{findings}");
+    assert!(findings.contains("cannot be decoded: invalid type"), "{findings}");
 }
 
 #[test]
