@@ -1,24 +1,25 @@
-//! The volumes of the class `standby` on this node: their folders, and their use by pods.
+//! Creates, opens and deletes this node's copies of volumes of the class `standby`, and tracks
+//! which pods use them.
 //!
-//! A copy is prepared under a hidden name and then renamed, and is renamed again before it is
-//! deleted. So a crash leaves a copy either whole or hidden, and the next agent removes hidden
-//! ones.
+//! A copy is prepared under a hidden name and then renamed. Before it is deleted, it gets a hidden
+//! name again. So after a crash each copy is either complete or hidden, and the agent removes the
+//! hidden ones when it starts.
 
 mod driver;
 mod host;
 mod requests;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_agent_core::cache::ObjectCache;
-use kontiki_agent_core::files;
+use kontiki_agent_core::files::with_path;
 use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::scheduling::{OWN_NODE_RESOURCE, UNSCHEDULABLE_TAINT};
@@ -38,10 +39,10 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OnceCell};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use self::host::NodeHost;
+use self::host::{NodeHost, names_in};
 use crate::{dirs, local_path, size_limit};
 
-/// The folder of the copies, in that of the local volumes.
+/// The directory that holds the copies, within the directory of the local volumes.
 const COPIES: &str = ".btrfs";
 /// The pause between attempts to open the port for leases, whose address may not exist yet.
 const BIND_RETRY: Duration = Duration::from_secs(2);
@@ -52,12 +53,12 @@ pub struct StandbyVolumes {
     node: Arc<NodeInfo>,
     cache: Arc<ObjectCache>,
     host: Arc<NodeHost>,
-    /// By handle, each with its background task.
+    /// The open copies by handle, each with its background task.
     copies: Mutex<BTreeMap<String, (SharedCopy, AbortOnDropHandle<()>)>>,
-    /// Set once the hidden folders of an earlier agent have been removed.
+    /// Set once the hidden directories that an earlier agent process left have been removed.
     swept: OnceCell<()>,
     creating: AsyncMutex<()>,
-    /// By the handle of the new copy.
+    /// The running conversions of plain directories, by the handle of the new copy.
     conversions: Mutex<BTreeMap<String, AbortOnDropHandle<Result<()>>>>,
     ordered: Notify,
 }
@@ -98,15 +99,18 @@ impl StandbyVolumes {
         self.files_in(&format!(".{}", random_hex(8)))
     }
 
-    /// The names of all folders, also of the hidden ones.
-    fn names(&self) -> Vec<String> {
-        files::list(&folder(&self.node))
-            .filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()))
-            .collect()
+    /// The directory names of all copies, including the hidden ones.
+    fn names(&self) -> io::Result<Vec<String>> {
+        let dir = folder(&self.node);
+        names_in(&dir).map_err(|error| io::Error::other(with_path(&dir)(error)))
     }
 
-    pub(crate) fn handles(&self) -> impl Iterator<Item = String> {
-        self.names().into_iter().filter(|it| local_path::is_plain(it))
+    /// The handles of this node's copies. Fails if they cannot be listed, because an empty list
+    /// would report their volumes as lost.
+    pub(crate) fn handles(&self) -> io::Result<Vec<String>> {
+        let mut names = self.names()?;
+        names.retain(|it| local_path::is_plain(it));
+        Ok(names)
     }
 
     pub(crate) fn exists(&self, handle: &str) -> Result<bool> {
@@ -132,7 +136,8 @@ impl StandbyVolumes {
 
     async fn sweep(&self) {
         let sweep = async || {
-            for name in self.names().iter().filter(|it| it.starts_with('.')) {
+            // `run` logs it if the directory cannot be listed.
+            for name in self.names().unwrap_or_default().iter().filter(|it| it.starts_with('.')) {
                 if let Err(error) = remove(self.files_in(name)).await {
                     tracing::warn!(name, "failed to remove an unfinished file system: {error:#}");
                 }
@@ -141,7 +146,8 @@ impl StandbyVolumes {
         self.swept.get_or_init(sweep).await;
     }
 
-    /// Creates a copy. `fill` writes its files, and returns its handle. No copy is ever replaced.
+    /// Creates a copy under a hidden name, and calls `fill` to write its files. The copy is then
+    /// renamed to the handle that `fill` returns. An existing copy is never replaced.
     pub(crate) async fn create_with<T, F: Future<Output = Result<(String, T)>>>(
         &self,
         size_bytes: u64,
@@ -163,7 +169,13 @@ impl StandbyVolumes {
             Ok(outcome)
         };
         let created = creating.await;
-        remove(files).await.and(created)
+        match (created, remove(files).await) {
+            (Err(error), Err(cleanup)) => {
+                tracing::warn!("failed to remove an unfinished file system: {cleanup:#}");
+                Err(error)
+            }
+            (created, removed) => removed.and(created),
+        }
     }
 
     /// Creates an empty copy, unless it exists.
@@ -199,7 +211,8 @@ impl StandbyVolumes {
     /// Mounts a copy, and keeps it writable until the pod is released.
     pub(crate) async fn acquire(&self, pod: &Pod, handle: &str) -> Result<()> {
         let copy = self.open(handle)?;
-        // A running pod comes here whenever its volumes are refreshed, and must not wait.
+        // Return early if the pod has the copy already. This is called whenever the volumes of a
+        // running pod are refreshed, and must not wait for the lock then.
         if self.host.handles_of(pod.uid())?.contains(&copy.handle)
             && copy.files.is_writable().unwrap_or(false)
         {
@@ -209,7 +222,8 @@ impl StandbyVolumes {
         Ok(self.host.add_user(pod, handle)?)
     }
 
-    /// Must succeed before each container of a pod is created.
+    /// Puts a pod's sandbox under the leases of its volumes. This must succeed before each
+    /// container of the pod is created.
     pub async fn fence(&self, pod: &Pod) -> Result<()> {
         for handle in self.host.handles_of(pod.uid())? {
             self.open(&handle)?.fence_new_pods().await?;
@@ -217,11 +231,14 @@ impl StandbyVolumes {
         Ok(())
     }
 
-    /// Call this when a pod's containers have ended for good. During a drain it returns only when
-    /// the pod's volumes have moved, so that `kubectl drain` does not end before that.
+    /// Records that a pod no longer uses its copies. Call this when the pod's containers have ended
+    /// for good. During a drain it waits until the pod's volumes have moved, so that `kubectl
+    /// drain` does not end before that.
     pub async fn release(&self, pod_uid: &str) -> Result<()> {
         let handles = self.host.remove_user(pod_uid)?;
         if !handles.is_empty() && self.is_being_drained(pod_uid) {
+            // Waiting is a courtesy to `kubectl drain`, so a copy that cannot be examined is
+            // skipped.
             let unused =
                 handles.iter().filter(|it| self.host.users(it).is_ok_and(|it| it.is_empty()));
             let copies: Vec<SharedCopy> = unused.filter_map(|it| self.open(it).ok()).collect();
@@ -241,12 +258,13 @@ impl StandbyVolumes {
                 .is_some_and(|it| it.metadata.deletion_timestamp.is_some())
     }
 
-    /// Call this after the containers are removed.
+    /// Unmounts all copies. Call this after the containers have been removed.
     pub fn unmount_all(&self) -> Result<()> {
-        self.names().iter().try_for_each(|name| self.files_in(name).unmount())
+        self.names()?.iter().try_for_each(|name| self.files_in(name).unmount())
     }
 
-    /// Mounts all copies, and keeps their leases going. It needs no control plane.
+    /// Mounts all copies, and keeps renewing and granting their leases. This works without a
+    /// control plane.
     pub async fn run(self: Arc<Self>) {
         let mount = async |handle: &str| {
             let copy = self.open(handle)?;
@@ -254,7 +272,11 @@ impl StandbyVolumes {
             copy.files.mount(0).await?;
             copy.files.end_backup().await
         };
-        let mounts = self.handles().map(|handle| async move {
+        let handles = self.handles().unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to list the volumes of the class standby");
+            Vec::new()
+        });
+        let mounts = handles.into_iter().map(|handle| async move {
             if let Err(error) = mount(&handle).await {
                 tracing::warn!(handle, "failed to mount a volume: {error:#}");
             }
@@ -262,9 +284,10 @@ impl StandbyVolumes {
         tokio::join!(biased; join_all(mounts), self.sweep(), self.grant_leases());
     }
 
-    /// Keeps a port open for as long as a standby grants leases.
+    /// Answers lease requests on a UDP port for as long as any copy grants a lease.
     async fn grant_leases(&self) {
-        // An orphan may still have the address that the node had before it joined again.
+        // Use the address of the newest order. An orphaned copy may still have the address that the
+        // node had before it joined again.
         let wanted = || {
             let copies = self.copies.lock();
             let states = copies.values().map(|(copy, _)| copy.state());
@@ -287,7 +310,8 @@ impl StandbyVolumes {
                     () = lease::serve(socket, find) => {}
                     () = changed => {}
                 },
-                // The owner reports that it gets no lease.
+                // A debug message is enough, because the volume's owner reports that it gets no
+                // lease.
                 Err(error) => {
                     tracing::debug!(%error, %address, "failed to open the port for leases");
                     let _ = timeout(BIND_RETRY, changed).await;

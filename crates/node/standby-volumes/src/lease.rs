@@ -1,5 +1,5 @@
-//! The datagrams by which an owner renews its lease. They go directly from node to node, so that
-//! databases keep running without a control plane.
+//! The UDP protocol by which the owner of a volume renews its lease with the standby. The datagrams
+//! go directly from node to node, so that databases keep running without a control plane.
 //!
 //! ```text
 //! request   HMAC("request" ‖ nonce ‖ handle) ‖ nonce ‖ handle
@@ -32,7 +32,8 @@ fn key(lease: &Lease) -> hmac::Key {
 }
 
 pub async fn request(lease: &Lease) -> Result<()> {
-    let nonce = generate(&SystemRandom::new()).map_err(|_| anyhow!("there is no randomness"))?;
+    // ring's error has no details.
+    let nonce = generate(&SystemRandom::new()).map_err(|_| anyhow!("cannot get random bytes"))?;
     let nonce: [u8; NONCE_BYTES] = nonce.expose();
     let key = key(lease);
     let body = [&nonce, lease.handle.as_bytes()].concat();
@@ -48,10 +49,10 @@ pub async fn request(lease: &Lease) -> Result<()> {
         anyhow::Ok(())
     };
     let granted = timeout(TIMEOUT, exchange).await.unwrap_or_else(|late| Err(late.into()));
-    granted.with_context(|| format!("the standby at {} has not granted it", lease.address))
+    granted.with_context(|| format!("the standby at {} has not granted the lease", lease.address))
 }
 
-/// Answers requests for the copies that `find` returns by their handles. Never returns.
+/// Answers lease requests on `socket`. `find` looks up a copy by its handle. Never returns.
 pub async fn serve<F: FileSystem>(
     socket: UdpSocket,
     find: impl Fn(&str) -> Option<Arc<VolumeCopy<F>>>,

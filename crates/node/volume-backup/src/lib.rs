@@ -5,11 +5,13 @@
 //!                                                                                           │ tunnel
 //! replica:                              folder or S3 ◀─ files::StoredFiles ◀─ protocol::serve
 //! ```
-//! A node gets the password of one repository, and reaches its files only through the replica that
-//! asked for the job. So it needs neither the destination's credentials nor a route to it.
+//! A node gets the password of one repository, and reaches the repository's files only through the
+//! replica that asked for the job. So the node needs neither credentials for the destination nor a
+//! route to it.
 //!
-//! The destination may lose or damage any file. `storage` checks what it reads, `index` knows which
-//! blobs are left, and `repair` finds out whether those are enough for a backup.
+//! The destination may lose or damage any file. `storage` checks each file that it reads, `index`
+//! tracks which blobs are left, and `repair` finds out whether those blobs are enough to restore a
+//! backup.
 
 pub mod api;
 mod backend;
@@ -44,6 +46,7 @@ pub async fn run_blocking<T: Send + 'static>(
     std::thread::Builder::new()
         .name("volume-backup".into())
         .spawn(move || drop(sender.send(work())))?;
-    let panicked = |_| anyhow::anyhow!("the backup thread panicked; see the log");
+    // The channel's error has no details. The panic itself has been logged.
+    let panicked = |_| anyhow::anyhow!("the backup thread panicked. The log has the details.");
     receiver.await.map_err(panicked)?
 }

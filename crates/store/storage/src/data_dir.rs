@@ -155,7 +155,7 @@ impl DataDir {
             return Ok(None);
         };
         let text = String::from_utf8_lossy(&content);
-        let found = text.trim().parse().map_err(|_| Error::damaged(&path, "not a number"))?;
+        let found = text.trim().parse().map_err(Error::undecodable(&path, "not a number"))?;
         self.check_readable(found)?;
         *self.format.lock() = found;
         Ok(Some(found))
@@ -174,11 +174,14 @@ impl DataDir {
         parsed.map(Some).ok_or_else(|| Error::damaged(&path, "expected `REPLICA CLUSTER`"))
     }
 
-    /// Writes the identity of a new directory. Fails if it contains a log, which must belong to
-    /// some replica.
+    /// Writes the identity file of a new directory. Fails if the directory contains a log, because
+    /// that log belongs to an unknown replica.
     fn claim(&self, identity: &Identity) -> Result<(), Error> {
-        if self.log().exists() {
-            return Err(Error::damaged(&self.root, "a log without an identity file"));
+        if self.log().try_exists().map_err(Error::io(&self.log()))? {
+            return Err(Error::damaged(
+                &self.root,
+                "the directory has a log, but no identity file",
+            ));
         }
         let line = format!("{} {}\n", identity.replica_id, identity.cluster_id);
         files::replace(&self.root.join("identity"), line.as_bytes())
@@ -204,7 +207,10 @@ mod tests {
         assert_eq!(DataDir::open(temp.path(), &one).unwrap().format(), 2);
         std::fs::write(&format, "4\n").unwrap();
         let refused = DataDir::open(temp.path(), &one).unwrap_err().to_string();
-        assert!(refused.contains("format 4, this build knows up to 3"), "{refused}");
+        assert!(
+            refused.contains("format 4, but this build only reads formats up to 3"),
+            "{refused}"
+        );
         assert!(DataDir::open_existing(temp.path()).is_err());
         std::fs::remove_file(&format).unwrap();
         DataDir::open(temp.path(), &one).unwrap();

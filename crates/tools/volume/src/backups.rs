@@ -1,5 +1,5 @@
-//! `kontiki volume backup`, `backups` and `password`, and the requests to the replica that serves
-//! the backups of volumes.
+//! The commands `kontiki volume backup`, `backups` and `password`, and the client for the replica's
+//! API for volume backups.
 
 use anyhow::{Result, bail};
 use kontiki_apimachinery::time;
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::claim::ClaimName;
 
-/// As many digits of an id as restic shows.
+/// The length of an abbreviated backup id, as in restic.
 const SHORT_ID_CHARS: usize = 8;
 
 #[derive(Debug, clap::Args)]
@@ -146,8 +146,8 @@ pub fn taken_at(backup: &Backup) -> String {
 pub fn warn_if_inconsistent(backup: &Backup) {
     if !backup.is_consistent {
         output::warn(
-            "files changed while this backup was taken, so they may not fit together; a database needs a hook \
-             (docs/guides/back-up-database.md)",
+            "files changed while this backup was taken, so they may not be consistent with each \
+             other. A database needs a backup hook. See `kontiki help guides/back-up-database`.",
         );
     }
 }
@@ -185,7 +185,7 @@ pub(crate) fn read_reply<T: DeserializeOwned>(
     response: kontiki_client::https::Response,
 ) -> Result<T> {
     if response.code == 404 {
-        bail!("the replica is too old to back up volumes; upgrade it with `kontiki upgrade`");
+        bail!("the replica is too old to back up volumes. Upgrade it with `kontiki upgrade`.");
     }
     match serde_json::from_value(response.json()?)? {
         Reply::Result(result) => Ok(result),

@@ -20,7 +20,7 @@ use super::relocate::replace_while_stopped;
 use super::restore::print_old_directory;
 
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-/// Metadata and snapshots need the rest of the file system.
+/// How much of the claim's size its files may take. Metadata and snapshots need the rest.
 const MAX_USED_PERCENT: u64 = 80;
 
 pub async fn run(args: ClaimArgs) -> Result<()> {
@@ -33,19 +33,25 @@ pub async fn run(args: ClaimArgs) -> Result<()> {
         println!("The volume of {name} is already of the class standby.");
         return Ok(());
     }
-    let inventory = Inventory::read(&client, Some(node_name)).await?;
+    let mut inventory = Inventory::read(&client, Some(node_name)).await?;
+    if let Some((_, error)) = inventory.unreachable.pop() {
+        return Err(error.context(format!("cannot list the directories of node {node_name}")));
+    }
     let directory = inventory.find(&Location::new(node_name, old_handle));
     let directory = directory.filter(|it| it.status == Status::Present).with_context(|| {
         format!(
-            "node {node_name} is down or lacks the current files of {name}; run `kontiki doctor`"
+            "node {node_name} does not have the current files of {name}. Run `kontiki doctor` to \
+             find out why."
         )
     })?;
-    // If the node is still measuring the directory, the copy itself finds out whether it fits.
+    // The usage is unknown while the node is still measuring the directory. The copy then simply
+    // fails if the files do not fit.
     let used = directory.used_bytes.unwrap_or(0);
     let size_bytes = claim.size_bytes(&Default::default())?;
     ensure!(
         used <= size_bytes / 100 * MAX_USED_PERCENT,
-        "the claim {name} of {} holds {}, and its size would be enforced; first raise its storage request to about twice its files",
+        "the claim {name} of {} holds {}, which leaves too little room once its size is enforced. \
+         First raise its storage request to about twice the size of its files.",
         size(size_bytes),
         size(used)
     );

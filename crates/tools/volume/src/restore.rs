@@ -1,5 +1,5 @@
-//! `kontiki volume restore`: writes a backup to a new directory, and makes that the claim's volume.
-//! It deletes and overwrites no files.
+//! `kontiki volume restore`: restores a backup into a new directory, and attaches that directory to
+//! the claim. It never deletes or overwrites files.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
@@ -32,14 +32,14 @@ pub struct Args {
     /// The node that gets the files [default: the claim's, or else the backup's]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Give the files to this claim instead
+    /// Restore into this claim instead
     #[arg(long, value_name = "NAMESPACE/NAME")]
     to: Option<ClaimName>,
-    /// Restore even if the claim has files, and restart its pods; the old directory is kept
+    /// Restore even if the claim has files, and restart its pods. The old directory is kept
     #[arg(long)]
     replace: bool,
-    /// Give the claim the files even if some are damaged; this is the default for a new claim of
-    /// --to
+    /// Use the restored files even if some are damaged. This is the default if --to names a new
+    /// claim
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
@@ -64,7 +64,7 @@ async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
             continue;
         };
         let claim = Claim::read(client, &name.parse()?).await?;
-        // A released volume still names its claim.
+        // Skip released volumes, which still name their former claim.
         if Some(claim.volume_name()) != directory.volume.as_deref() {
             continue;
         }
@@ -83,8 +83,11 @@ async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// The newest complete standby, or else one whose node cannot be asked. A former standby counts
-/// unless it is older than the backup. Also returns whether the copy's node has answered.
+/// Finds a standby copy that may be newer than `backup`, and also returns whether its node has
+/// answered.
+///
+/// This is the newest complete standby, or else a standby whose node cannot be asked. A former
+/// standby counts too, unless it is older than the backup.
 fn usable_copy<'a>(
     record: &'a Record,
     inventory: &Inventory,
@@ -94,7 +97,7 @@ fn usable_copy<'a>(
         let found = inventory.find(copy)?;
         let is_older =
             found.modified_unix_seconds.is_some_and(|it| it.unsigned_abs() < backup.unix_ms / 1000);
-        found.age_seconds.filter(|_| !is_older || record.standby.as_ref() == Some(copy))
+        if is_older && record.standby.as_ref() != Some(copy) { None } else { found.age_seconds }
     };
     let aged = record.other_copies().filter_map(|it| Some((it, age_s(it)?)));
     let is_unreachable =
@@ -120,38 +123,48 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let claim = Claim::read(client, name).await?;
     let old = claim.directory()?;
     let status = match old {
-        Some((node, handle)) => status_of(client, node, handle).await,
+        // A claim is often restored because its node is down, so that is no error. The checks below
+        // assume that such a node has newer files.
+        Some((node, handle)) => status_of(client, node, handle).await.unwrap_or(Status::Unknown),
         None => Status::Pending,
     };
     let is_missing = status == Status::Missing;
-    let record = claim.volume.as_ref().and_then(Record::of).filter(|_| status != Status::Present);
-    if let Some(record) = record.filter(|_| !args.replace)
+    if status != Status::Present
+        && !args.replace
+        && let Some(record) = claim.volume.as_ref().and_then(Record::of)
         && let Some((copy, is_reachable)) =
             usable_copy(&record, &Inventory::read(client, None).await?, backup)
     {
-        // A silent node may still run the pods, and `adopt` would add a second writer.
-        let remedy = match old.filter(|_| status == Status::Unknown) {
+        // A node that does not answer may still run the pods. `adopt` would then add a second
+        // writer, so it is not suggested in that case.
+        let remedy = match old {
             _ if !is_reachable => {
-                format!("wait for node {}, which has it, or retire that node", copy.node)
+                format!("Wait for node {}, which has the copy, or retire that node", copy.node)
             }
-            Some((node, _)) => format!(
-                "wait for node {node}, or, if that machine is off for good, promote the copy with `kontiki retire {node}`"
+            Some((node, _)) if status == Status::Unknown => format!(
+                "Wait for node {node}. If that machine is off for good, promote the copy with \
+                 `kontiki retire {node}`"
             ),
-            None => format!("promote it with `{}`", copy.adopt_command(&name.to_string())),
+            _ => format!("Promote the copy with `{}`", copy.adopt_command(&name.to_string())),
         };
         bail!(
-            "the claim {name} has a standby copy, which may be newer than the backup; {remedy}. To restore the backup anyway, name the claim and pass --replace"
+            "the claim {name} has a standby copy, which may be newer than the backup. {remedy}. \
+             To restore the backup anyway, name the claim and pass --replace."
         );
     }
-    if let Some((node, _)) = old.filter(|_| !is_missing && !args.replace) {
+    if let Some((node, _)) = old
+        && !is_missing
+        && !args.replace
+    {
         bail!(
-            "the claim {name} may have newer files on node {node}; restore to another claim with --to, or pass \
-             --replace, which keeps the old directory"
+            "the claim {name} may have newer files on node {node}. Restore to another claim with \
+             --to, or pass --replace, which keeps the old directory."
         );
     }
     let node_name = args.node.as_deref().or(old.map(|(node, _)| node)).unwrap_or(&backup.node);
     let node = ready_node(client, node_name).await?;
-    // Pods that wait for a missing directory start as soon as it is back.
+    // If the directory is missing on the target node, restore it under its old name. The pods that
+    // wait for it then start by themselves.
     let in_place = old.filter(|(node, _)| is_missing && *node == node_name);
     let handle = match in_place {
         Some((_, handle)) => handle.to_owned(),
@@ -166,7 +179,8 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let size = output::size(backup.size_bytes);
     println!("Restoring the backup {id} of {source} from {time} ({size}) on node {node_name}.");
     backups::warn_if_inconsistent(backup);
-    // No application starts on incomplete files unless the user has asked for that.
+    // Damaged files go to a separate directory, so that no application starts on them unless the
+    // user has asked for that.
     let accepts_damage = args.partial || (args.to.is_some() && claim.object.is_none());
     let partial_handle =
         if accepts_damage { handle.clone() } else { new_handle(is_btrfs_handle(&handle)) };
@@ -180,19 +194,23 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let Restored { damaged_files, .. } =
         backups::order(client, source, "restore", &request).await?;
     print_damaged(&damaged_files);
-    let incomplete =
-        format!("the backup {id} is damaged (`kontiki backup verify {source}` checks the others)");
+    let verify = format!("Run `kontiki backup verify {source}` to check the other backups.");
     ensure!(
         damaged_files.is_empty() || accepts_damage,
-        "{incomplete}, so the claim {name} is unchanged; what could be saved is in {partial_handle} \
-         on node {node_name}. Choose another backup with --backup, or accept this one with --partial"
+        "the backup {id} is damaged, so the claim {name} is unchanged. The files that could be \
+         saved are in {partial_handle} on node {node_name}. Choose another backup with --backup, \
+         or accept this one with --partial. {verify}"
     );
     if in_place.is_none() {
-        // From here on, Ctrl-C could leave the claim without a volume.
+        // Ignore Ctrl-C from here on, because an interruption could leave the claim without a
+        // volume.
         let _ignored = shutdown_signal()?;
         let switching = async {
             let now = Claim::read(client, name).await?;
-            ensure!(now.volume_uid() == claim.volume_uid(), "its volume has changed meanwhile");
+            ensure!(
+                now.volume_uid() == claim.volume_uid(),
+                "the claim's volume has changed meanwhile"
+            );
             match now.directory()? {
                 Some(_) => now.replace_volume(client, &node, &handle).await,
                 None => now.attach(client, &backup.claim, &node, &handle).await,
@@ -202,16 +220,23 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         Consumers::of(client, name).await?.delete(client).await?;
     }
     println!("The claim {name} has the restored files.");
-    if let Some((node, handle)) = old.filter(|_| !is_missing) {
+    if let Some((node, handle)) = old
+        && !is_missing
+    {
         print_old_directory(node, handle);
     }
-    ensure!(damaged_files.is_empty(), "{incomplete}, so the files listed above are incomplete");
+    ensure!(
+        damaged_files.is_empty(),
+        "the backup {id} is damaged, so the files listed above are incomplete. {verify}"
+    );
     Ok(())
 }
 
 fn print_damaged(files: &Excerpt) {
     if !files.is_empty() {
-        println!("These could not be restored completely, and have the suffix {DAMAGED_SUFFIX}:");
+        println!(
+            "These files could not be restored completely, and have the suffix {DAMAGED_SUFFIX}:"
+        );
     }
     for path in &files.items {
         println!("  {}", output::single_line(path));
@@ -221,8 +246,9 @@ fn print_damaged(files: &Excerpt) {
     }
 }
 
-/// The newest backup of this cluster, or else of the cluster that it was restored from. A copy of
-/// the cluster, such as a rehearsal, writes its outdated volumes to the same repository.
+/// The newest backup that this cluster took, or else the newest one of the cluster that it was
+/// restored from. Other backups are skipped, because a copy of the cluster, such as a rehearsal of
+/// a restore, writes its outdated volumes to the same repository.
 pub fn newest(listing: &Listing) -> Result<&Backup> {
     let Listing { backups, clusters, .. } = listing;
     if let Some(own) = clusters.iter().find_map(|id| backups.iter().rfind(|it| it.cluster == *id)) {
@@ -231,7 +257,8 @@ pub fn newest(listing: &Listing) -> Result<&Backup> {
     let last = backups.last().context("the claim has no backups")?;
     ensure!(
         backups.iter().all(|it| it.cluster == last.cluster || it.cluster.is_empty()),
-        "several clusters took them; choose one of `kontiki volume backups CLAIM` with --backup"
+        "several clusters took backups of the claim. List them with `kontiki volume backups \
+         CLAIM`, and choose one with --backup."
     );
     Ok(last)
 }
@@ -244,21 +271,30 @@ fn select<'a>(listing: &'a Listing, prefix: Option<&str>) -> Result<&'a Backup> 
     let mut matching = listing.backups.iter().filter(|it| it.id.starts_with(prefix));
     match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
-        (Some(_), Some(_)) => bail!("several ids start with {prefix:?}"),
+        (Some(_), Some(_)) => bail!("several backup ids start with {prefix:?}"),
         (None, _) => {
-            bail!("no id starts with {prefix:?}; `kontiki volume backups CLAIM` shows them")
+            bail!(
+                "no backup id starts with {prefix:?}. Run `kontiki volume backups CLAIM` to list \
+                 the backups."
+            )
         }
     }
 }
 
-/// `Missing` if the Node has been deleted, and `Unknown` if it cannot be asked.
-pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Status {
-    if let Ok(None) = get::<Node>(client, &format!("/api/v1/nodes/{node}")).await {
-        return Status::Missing;
+/// The status of a directory on a node, which is `Missing` if the Node object has been deleted.
+/// Fails if the node cannot be asked.
+pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Result<Status> {
+    if get::<Node>(client, &format!("/api/v1/nodes/{node}")).await?.is_none() {
+        return Ok(Status::Missing);
     }
-    let inventory = Inventory::read(client, Some(node)).await;
-    let found = inventory.into_iter().flat_map(|it| it.directories).find(|it| it.name == handle);
-    found.map_or(Status::Unknown, |it| it.status)
+    let mut inventory = Inventory::read(client, Some(node)).await?;
+    let status =
+        inventory.find(&Location::new(node, handle)).map_or(Status::Unknown, |it| it.status);
+    match inventory.unreachable.pop() {
+        // The PersistentVolume alone can show that a directory is superseded.
+        Some((_, error)) if status == Status::Unknown => Err(error),
+        _ => Ok(status),
+    }
 }
 
 /// Restores a backup into a new directory, completely or not at all.
@@ -282,14 +318,15 @@ pub async fn write_directory(
 
 pub fn not_switched(claim: &ClaimName, node: &str, handle: &str) -> String {
     format!(
-        "the files are in {handle} on node {node}, where `kontiki volume adopt` finds them, but the claim {claim} \
-         did not get them"
+        "cannot attach the directory {handle} on node {node} to the claim {claim} (its files are \
+         kept for `kontiki volume adopt`)"
     )
 }
 
 pub fn print_old_directory(node: &str, handle: &str) {
     println!(
-        "The old directory {handle} is kept on node {node}. `kontiki doctor` tells when it can be deleted."
+        "The old directory {handle} is kept on node {node}. `kontiki doctor` tells you when it \
+         can be deleted."
     );
 }
 

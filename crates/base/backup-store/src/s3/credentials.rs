@@ -19,7 +19,8 @@ const INCOMPLETE: &str = "no aws_access_key_id and aws_secret_access_key in the 
 pub struct AccessKey(Credentials);
 
 impl AccessKey {
-    /// Reads text in the format of `~/.aws/credentials`. The error does not quote it.
+    /// Parses text in the format of `~/.aws/credentials`. The error does not quote the text, which
+    /// is secret.
     pub fn parse(text: &str) -> Result<Self> {
         parse(text).map(Self).context(INCOMPLETE)
     }
@@ -39,8 +40,8 @@ pub(super) enum CredentialSource {
 }
 
 impl CredentialSource {
-    /// The configuration takes precedence over the environment, and an access key in the
-    /// environment over the metadata service.
+    /// Chooses the source of credentials. In order of precedence, these are the configuration, an
+    /// access key in the environment, and the metadata service.
     pub(super) fn new(config: &S3Config, var: impl Fn(&str) -> Option<String>) -> Result<Self> {
         if let Some(AccessKey(credentials)) = &config.access_key {
             ensure!(!config.instance_role, "specify either credentials or the instance role");
@@ -60,8 +61,9 @@ impl CredentialSource {
         }
         ensure!(
             config.instance_role || var(ENDPOINT_VARIABLE).is_some(),
-            "no access key for S3: specify a credentials file, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
-             on EC2, you can set `instance-role = true` or pass --s3-instance-role"
+            "no access key for S3. Specify a credentials file, or set AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY. On EC2, you can instead set `instance-role = true` or pass \
+             --s3-instance-role."
         );
         InstanceRole::new(var, SystemClock::shared()).map(Self::Role)
     }

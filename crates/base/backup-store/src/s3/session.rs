@@ -1,4 +1,4 @@
-//! Signs requests to an S3 server, sends them, and repeats those that may succeed later.
+//! Signs and sends requests to an S3 server, and retries them after transient errors.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -133,7 +133,8 @@ impl Session<'_> {
         }
     }
 
-    /// Signs each attempt anew, because temporary credentials can expire during a long upload.
+    /// Signs and sends one attempt. Each attempt is signed again, because temporary credentials can
+    /// expire during a long upload.
     async fn send(
         &self,
         sign: &impl Fn(&Credentials) -> Result<SignedRequest>,
@@ -177,8 +178,11 @@ pub(crate) struct ResponseError {
 
 impl ResponseError {
     fn new(head: &http::response::Parts, body: &[u8]) -> Self {
-        let region =
-            head.headers.get("x-amz-bucket-region").filter(|_| head.status.is_redirection());
+        let region = if head.status.is_redirection() {
+            head.headers.get("x-amz-bucket-region")
+        } else {
+            None
+        };
         Self {
             status: head.status,
             details: ErrorDetails::parse(body),
@@ -186,7 +190,7 @@ impl ResponseError {
             retry_after: retry_after(&head.headers, SystemClock::shared().unix_ms())
                 .unwrap_or(Duration::ZERO),
             region_hint: region
-                .map_or_else(String::new, |it| format!("; set the region to {it:?}")),
+                .map_or_else(String::new, |it| format!(" (set the region to {it:?})")),
         }
     }
 

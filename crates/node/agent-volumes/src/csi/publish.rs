@@ -12,21 +12,22 @@ use kontiki_agent_core::files::with_path;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_apimachinery::volumes::attachment_name;
+use kontiki_base::retry::{Policy, retry};
 use serde_json::{Map, Value, json};
 
 use super::messages::{Capability, Driver, NodePublishVolumeRequest, NodeStageVolumeRequest};
 use super::request::{VolumeRequest, secrets, volume_request};
-use super::{Error, VolumeRecord, owner, read_record, remove_record, write_record};
+use super::{Error, VolumeRecord, is_published, owner, read_record, remove_record, write_record};
 use crate::{VolumeError, VolumeManager, kubelet_dir};
 
-/// Interval at which a VolumeAttachment is polled.
-const ATTACH_POLL: Duration = Duration::from_millis(500);
-/// The number of checks before a volume is reported as not attached.
-const ATTACH_ATTEMPTS: usize = 20;
+/// Polls a VolumeAttachment for ten seconds before its volume is reported as not attached.
+const WAIT_FOR_ATTACHMENT: Policy = Policy::attempts(21).with_delay(Duration::from_millis(500));
 
-/// Publishes the volumes of a pod that are not published yet. Returns whether a driver wants to be
-/// asked again from time to time, because what it shows changes. An error of one volume keeps no
-/// other from being published. The first error is returned, with the name of its volume.
+/// Publishes the CSI volumes of a pod that are not published yet. Returns whether a driver has
+/// `requiresRepublish`, in which case the call has to be repeated periodically.
+///
+/// If one volume fails, the others are still published. The first error is returned, with the name
+/// of its volume.
 pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, VolumeError> {
     let mut all = Ok(false);
     for volume in pod.used_volumes() {
@@ -86,7 +87,8 @@ async fn publish_one(
         changes: spec.requires_republish == Some(true),
     };
     let root = volumes.csi.root();
-    // Sharing the directory later would hide the mounts of a driver that runs outside of a pod.
+    // Make the directory a shared mount now. Doing so later would hide the mounts of a driver that
+    // runs outside of a pod.
     if is_first
         && !kubelet_dir::has_kubelet(root)
         && let Err(error) = kubelet_dir::share(root)
@@ -94,10 +96,12 @@ async fn publish_one(
         tracing::warn!(%error, "failed to make the kubelet's directory a shared mount");
     }
     let _guard = volumes.csi.lock_volume(&record).await;
-    // Written before the volume is mounted, so that whatever happens, it can be unmounted.
+    // Write the record before the volume is mounted, so that the volume can be unmounted whatever
+    // happens next.
     let dir = target.parent().unwrap_or(target);
-    let earlier = read_record(dir);
-    if earlier.as_ref() != Some(&record) {
+    // A record that cannot be read still shows that the volume may be mounted.
+    let had_record = is_published(dir);
+    if read_record(dir).as_ref() != Some(&record) {
         write_record(dir, &record).map_err(with_path(dir))?;
         volumes.csi.changed.notify_one();
     }
@@ -105,8 +109,8 @@ async fn publish_one(
         && let Some(staging) = &staged
         && let Err(error) = stage(volumes, &driver, &volume, staging, &publish_context).await
     {
-        // Nothing was mounted, so the pod can end without the driver.
-        if error.is_final() && earlier.is_none() {
+        // Nothing was mounted. Without the record, the pod can end even if the driver is gone.
+        if error.is_final() && !had_record {
             remove_record(dir)?;
             volumes.csi.changed.notify_one();
         }
@@ -140,7 +144,7 @@ async fn publish_one(
     Ok(record.changes)
 }
 
-/// Mounts a volume where all pods of the node share it.
+/// Stages a volume: mounts it at the one path that all pods of the node share.
 async fn stage(
     volumes: &VolumeManager,
     driver: &Driver,
@@ -210,17 +214,11 @@ async fn wait_for_attachment(
     spec: &CSIDriverSpec,
 ) -> Result<BTreeMap<String, String>, Error> {
     let name = attachment_name(&volume.handle, &volume.driver, &volumes.node.name);
-    let get = async || {
+    let get = || async {
         let found = volumes.api_client.get("storage.k8s.io", "volumeattachments", &name).await?;
         attachment_metadata(&name, found, spec)
     };
-    for _ in 0..ATTACH_ATTEMPTS {
-        if let Ok(metadata) = get().await {
-            return Ok(metadata);
-        }
-        tokio::time::sleep(ATTACH_POLL).await;
-    }
-    let result = get().await;
+    let result = retry(WAIT_FOR_ATTACHMENT, |_| true, get).await;
     if matches!(result, Err(Error::AttachLimitExceeded(_))) {
         volumes.csi.exhausted.lock().insert(volume.driver.clone());
     }
@@ -240,7 +238,8 @@ fn attachment_metadata(
         return Err(Error::NotAttached(name.to_owned()));
     };
     let message = error.message.unwrap_or_default();
-    // Only with a driver that updates its limit does the scheduler learn to avoid this node.
+    // The scheduler only learns to avoid this node if the driver updates its limit periodically.
+    // Without that, this is an ordinary failure.
     let is_exhausted = error.error_code == Some(tonic::Code::ResourceExhausted.into());
     if is_exhausted && spec.node_allocatable_update_period_seconds.is_some() {
         return Err(Error::AttachLimitExceeded(message));

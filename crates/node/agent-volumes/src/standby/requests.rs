@@ -1,5 +1,5 @@
-//! The requests of the leader, which `kontiki_volume_copies::standby::protocol` defines. Each must
-//! run to its end, even if the leader stops waiting.
+//! Handles the leader's requests, which `kontiki_volume_copies::standby::protocol` defines. Each
+//! method must run to its end, even if the leader stops waiting.
 
 use anyhow::Result;
 use kontiki_standby_volumes::{ByteStream, btrfs};
@@ -9,7 +9,7 @@ use super::StandbyVolumes;
 use crate::size_limit;
 
 impl StandbyVolumes {
-    /// Fails with the reason why the node cannot create a copy of this size.
+    /// Checks that the node can create a copy of this size. The error says why it cannot.
     pub async fn probe(&self, size_bytes: u64) -> Result<()> {
         btrfs::check_support().await?;
         size_limit::check_room(&self.node, btrfs::image_bytes(size_bytes))
@@ -43,12 +43,21 @@ impl StandbyVolumes {
 
     /// Deletes a former standby, unless it may have files that the volume lacks.
     pub async fn discard(&self, handle: &str, last_number: u64) -> Result<()> {
-        // A copy that cannot be examined stays as an orphan too.
-        let Ok(copy) = self.open(handle) else {
+        if let Ok(false) = self.exists(handle) {
+            return Ok(());
+        }
+        // A copy that cannot be examined is kept as an orphan too.
+        let keep = |error: anyhow::Error| {
+            tracing::warn!(
+                handle,
+                "keeping a former standby copy that cannot be examined: {error:#}"
+            );
+        };
+        let Ok(copy) = self.open(handle).map_err(keep) else {
             return Ok(());
         };
         let _disk = copy.lock().await?;
-        if copy.is_redundant(last_number).await.unwrap_or(false) {
+        if copy.is_redundant(last_number).await.map_err(keep) == Ok(true) {
             self.delete(handle).await?;
         }
         Ok(())
