@@ -160,7 +160,7 @@ unpack_from_trixie() {
 }
 
 # Docker Engine and containerd from Debian sid, in the folder that KONTIKI_NEW_DOCKER names. No version is pinned, because sid only
-# keeps its latest packages; `scripts/test-containerd-store` prints the one it got.
+# keeps its latest packages; `scripts/checks/containerd-store` prints the one it got.
 need_new_docker() {
     [ -n "${KONTIKI_NEW_DOCKER:-}" ] && return
     local folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/docker-sid apt package

@@ -1,4 +1,4 @@
-# `scripts/guest power-cuts`, in the guest. Sourced by guest.sh.
+# `scripts/checks/guest power-cuts`, in the guest. Sourced by guest.sh.
 # shellcheck shell=bash
 
 REGISTRY=10.0.2.100:5000

@@ -1,4 +1,4 @@
-# The checks of scripts/guest for the built-in runtime. Sourced by guest.sh, in the guest.
+# The checks of scripts/checks/guest for the built-in runtime. Sourced by guest.sh, in the guest.
 # shellcheck shell=bash
 
 runtime_of_node() {

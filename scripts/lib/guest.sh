@@ -1,4 +1,4 @@
-# The part of scripts/guest that runs in the guest: `bash scripts/lib/guest.sh FUNCTION`.
+# The part of scripts/checks/guest that runs in the guest: `bash scripts/lib/guest.sh FUNCTION`.
 # shellcheck shell=bash
 set -euo pipefail
 
@@ -571,7 +571,7 @@ remove_additions() {
     rm -f /etc/systemd/system/{kubectl-proxy,kontiki-node-2}.service /run/kubectl.sock
 }
 
-# After this check, only `scripts/guest update` brings Kontiki back.
+# After this check, only `scripts/checks/guest update` brings Kontiki back.
 check_uninstall() {
     pod doomed node-1 'exec sleep 3600' '' 'terminationGracePeriodSeconds: 1'
     await_ready pods/doomed

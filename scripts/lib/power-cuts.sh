@@ -1,4 +1,4 @@
-# `scripts/guest power-cuts`, outside of the guest. Sourced by scripts/guest; guest-power.sh is the part in the guest.
+# `scripts/checks/guest power-cuts`, outside of the guest. Sourced by scripts/checks/guest; guest-power.sh is the part in the guest.
 #
 # A cut is a reset by qemu: the guest loses its memory, with all that it has not sent to its disks. What must not depend on these
 # disks is on this machine: the registry, and the list of committed rows, which the database's client prints to a serial port.

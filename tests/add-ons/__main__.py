@@ -1,4 +1,4 @@
-"""Runs the add-ons of table.toml. scripts/test-add-ons describes the arguments."""
+"""Runs the add-ons of table.toml. scripts/checks/add-ons describes the arguments."""
 
 import argparse
 import os
@@ -14,7 +14,7 @@ from table import AddOn, fetch, read_table
 
 
 def parse_arguments(table: dict[str, AddOn]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="scripts/test-add-ons")
+    parser = argparse.ArgumentParser(prog="scripts/checks/add-ons")
     parser.add_argument("--folder", type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--fetch", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--docker", action="store_true")

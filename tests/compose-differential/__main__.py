@@ -43,7 +43,7 @@ def main() -> int:
     # As a background job, the test would pass an ignored SIGINT on to `watch`.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     known = projects.read_all()
-    parser = argparse.ArgumentParser(prog="scripts/differential-compose", description=__doc__, allow_abbrev=False)
+    parser = argparse.ArgumentParser(prog="scripts/checks/differential-compose", description=__doc__, allow_abbrev=False)
     parser.add_argument("projects", nargs="*", metavar="PROJECT", help=f"some of {', '.join(known)}; the default is all")
     parser.add_argument("--against-itself", action="store_true", help="compare Docker Compose with itself, which checks the projects")
     parser.add_argument("--timings", action="store_true", help="measure the time from saving a file under `watch` to the new answer instead")

@@ -208,7 +208,7 @@ def compare_requests(run, manifests, options):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="scripts/differential", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/checks/differential", description=__doc__)
     parser.add_argument("folder", nargs="?", type=Path, help="a folder with further manifests")
     parser.add_argument("--seed", default="0", help="chooses the mutations")
     parser.add_argument("--mutations", type=int, default=120, help="at most so many for each manifest and step")

@@ -1,6 +1,6 @@
 # The known differences from kube-apiserver. `match` is searched in the line that the test prints for a difference:
 # KIND | REQUEST | ASPECT PATH: reference VALUE, Kontiki VALUE
-# `scripts/differential --verbose` shows what each entry matches.
+# `scripts/checks/differential --verbose` shows what each entry matches.
 
 # These do not count: they come from the set-up or from an older reference, or docs/reference/compatibility.md lists them as intended.
 excused:

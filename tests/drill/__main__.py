@@ -1,4 +1,4 @@
-"""Installs a cluster, and checks its notifications. scripts/drill describes the arguments."""
+"""Installs a cluster, and checks its notifications. scripts/checks/drill describes the arguments."""
 
 import argparse
 import sys

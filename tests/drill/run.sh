@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Boots the machines of the drill, and runs it: run.sh FOLDER [ARGUMENT...], where FOLDER/release has a release's files. scripts/drill
+# Boots the machines of the drill, and runs it: run.sh FOLDER [ARGUMENT...], where FOLDER/release has a release's files. scripts/checks/drill
 # starts this script in namespaces of its own, with which all machines end.
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
-# shellcheck source=scripts/lib/checks.sh
-. "$ROOT/scripts/lib/checks.sh"
+# shellcheck source=scripts/lib/assertions.sh
+. "$ROOT/scripts/lib/assertions.sh"
 # shellcheck source=tests/tutorial/machines.sh
 . "$ROOT/tests/tutorial/machines.sh"
 cd "$ROOT"

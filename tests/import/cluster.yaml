@@ -1,4 +1,4 @@
-# What scripts/test-import adds to its Helm releases. The first three objects stand for the old cluster's own components.
+# What scripts/checks/import adds to its Helm releases. The first three objects stand for the old cluster's own components.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:

@@ -1,4 +1,4 @@
-# A namespace with $count objects, for `scripts/test-import --objects`. Its Deployments have no pods.
+# A namespace with $count objects, for `scripts/checks/import --objects`. Its Deployments have no pods.
 def object($index):
   {metadata: {name: "object-\($index)", $namespace}} + (
     ($index % 10) as $place

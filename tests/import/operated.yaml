@@ -1,4 +1,4 @@
-# What the operator of scripts/test-import would have created. Its webhook has no ready pod, and so refuses every Cache.
+# What the operator of scripts/checks/import would have created. Its webhook has no ready pod, and so refuses every Cache.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -49,7 +49,7 @@ def compare(options: argparse.Namespace, cases: list[specs.Case | csi.Case]) -> 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/differential-kubelet", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/checks/differential-kubelet", description=__doc__)
     parser.add_argument("filter", nargs="?", default="", help="only pods whose names match this regular expression")
     parser.add_argument("--runtime", choices=("docker", "builtin"), default="docker", help="the agent's container runtime")
     parser.add_argument("--skip-access", action="store_true", help="do not check the kubelet's readiness, logs, exec and metrics")

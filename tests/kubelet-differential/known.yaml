@@ -1,7 +1,7 @@
 # The deliberate differences from the kubelet. `match` is searched in this line, in which values are JSON:
 # POD | KEY: kubelet VALUE, Kontiki VALUE
 # The keys of a running container start with [NAME]. An entry with `runtime` applies only to that runtime of the agent.
-# `scripts/differential-kubelet --verbose` shows what each entry matches.
+# `scripts/checks/differential-kubelet --verbose` shows what each entry matches.
 
 # Kubernetes has changed since the kubelet's version.
 - why: the event for an image that is on the node now also says that the pod may use it

@@ -1,4 +1,4 @@
-# Starts a cluster without nodes, and changes to a temporary folder. Sourced by each test of scripts/test-programs.
+# Starts a cluster without nodes, and changes to a temporary folder. Sourced by each test of scripts/checks/programs.
 # shellcheck shell=bash
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../scripts/lib/env.sh"

@@ -1,4 +1,4 @@
-"""Installs the cluster and runs its rounds. scripts/soak describes the arguments."""
+"""Installs the cluster and runs its rounds. scripts/checks/soak describes the arguments."""
 
 import argparse
 import os

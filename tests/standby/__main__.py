@@ -1,4 +1,4 @@
-"""Installs a cluster with a database, and runs checks. scripts/test-standby describes the arguments."""
+"""Installs a cluster with a database, and runs checks. scripts/checks/standby describes the arguments."""
 
 import argparse
 

@@ -4,8 +4,8 @@
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
-# shellcheck source=scripts/lib/checks.sh
-. "$ROOT/scripts/lib/checks.sh"
+# shellcheck source=scripts/lib/assertions.sh
+. "$ROOT/scripts/lib/assertions.sh"
 # shellcheck source=scripts/lib/engine.sh
 . "$ROOT/scripts/lib/engine.sh"
 # shellcheck source=tests/tutorial/machines.sh
