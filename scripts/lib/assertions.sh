@@ -24,7 +24,16 @@ eventually_prints() {
     done
 }
 
-# Prints a manifest: one pod of the sample, at the NodePort 30080, at the port 8080 of a LoadBalancer, and behind an Ingress.
+# eventually COMMAND...: repeats the command until it succeeds.
+eventually() {
+    local output deadline=$((SECONDS + 120))
+    until output=$("$@" 2>&1); do
+        [ "$SECONDS" -lt "$deadline" ] || die "timed out waiting for \`$*\` to succeed. Its last output was: $output"
+        sleep 0.2
+    done
+}
+
+# Prints a manifest with the sample pod web-0. The pod is reachable at NodePort 30080, at port 8080 of a LoadBalancer, and through an Ingress.
 web_manifest() {
     cat <<END
 apiVersion: v1
@@ -46,14 +55,14 @@ spec: {defaultBackend: {service: {name: web, port: {number: 8080}}}}
 END
 }
 
-# answers PORT [PREFIX...]: waits until that pod answers at a port of localhost. The prefix runs curl elsewhere.
+# answers PORT [PREFIX...]: waits until the pod web-0 answers at this port of localhost. PREFIX is a command that runs curl on another machine.
 answers() {
     eventually_prints web-0 "${@:2}" curl --silent --show-error --noproxy '*' --max-time 5 "http://127.0.0.1:$1/"
 }
 
-# The engine at DOCKER_HOST must have nothing of a cluster.
+# Fails if a container, network, volume or image of a cluster is left in the engine at DOCKER_HOST.
 has_no_cluster() {
     local left
     left=$(docker ps --all --format '{{.Names}} {{.Labels}}' && docker network ls && docker volume ls && docker images)
-    ! grep -E 'kontiki-[0-9a-f]{16}|kontiki\.cluster|kontiki-node' <<<"$left" || die "the deleted cluster has left these behind"
+    ! grep -E 'kontiki-[0-9a-f]{16}|kontiki\.cluster|kontiki-node' <<<"$left" || die "the deleted cluster has left the objects above in Docker Engine"
 }

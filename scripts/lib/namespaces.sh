@@ -1,7 +1,17 @@
-# Runs a test in namespaces of its own, with which its processes, mounts and files end. Sourced after env.sh, not run.
+# Runs a test in new namespaces, so that its processes, mounts and files disappear when it ends. Sourced after env.sh, not run.
 # shellcheck shell=bash
 
 test_cgroup=kontiki-differential-$$
+# The Python suites import the package `testbed`.
+export PYTHONPATH=$ROOT/scripts/lib
+
+# make_work_dir NAME: sets $work to a new directory, and sets an EXIT trap that removes it.
+make_work_dir() {
+    work=$(mktemp -d "/var/tmp/kontiki-$1-XXXXXX")
+    trap 'rm -rf --one-file-system "$work"' EXIT
+    # The user of the test's machines is not root.
+    chmod 755 "$work"
+}
 
 # make_release FOLDER: packs $KONTIKI into FOLDER/release, from which the test's machines install it.
 make_release() {
@@ -9,11 +19,12 @@ make_release() {
         die "failed to make the archive: $(tail -n 5 "$1/release.log")"
 }
 
-# run_in_namespaces COMMAND...: needs root, and replaces the EXIT trap, which removes the command's cgroups.
+# run_in_namespaces COMMAND...: needs root. It sets an EXIT trap that removes the command's cgroups, so call it in a subshell if you
+# have a trap of your own.
 run_in_namespaces() {
     trap 'jobs -pr | xargs -r kill -KILL; remove_test_cgroups' EXIT
     "$ROOT/scripts/isolate" unshare --mount --pid --uts --ipc --kill-child --mount-proc \
-        "$ROOT/tests/kubelet-differential/namespaces.sh" "$test_cgroup" "$@" &
+        "$ROOT/scripts/lib/machines/init.sh" "$test_cgroup" "$@" &
     wait $!
 }
 

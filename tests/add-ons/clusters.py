@@ -7,8 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster import NET, SERVERS, Cluster, run, until
-from disks import ServersWithDisks
+from testbed.cluster import NET, SERVERS, Cluster
+from testbed.commands import LONG_TIMEOUT_S, run
+from testbed.disks import ServersWithDisks
+from testbed.waiting import until
 
 
 def mirror_settings(folder: Path, address: str) -> str:
@@ -55,7 +57,8 @@ class Laptop(Cluster):
 
     def sh(self, script: str, stdin: str | None = None, machine: str = "client", check: bool = True) -> str:
         variables = [f"HOME={self.folder}/home", f"PATH={self.folder}/bin:{os.environ['PATH']}", f"DOCKER_HOST={os.environ['DOCKER_HOST']}"]
-        return run(["env", "--ignore-environment", "--chdir", self.folder / "home", *variables, "bash", "-ec", script], stdin, check)
+        prefix = ["env", "--ignore-environment", "--chdir", self.folder / "home", *variables]
+        return run(*prefix, "bash", "-ec", script, stdin=stdin, check=check, timeout_s=LONG_TIMEOUT_S)
 
     def start(self) -> None:
         (self.folder / "home").mkdir()

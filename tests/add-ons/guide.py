@@ -15,7 +15,7 @@ ROWS_PER_PRIMARY = 50
 
 
 def follow(cluster: Machines, add_on: AddOn, *flags: str) -> None:
-    enter = shlex.join(["nsenter", "--target", cluster.init_pids["client"], "--all", f"{cluster.folder}/machine.sh", "run"])
+    enter = shlex.join(cluster.user_prefix("client"))
     manifest = ["--replace", add_on.manifest_urls[0], str(cluster.folder / add_on.file_names[0])]
     reader = [sys.executable, "-B", "-u", "tests/tutorial", add_on.guide, "--machine", "client", enter]
     subprocess.run([*reader, *manifest, *flags], check=True)

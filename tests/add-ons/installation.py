@@ -2,13 +2,13 @@
 
 import json
 import shlex
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from cluster import Cluster
 from table import AddOn
+from testbed import waiting
+from testbed.cluster import Cluster
 
 BUSYBOX = "docker.io/library/busybox:1.37"
 TIMEOUT_S = 540
@@ -20,15 +20,8 @@ T = TypeVar("T")
 
 
 def eventually(attempt: Callable[[], T]) -> T:
-    """Repeats a function until its assertions hold, and returns its result."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            return attempt()
-        except AssertionError as error:
-            if time.monotonic() >= deadline:
-                raise AssertionError(f"still failing after {TIMEOUT_S} s: {error}") from error
-        time.sleep(POLL_INTERVAL_S)
+    """Repeats a function until its assertions hold, with the time limit and the interval that suit add-ons."""
+    return waiting.eventually(attempt, TIMEOUT_S, POLL_INTERVAL_S)
 
 
 class Installation:

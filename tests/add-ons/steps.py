@@ -3,7 +3,6 @@
 import importlib
 import json
 import shlex
-import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -90,7 +89,7 @@ class Group:
             try:
                 action(installation)
                 print(f"{installation.add_on.name}: {name} passed in {time.monotonic() - start:.0f} s")
-            except (AssertionError, subprocess.TimeoutExpired) as error:
+            except AssertionError as error:
                 self.failures.setdefault(installation.add_on.name, name)
                 state = "".join(f"kubectl get pods,events --namespace {it} | tail -n 25;" for it in installation.namespaces)
                 print(f"{installation.add_on.name}: {name} FAILED: {error}\n{self.cluster.sh(state, check=False)}")

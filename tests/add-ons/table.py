@@ -5,7 +5,7 @@ import tomllib
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cluster import run
+from testbed.commands import LONG_TIMEOUT_S, run
 
 
 @dataclass
@@ -67,7 +67,7 @@ def fetch(add_on: AddOn, charts: Path, folder: Path) -> None:
             print(f"downloading {file}")
             charts.mkdir(parents=True, exist_ok=True)
             if add_on.chart:
-                run([folder / "bin/helm", "pull", "--destination", charts, "--version", add_on.version, *add_on.chart_source])
+                run(folder / "bin/helm", "pull", "--destination", charts, "--version", add_on.version, *add_on.chart_source, timeout_s=LONG_TIMEOUT_S)
             else:
-                run(["curl", "--fail", "--location", "--no-progress-meter", "--remove-on-error", "--output", file, add_on.manifest_urls[idx]])
+                run("curl", "--fail", "--location", "--no-progress-meter", "--remove-on-error", "--output", file, add_on.manifest_urls[idx], timeout_s=LONG_TIMEOUT_S)
         shutil.copyfile(file, folder / name)

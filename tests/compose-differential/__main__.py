@@ -4,7 +4,6 @@ After each step, it compares what the containers and their clients see.
 """
 
 import argparse
-import shutil
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -14,8 +13,9 @@ import host
 import projects
 import timings
 from compare import Comparison
-from host import Failure
 from projects import Project
+from testbed.commands import Failure
+from testbed.local import copy_logs
 from tools import DockerCompose, KontikiCompose
 
 
@@ -62,9 +62,8 @@ def main() -> int:
     except Failure as error:
         print(f"FAILED {error}", file=sys.stderr)
     finally:
-        for folder in (host.LOGS, host.CLUSTER / "logs"):
-            if options.logs and folder.exists():
-                shutil.copytree(folder, options.logs, dirs_exist_ok=True)
+        if options.logs:
+            copy_logs(options.logs)
     if not options.logs:
         print("--logs FOLDER keeps the commands' output and all facts", file=sys.stderr)
     return 1

@@ -6,11 +6,11 @@ from contextlib import closing
 from fnmatch import fnmatchcase
 
 import days
-import host
 from days import Step
-from host import Failure
 from projects import Allowance, Project
 from session import Facts, Session
+from testbed.commands import Failure
+from testbed.waiting import attempts, retry_until
 from tools import Tool
 
 ABSENT = "(absent)"
@@ -52,7 +52,7 @@ def settled_facts(session: Session, step: Step) -> Facts:
         check_expected(session, step, previous)
         return previous if previous == earlier else None
 
-    return host.wait_for(settled, f"the step {step.name!r} to settle on Docker Compose", POLL_SECONDS)
+    return retry_until(f"the step {step.name!r} has settled on Docker Compose", settled, interval_s=POLL_SECONDS)
 
 
 class Comparison:
@@ -87,15 +87,14 @@ class Comparison:
 
     def compare(self, session: Session, step: Step) -> Facts:
         """Observes until only those differences remain that waiting cannot remove, or until the deadline."""
-        recorded, deadline = self.recorded[step.name], time.monotonic() + SETTLE_SECONDS
-        while True:
-            facts = host.wait_for(lambda: observe(session, step), f"an observation after the step {step.name!r}")
+        recorded = self.recorded[step.name]
+        for _ in attempts(SETTLE_SECONDS, POLL_SECONDS):
+            facts = retry_until(f"the containers can be observed after the step {step.name!r}", lambda: observe(session, step))
             pairs = [(fact, recorded.get(fact, ABSENT), facts.get(fact, ABSENT)) for fact in sorted(recorded.keys() | facts.keys())]
             differences = [pair for pair in pairs if pair[1] != pair[2]]
-            if all(self.is_final(difference, step) for difference in differences) or time.monotonic() > deadline:
+            if all(self.is_final(difference, step) for difference in differences):
                 break
             session.write_log(f"waiting: {[difference for difference in differences if not self.is_final(difference, step)]}")
-            time.sleep(POLL_SECONDS)
         self.n_facts += len(pairs)
         for difference in differences:
             self.differences[difference].append(step.name)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-import host
+from testbed.commands import run
 
 MARK_PREFIX = "marked-after-"
 # The scripts print a line `KEY=VALUE` for each fact. Unless the file sets a host name, both tools make one up.
@@ -54,20 +54,20 @@ class Container:
         probes += [f"by_address 'address of {peer}' {port} {' '.join(own)} &" for peer, (port, own) in addresses.items()]
         # This takes much less CPU time than `docker exec`.
         enter = ("nsenter", "--target", self.pid, "--mount", "--net", "--pid", "--uts")
-        output = identity(self.id) + host.run(*enter, "/bin/sh", "-c", "\n".join([PROBE_FUNCTIONS, *probes, "wait"]))
+        output = identity(self.id) + run(*enter, "/bin/sh", "-c", "\n".join([PROBE_FUNCTIONS, *probes, "wait"]))
         return dict(line.split("=", 1) for line in output.splitlines())
 
 
 @cache
 def identity(container_id: str) -> str:
-    return host.run("docker", "exec", container_id, "sh", "-c", IDENTITY_SCRIPT)
+    return run("docker", "exec", container_id, "sh", "-c", IDENTITY_SCRIPT)
 
 
 def running(project_filter: str, service_label: str) -> list[Container]:
     """Raises `Failure` or `OSError` if a container ends meanwhile."""
-    ids = host.run("docker", "ps", "--quiet", "--filter", f"label={project_filter}", "--filter", "status=running").split()
+    ids = run("docker", "ps", "--quiet", "--filter", f"label={project_filter}", "--filter", "status=running").split()
     containers = []
-    for found in json.loads(host.run("docker", "inspect", *ids)) if ids else []:
+    for found in json.loads(run("docker", "inspect", *ids)) if ids else []:
         labels, state = found["Config"]["Labels"], found["State"]
         if labels.get("io.kubernetes.docker.type") == "podsandbox":
             continue

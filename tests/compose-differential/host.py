@@ -6,50 +6,17 @@ Everything runs in the namespaces of scripts/lib/namespaces.sh, and ends with th
 import ctypes
 import os
 import socket
-import subprocess
 import threading
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
-T = TypeVar("T")
-WORK = Path("/var/lib/differential")
-LOGS = Path("/var/log/differential")
-CLUSTER = WORK / "cluster"
+from testbed import local
+from testbed.commands import kubectl, run
+from testbed.local import WORK
+
 # The addresses that scripts/isolate gives to the machine and to its router.
 ADDRESS, NEIGHBOUR = "198.19.0.2", "198.19.0.1"
 NEIGHBOUR_PORT = 9000
-WAIT_SECONDS = 120
-
-
-class Failure(Exception):
-    """A step of the test has failed."""
-
-
-def run(*command: object, stdin: str = "") -> str:
-    words = [str(word) for word in command]
-    try:
-        result = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
-    except subprocess.TimeoutExpired as error:
-        raise Failure(str(error)) from error
-    if result.returncode:
-        raise Failure(f"`{' '.join(words)}` failed: {(result.stderr or result.stdout).strip()}")
-    return result.stdout
-
-
-def wait_for(condition: Callable[[], T | None], what: str, interval: float = 0.2) -> T:
-    """Returns the first true result. A `Failure` counts as false."""
-    deadline, cause = time.monotonic() + WAIT_SECONDS, ""
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except Failure as error:
-            cause = f": {error}"
-        time.sleep(interval)
-    raise Failure(f"waited {WAIT_SECONDS} s for {what}{cause}")
 
 
 def enter_lan() -> None:
@@ -108,25 +75,17 @@ def start_neighbour() -> None:
 
 def start(images: set[str]) -> None:
     """Starts the neighbour and Docker Engine, and imports the images with these names."""
-    for folder in (WORK, LOGS):
-        folder.mkdir()
-    for variable in list(os.environ):
-        if variable.startswith(("DOCKER_", "COMPOSE_", "SUDO_")) or variable.lower().endswith("_proxy"):
-            del os.environ[variable]
+    local.prepare()
     # Both tools use the classic builder, whether or not the machine has buildx.
-    os.environ.update(HOME=str(WORK), KUBECONFIG=str(WORK / "unused-kubeconfig"), DOCKER_BUILDKIT="0")
+    os.environ["DOCKER_BUILDKIT"] = "0"
     start_neighbour()
-    (WORK / "docker.json").write_text("{}")
-    with (LOGS / "dockerd.log").open("wb") as log:
-        subprocess.Popen(["dockerd", "--config-file", WORK / "docker.json"], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    wait_for(lambda: run("docker", "version"), "Docker Engine to start")
+    local.start_engine()
     for name in images:
         archive = Path(os.environ["KONTIKI_COMPOSE_IMAGES"], f"{name}.tar")
         run("docker", "import", "--change", "ENV PATH=/usr/sbin:/usr/bin:/bin", archive, f"example.test/{name}:12")
 
 
 def start_cluster(namespaces: list[str]) -> None:
-    run(os.environ["KONTIKI"], "up", "--detach", "--servers=1", "--data-dir", CLUSTER)
-    os.environ["KUBECONFIG"] = str(CLUSTER / "kubeconfig")
+    local.start_cluster()
     for namespace in namespaces:
-        run(os.environ["KUBECTL"], "create", "namespace", namespace)
+        kubectl("create", "namespace", namespace)

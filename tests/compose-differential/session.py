@@ -11,8 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import host
 import projects
 from containers import Container
-from host import Failure
 from projects import Project
+from testbed.commands import TIMEOUT_S, Failure, run
+from testbed.local import LOGS, WORK
+from testbed.waiting import retry_until
 from tools import Tool
 
 Facts = dict[str, str]
@@ -23,8 +25,8 @@ class Session:
     def __init__(self, project: Project, tool: Tool, name: str) -> None:
         """`name` is that of the copy's folder, and so of the Compose project."""
         self.project, self.tool, self.name = project, tool, name
-        self.folder = host.WORK / "projects" / name
-        self.log = host.LOGS / f"{name} on {tool.name}.log"
+        self.folder = WORK / "projects" / name
+        self.log = LOGS / f"{name} on {tool.name}.log"
         # All that `up` has printed.
         self.notes = ""
         self.watcher: subprocess.Popen[bytes] | None = None
@@ -46,7 +48,7 @@ class Session:
             self.compose("down --volumes")
         for service in self.addresses:
             with contextlib.suppress(Failure):
-                host.run("docker", "rmi", "--force", "--no-prune", f"{self.name}-{service}")
+                run("docker", "rmi", "--force", "--no-prune", f"{self.name}-{service}")
         shutil.rmtree(self.folder)
 
     def save(self, file: str, text: str) -> None:
@@ -59,7 +61,7 @@ class Session:
     def execute(self, arguments: str) -> subprocess.CompletedProcess[str]:
         command = [*self.tool.command(self.name), *shlex.split(arguments)]
         try:
-            return subprocess.run(command, cwd=self.folder, input="", capture_output=True, text=True, timeout=host.WAIT_SECONDS, check=False)
+            return subprocess.run(command, cwd=self.folder, input="", capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         except subprocess.TimeoutExpired as error:
             raise Failure(f"`{arguments}` has not ended after {error.timeout} s: {error.stderr!r}") from error
 
@@ -88,7 +90,7 @@ class Session:
                 self.save("site/began", "saved")
             return False
 
-        host.wait_for(has_begun, "`watch` to copy a file", interval=1)
+        retry_until("`watch` copies a file", has_begun, interval_s=1)
 
     def stop_watching(self) -> Facts:
         watcher, self.watcher = self.watcher, None
@@ -96,7 +98,7 @@ class Session:
             return {}
         watcher.send_signal(signal.SIGINT)
         try:
-            return {"`watch`": f"exits with {watcher.wait(host.WAIT_SECONDS)}"}
+            return {"`watch`": f"exits with {watcher.wait(TIMEOUT_S)}"}
         except subprocess.TimeoutExpired as error:
             watcher.kill()
             raise Failure("`watch` has not ended after SIGINT") from error

@@ -4,11 +4,11 @@ import statistics
 import time
 from contextlib import ExitStack, closing
 
-import host
 from clients import Request
 from days import WATCHED_FILES
 from projects import Project
 from session import Session
+from testbed.waiting import retry_until
 from tools import Tool
 
 ROUNDS = 7
@@ -20,7 +20,7 @@ NAMES = ("watch-first", "watch-second")
 def seconds_to_answer(session: Session, request: Request, file: str, text: str) -> float:
     began = time.monotonic()
     session.save(file, f"{text}\n")
-    host.wait_for(lambda: text in request.answer(), f"{session.tool.name} to answer with {text}", POLL_SECONDS)
+    retry_until(f"{session.tool.name} answers with {text}", lambda: text in request.answer(), interval_s=POLL_SECONDS)
     return time.monotonic() - began
 
 

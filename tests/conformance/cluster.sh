@@ -7,10 +7,8 @@ images=$(realpath "$E2E_IMAGES")
 snapshots=${E2E_SNAPSHOTS:+$(realpath "$E2E_SNAPSHOTS")}
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
-# shellcheck source=scripts/lib/assertions.sh
-. "$ROOT/scripts/lib/assertions.sh"
-# shellcheck source=tests/tutorial/machines.sh
-. "$ROOT/tests/tutorial/machines.sh"
+# shellcheck source=scripts/lib/machines.sh
+. "$ROOT/scripts/lib/machines.sh"
 cd "$ROOT"
 
 work=$1

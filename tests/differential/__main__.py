@@ -20,6 +20,7 @@ from extensions import ExtensionRun
 from histories import History
 from mutations import APPLY, JSON_PATCH, MERGE, STRATEGIC
 from servers import Request
+from testbed.waiting import until
 from verdicts import Score, differences
 
 HERE = Path(__file__).parent
@@ -191,7 +192,7 @@ class Run:
                     return is_listed and self.reference.send(Request("GET", f"/openapi/v3{path}")).ok
 
                 if self.kontiki.send(Request("GET", f"{url}/{definition['metadata']['name']}")).ok:
-                    servers.wait_for(is_served, f"{definition['metadata']['name']} to be served")
+                    until(f"{definition['metadata']['name']} is served", is_served)
         self.documents.clear()
 
 

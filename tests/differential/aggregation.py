@@ -1,7 +1,8 @@
 """Compares what the two servers make of the answers of aggregated API servers."""
 
 from extension_server import Reply
-from servers import Request, Response, wait_for
+from servers import Request, Response
+from testbed.waiting import until
 
 API_SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"
 DISCOVERY = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
@@ -55,7 +56,7 @@ def discovered(client, group):
 
 def compare(run, server):
     def compare_results(what, ask):
-        results = [wait_for(lambda client=client: ask(client), what) for client in (run.reference, run.kontiki)]
+        results = [until(f"the server answers ({what})", lambda client=client: ask(client)) for client in (run.reference, run.kontiki)]
         run.judge("APIService", what, *(Response(200, result, frozenset()) for result in results))
 
     service = {"metadata": {"name": "aggregated"}, "spec": {"type": "ExternalName", "externalName": "localhost"}}

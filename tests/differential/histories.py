@@ -3,7 +3,8 @@
 import random
 
 from mutations import APPLY, MERGE
-from servers import Request, wait_for
+from servers import Request
+from testbed.waiting import until
 from verdicts import differences
 
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -58,7 +59,7 @@ class History:
             assert response.ok, response.body
         probe = self.manifest("v1", "probe") | {"probe": self.generation}
         request = Request("PATCH", f"{self.collection('v1')}/probe?dryRun=All&fieldManager=applier", probe, APPLY)
-        wait_for(lambda: all(response.ok for response in self.run.both(request)), f"{name} to take effect")
+        until(f"{name} takes effect", lambda: all(response.ok for response in self.run.both(request)))
 
     def redefine(self):
         name = self.random.choice([*SCHEMAS, "the storage version"])

@@ -2,7 +2,8 @@
 
 import itertools
 
-from servers import Request, Response, wait_for
+from servers import Request, Response
+from testbed.waiting import until
 
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
 ACCOUNTS = "/api/v1/namespaces/default/serviceaccounts"
@@ -56,7 +57,7 @@ def compare_access(run):
     binding = {"subjects": [{"kind": "User", "name": "operator"}], "roleRef": {"kind": "ClusterRole", "name": "operator"}}
     run.create(f"{RBAC}/clusterrolebindings", {"metadata": {"name": "operator"}} | binding)
     allowed = access_review(question(resource="widgets"))
-    wait_for(lambda: all(response.body["status"]["allowed"] for response in run.both(allowed)), "the binding to apply")
+    until("the binding applies", lambda: all(response.body["status"]["allowed"] for response in run.both(allowed)))
     for spec in access_questions():
         verdicts = (only(response, lambda status: {"allowed": status["allowed"]}) for response in run.both(access_review(spec)))
         run.judge("SubjectAccessReview", str(spec), *verdicts)

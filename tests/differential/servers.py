@@ -1,6 +1,5 @@
 """Starts the two API servers on loopback, and sends requests to them."""
 
-import base64
 import contextlib
 import http.client
 import json
@@ -9,15 +8,14 @@ import secrets
 import socket
 import ssl
 import subprocess
-import time
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import yaml
+from testbed.kubeconfig import read_kubeconfig
+from testbed.waiting import until
 
 JSON = "application/json"
-START_SECONDS = 300
 SERVICE_CIDR = "10.96.0.0/16"
 # Features that are on by default in the version that Kontiki announces. The reference gets those that it knows.
 GATES = (
@@ -68,15 +66,6 @@ class Client:
             parsed = json.loads(text) if text.startswith("{") else {"message": text}
             return Response(response.status, parsed, frozenset(response.headers.get_all("Warning") or ()))
         return None
-
-
-def wait_for(condition, what):
-    deadline = time.monotonic() + START_SECONDS
-    while not (result := condition()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {START_SECONDS} s for {what}")
-        time.sleep(0.2)
-    return result
 
 
 def free_ports(count):
@@ -139,7 +128,7 @@ def reference(programs: Path, folder: Path):
             response = client.send(Request("GET", "/readyz"))
             return client if response and response.ok else None
 
-        yield wait_for(ready_client, "kube-apiserver to become ready")
+        yield until("kube-apiserver is ready", ready_client)
 
 
 @contextlib.contextmanager
@@ -152,12 +141,6 @@ def kontiki(binary: Path, folder: Path):
 
     run("up", "--servers=1", "--nodes=0", "--port=0", "--detach")
     try:
-        config = yaml.safe_load((folder / "kubeconfig").read_text())
-        cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
-        tls = ssl.create_default_context(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
-        identity = folder.with_name("identity.pem")
-        identity.write_bytes(b"\n".join(base64.b64decode(user[f"client-{part}-data"]) for part in ("certificate", "key")))
-        tls.load_cert_chain(identity)
-        yield Client(cluster["server"], tls)
+        yield Client(*read_kubeconfig(folder / "kubeconfig"))
     finally:
         run("down", "--purge")

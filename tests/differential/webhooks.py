@@ -8,7 +8,8 @@ import json
 import yaml
 from extension_server import CA, SERVER, Reply, encoded, issue, serving
 from mutations import MERGE
-from servers import Request, Response, wait_for
+from servers import Request, Response
+from testbed.waiting import until
 
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 ADD_KEY = b'[{"op": "add", "path": "/data/added", "value": "by a webhook, in a patch that needs two lines of base64"}]'
@@ -128,10 +129,10 @@ class Webhooks:
         url = f"/apis/admissionregistration.k8s.io/v1/{phase.lower()}webhookconfigurations"
         probe = hook(self.add(answering(allowed=False)), "probe")
         self.run.create(url, {"metadata": {"name": "compared"}, "webhooks": [probe, *hooks]})
-        wait_for(lambda: not any(response.ok for response in self.run.both(dry_run("probe"))), "the webhooks to be called")
+        until("the webhooks are called", lambda: not any(response.ok for response in self.run.both(dry_run("probe"))))
         yield
         self.run.both(Request("DELETE", f"{url}/compared"))
-        wait_for(lambda: all(response.ok for response in self.run.both(dry_run("probe"))), "the webhooks to be removed")
+        until("the webhooks are removed", lambda: all(response.ok for response in self.run.both(dry_run("probe"))))
 
     def compare_hooks(self, kind, phase, hooks_by_case):
         hooks = [hook(config, f"case-{index}", *options) for index, (config, *options) in enumerate(hooks_by_case.values())]
@@ -244,7 +245,7 @@ class Webhooks:
             self.run.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition(index, self.add(answer), version))
         for index, ((case, _), version) in enumerate(cases):
             url = f"/apis/converted.example.com/v2/things{index}"
-            wait_for(lambda url=url: all(response.ok for response in self.run.both(Request("GET", url))), f"{url} to be served")
+            until(f"{url} is served", lambda url=url: all(response.ok for response in self.run.both(Request("GET", url))))
             thing = {"apiVersion": "converted.example.com/v2", "kind": f"Thing{index}", "metadata": {"name": "a"}, "spec": {"size": 1}}
             self.run.compare("ConversionWebhook", f"{case} ({version})", Request("POST", url, thing))
 

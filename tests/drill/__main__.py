@@ -7,9 +7,11 @@ import applications
 import machines
 import objects
 import quiet
-from cluster import NET, Cluster, until
-from inbox import Inbox
+from installation import install
 from outage import run_wave
+from testbed.cluster import NET, Cluster
+from testbed.inbox import Inbox
+from testbed.waiting import until
 
 WAVES = {
     "applications": applications.outages,
@@ -44,7 +46,7 @@ def main():
         parser.error(f"expected `quiet`, or some of {', '.join(WAVES)}")
 
     cluster, inbox = Cluster(args.folder, dict(args.machine)), Inbox(f"{NET}.1")
-    cluster.install(inbox.url)
+    install(cluster, inbox.url)
     cluster.apply("shop", *objects.shop())
     until("the site answers", lambda: cluster.sh("curl https://shop.example.com/index.html", check=False) == "ok\n")
     until("there is no finding", lambda: not cluster.findings())

@@ -3,7 +3,6 @@
 import json
 from datetime import UTC, datetime, timedelta
 
-from cluster import until
 from objects import (
     SERVE,
     claim,
@@ -16,6 +15,7 @@ from objects import (
     with_claim,
 )
 from outage import Outage
+from testbed.waiting import until
 
 # Signs a certificate for $HOST that is valid from $START to $END, and stores it as the Secret `own`.
 CREATE_CERTIFICATE = r"""

@@ -2,9 +2,11 @@
 
 import json
 
-from cluster import NET, SERVERS, run, until
 from objects import SERVE, claim, ingress, service, with_claim
 from outage import Outage
+from testbed.cluster import NET, SERVERS
+from testbed.commands import run
+from testbed.waiting import until
 
 GRACE_PERIOD_S = 40
 
@@ -55,7 +57,7 @@ def resources(cluster):
 def firewall(name, rules):
     """Adds a table to the switch, and deletes it."""
     table = f"table bridge {name} {{ chain in {{ type filter hook prerouting priority 0; {rules}; }}; }}"
-    return lambda: run(["nft", table]), lambda: run(["nft", f"delete table bridge {name}"])
+    return lambda: run("nft", table), lambda: run("nft", f"delete table bridge {name}")
 
 
 def network(cluster):
@@ -92,7 +94,7 @@ def death(cluster):
         cluster.sh("kubectl -n db rollout status deployment/web; kubectl -n db exec deployment/web -- sh -c 'echo 42 >/data/row'")
         assert machine in cluster.sh("kubectl -n db get pods -o wide")
         cluster.sh("kontiki volume backup db/data")
-        run(["kill", "-KILL", cluster.init_pids[machine]])
+        run("kill", "-KILL", cluster.init_pids[machine])
 
     def retire():
         print(cluster.sh(f"kontiki retire {machine} --yes"))

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cluster import until
+from testbed.waiting import until
 
 
 @dataclass

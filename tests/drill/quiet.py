@@ -3,8 +3,8 @@
 import itertools
 import time
 
-from cluster import SERVERS, WORKERS
 from objects import SERVE, claim, cron_job, job_spec, resource, with_claim
+from testbed.cluster import SERVERS, WORKERS
 
 
 def work(cluster, minutes):

@@ -4,10 +4,8 @@
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
-# shellcheck source=scripts/lib/assertions.sh
-. "$ROOT/scripts/lib/assertions.sh"
-# shellcheck source=tests/tutorial/machines.sh
-. "$ROOT/tests/tutorial/machines.sh"
+# shellcheck source=scripts/lib/machines.sh
+. "$ROOT/scripts/lib/machines.sh"
 cd "$ROOT"
 
 start_machines "$1"

@@ -5,7 +5,6 @@ Each pod is compared once it has reached its state, and again after its deletion
 
 import argparse
 import re
-import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,9 +14,10 @@ import cluster
 import costs
 import csi
 import specs
-from api import Failure
 from cluster import NODES
 from observe import observe
+from testbed.commands import Failure
+from testbed.local import copy_logs
 from verdicts import Score
 
 HERE = Path(__file__).parent
@@ -67,9 +67,8 @@ def main() -> int:
         print(f"FAILED {error}\n--logs FOLDER keeps the logs", file=sys.stderr)
         return 1
     finally:
-        for folder in (cluster.LOGS, cluster.CLUSTER / "logs"):
-            if options.logs and folder.exists():
-                shutil.copytree(folder, options.logs, dirs_exist_ok=True)
+        if options.logs:
+            copy_logs(options.logs)
 
 
 if __name__ == "__main__":

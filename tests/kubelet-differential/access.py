@@ -2,14 +2,16 @@
 
 import os
 import re
-import time
 import urllib.request
 from collections.abc import Callable
 from functools import partial
 
 import specs
-from api import Api, Failure, is_ready, wait_for
-from cluster import KUBELET_NODE, LOGS, NODES, Node, kubectl, start
+from api import Api, is_ready
+from cluster import KUBELET_NODE, NODES, Node
+from testbed.commands import Failure, kubectl
+from testbed.local import LOGS, start_process
+from testbed.waiting import attempts, retry_until
 
 GRACE_PERIOD_SECONDS = 40
 POD = "access"
@@ -35,9 +37,9 @@ def exec_with_stdin(node: Node) -> None:
 
 def port_forward(node: Node) -> None:
     name = f"port-forward-{node.name}"
-    process = start(name, os.environ["KUBECTL"], "-n", node.namespace, "port-forward", POD, ":8080")
+    process = start_process(name, os.environ["KUBECTL"], "-n", node.namespace, "port-forward", POD, ":8080")
     try:
-        address = wait_for(lambda: re.search(r"127\.0\.0\.1:\d+", (LOGS / f"{name}.log").read_text()), "kubectl to listen", 20)
+        address = retry_until("kubectl listens", lambda: re.search(r"127\.0\.0\.1:\d+", (LOGS / f"{name}.log").read_text()), timeout_s=20)
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{address[0]}", timeout=20) as response:
             expect("body", response.read().decode())
     except OSError as error:
@@ -53,17 +55,15 @@ def node_proxy(node: Node) -> None:
 
 def top(node: Node) -> None:
     # A rate needs two samples.
-    wait_for(lambda: re.search(r"\d+m .*\d+Mi", kubectl("top", "node", node.name)), "the node's metrics", 60)
-    wait_for(lambda: re.search(r"\d+m .*\d+Mi", kubectl("-n", node.namespace, "top", "pod", POD)), "the pod's metrics", 60)
+    retry_until("the node has metrics", lambda: re.search(r"\d+m .*\d+Mi", kubectl("top", "node", node.name)), timeout_s=60)
+    retry_until("the pod has metrics", lambda: re.search(r"\d+m .*\d+Mi", kubectl("-n", node.namespace, "top", "pod", POD)), timeout_s=60)
 
 
 def stays_ready(api: Api) -> None:
     """An idle kubelet renews only its Lease, so this has to take longer than the grace period."""
-    deadline = time.monotonic() + GRACE_PERIOD_SECONDS + 15
-    while time.monotonic() < deadline:
+    for _ in attempts(GRACE_PERIOD_SECONDS + 15):
         if not is_ready(api.get(f"nodes/{KUBELET_NODE.name}")):
             raise Failure("the node is not ready")
-        time.sleep(0.5)
 
 
 def passes(name: str, check: Callable[[], None]) -> bool:
@@ -82,7 +82,7 @@ def check(api: Api) -> bool:
     for node in NODES:
         api.send("POST", f"namespaces/{node.namespace}/pods", case.pod(node))
     for node in NODES:
-        wait_for(partial(is_pod_ready, api, node), f"a pod on {node.name}")
+        retry_until(f"the pod on {node.name} is ready", partial(is_pod_ready, api, node))
     results = [passes(f"{KUBELET_NODE.name} stays ready", lambda: stays_ready(api))]
     for node in NODES:
         for function in (logs, exec_with_stdin, port_forward, node_proxy, top):

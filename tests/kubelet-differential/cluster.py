@@ -1,27 +1,29 @@
 """Starts a cluster with one agent, and joins a stock kubelet to it as docs/operate/kubelet.md describes.
 
-Everything runs in the namespaces that namespaces.sh has prepared, and ends with them. That includes a Docker Engine, because the
+Everything runs in the namespaces of scripts/lib/namespaces.sh, and ends with them. That includes a Docker Engine, because the
 machine's engine would not see the agent's mounts. The kubelet has further network and mount namespaces.
 """
 
 import json
 import os
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 import images
-from api import Api, Json, is_ready, run, wait_for
+from api import Api, Json, is_ready
+from testbed import local
+from testbed.cluster import CONTROL
+from testbed.commands import kubectl, run
+from testbed.local import CLUSTER, WORK, start_process
+from testbed.waiting import retry_until
 
-WORK = Path("/var/lib/differential")
-LOGS = Path("/var/log/differential")
-CLUSTER = WORK / "cluster"
 RESOLV_CONF = WORK / "resolv.conf"
 IMAGES = WORK / "images.tar"
 # The kubelet's files, in a folder that both mount namespaces see.
 KUBELET = WORK / "kubelet"
 SOCKET = KUBELET / "containerd.sock"
-GATEWAY = "198.19.1.1"
+# The network between the two nodes. The agent has the address .1, and the kubelet .2.
+LINK_NETWORK = "198.19.1"
 # Features that are on by default in the version that Kontiki announces, but not in the kubelet's.
 GATES = ("ContainerRestartRules", "EnvFiles", "HostnameOverride")
 
@@ -35,34 +37,19 @@ class Node:
 
 
 AGENT_NODE = Node("node-1", "198.19.0.2", "on-agent")
-KUBELET_NODE = Node("stock-1", "198.19.1.2", "on-kubelet")
+KUBELET_NODE = Node("stock-1", f"{LINK_NETWORK}.2", "on-kubelet")
 NODES = (KUBELET_NODE, AGENT_NODE)
 
 
-def start(name: str, *command: object) -> subprocess.Popen[bytes]:
-    with (LOGS / f"{name}.log").open("wb") as log:
-        return subprocess.Popen([str(word) for word in command], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-
-def kubectl(*arguments: object, stdin: str = "") -> str:
-    return run(os.environ["KUBECTL"], *arguments, stdin=stdin)
-
-
 def start_kontiki(runtime: str) -> Api:
-    for folder in (WORK, LOGS, KUBELET):
-        folder.mkdir()
-    for variable in ("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG"):
-        os.environ.pop(variable, None)
-    os.environ.update(HOME=str(WORK), KUBECONFIG=str(WORK / "unused-kubeconfig"))
+    local.prepare()
+    KUBELET.mkdir()
     RESOLV_CONF.write_text("nameserver 198.19.0.1\nsearch example.test\noptions timeout:1\n")
     images.write(IMAGES)
     if runtime == "docker":
-        (WORK / "docker.json").write_text("{}")
-        start("dockerd", "dockerd", "--config-file", WORK / "docker.json", "--iptables=false")
-        wait_for(lambda: run("docker", "info"), "Docker Engine to start")
+        local.start_engine("--iptables=false")
     flags = [] if runtime == "docker" else ["--runtime", runtime]
-    run(os.environ["KONTIKI"], "up", "--detach", "--servers=1", "--data-dir", CLUSTER, "--resolv-conf", RESOLV_CONF, *flags)
-    os.environ["KUBECONFIG"] = str(CLUSTER / "kubeconfig")
+    local.start_cluster("--resolv-conf", RESOLV_CONF, *flags)
     run(os.environ["KONTIKI"], "image", "load", IMAGES)
     return Api(CLUSTER / "kubeconfig")
 
@@ -74,11 +61,11 @@ def write_bootstrap_kubeconfig(api: Api) -> None:
     kubectl("create", "clusterrolebinding", "kubelet-bootstrap", "--clusterrole=system:node-bootstrapper", account)
     kubectl("create", "clusterrolebinding", "kubelet-approve", f"--clusterrole={requests}:nodeclient", account)
     kubectl("create", "clusterrolebinding", "kubelet-renew", f"--clusterrole={requests}:selfnodeclient", "--group=system:nodes")
-    authority = wait_for(lambda: api.get("namespaces/kube-system/configmaps/kube-root-ca.crt"), "the cluster's CA")
+    authority = retry_until("the cluster has published its CA", lambda: api.get("namespaces/kube-system/configmaps/kube-root-ca.crt"))
     (KUBELET / "ca.crt").write_text(authority["data"]["ca.crt"])
     token = kubectl("-n", "kube-system", "create", "token", "kubelet-bootstrap", "--duration=1h").strip()
     # Apart from loopback, a local cluster listens only at the address for pods.
-    subset = wait_for(lambda: api.get("namespaces/default/endpoints/kubernetes").get("subsets"), "the API's address")[0]
+    subset = retry_until("the API has an endpoint", lambda: api.get("namespaces/default/endpoints/kubernetes").get("subsets"))[0]
     server = f"https://{subset['addresses'][0]['ip']}:{subset['ports'][0]['port']}"
     config = ("--kubeconfig", KUBELET / "bootstrap.conf", "config")
     kubectl(*config, "set-cluster", "c", "--server", server, "--certificate-authority", KUBELET / "ca.crt", "--embed-certs")
@@ -131,30 +118,28 @@ options = {{ BinaryName = "{programs}/runc" }}
 
 
 def create_kubelet_namespaces() -> list[object]:
-    """Returns the command that enters them."""
+    """Returns the command that enters the new namespaces."""
     Path("/var/lib/kubelet").mkdir(exist_ok=True)
     private = (f"mount -t tmpfs -o mode=755,size=16g tmpfs {folder}" for folder in ("/run", "/var/log", "/var/lib/kubelet"))
     mounts = " && ".join([*private, "mount --make-rshared /"])
-    holder = start("namespaces", "unshare", "--net", "--mount", "sh", "-c", f"{mounts} && touch {KUBELET}/mounted && exec sleep infinity")
-    wait_for((KUBELET / "mounted").exists, "the kubelet's namespaces")
+    holder = start_process("namespaces", "unshare", "--net", "--mount", "sh", "-c", f"{mounts} && touch {KUBELET}/mounted && exec sleep infinity")
+    retry_until("the kubelet's namespaces exist", (KUBELET / "mounted").exists)
     enter: list[object] = ["nsenter", "--target", holder.pid, "--net", "--mount"]
-    run("ip", "link", "add", "kubelet", "up", "type", "veth", "peer", "name", "eth0", "netns", holder.pid)
-    run("ip", "address", "add", f"{GATEWAY}/24", "dev", "kubelet")
-    links = f"link set lo up\nlink set eth0 up\naddress add {KUBELET_NODE.address}/24 dev eth0\nroute add default via {GATEWAY}\n"
-    run(*enter, "ip", "-batch", "-", stdin=links)
+    run(CONTROL, "connect", "kubelet", holder.pid, LINK_NETWORK)
+    run(*enter, "ip", "route", "add", "default", "via", f"{LINK_NETWORK}.1")
     return enter
 
 
 def join_kubelet(api: Api) -> list[object]:
-    """Returns the command that enters its namespaces."""
+    """Returns the command that enters the kubelet's namespaces."""
     programs, node = Path(os.environ["KONTIKI_CONTAINERD"]), KUBELET_NODE
     enter = create_kubelet_namespaces()
     (KUBELET / "cni").mkdir()
     (KUBELET / "containerd.toml").write_text(containerd_config(programs))
     path = f"PATH={programs}:{os.environ['PATH']}"
-    start("containerd", *enter, "env", path, "containerd", "--config", KUBELET / "containerd.toml")
+    start_process("containerd", *enter, "env", path, "containerd", "--config", KUBELET / "containerd.toml")
     write_bootstrap_kubeconfig(api)
-    wait_for(SOCKET.exists, "the kubelet's containerd to start")
+    retry_until("the kubelet's containerd has started", SOCKET.exists)
     run(*enter, programs / "ctr", "--address", SOCKET, "--namespace=k8s.io", "images", "import", "--local", IMAGES)
     (KUBELET / "kubelet.yaml").write_text(json.dumps(kubelet_config()))
     flags = {
@@ -165,12 +150,12 @@ def join_kubelet(api: Api) -> list[object]:
         "hostname-override": node.name,
         "node-ip": node.address,
     }
-    start("kubelet", *enter, Path(os.environ["KONTIKI_KUBERNETES"], "kubelet"), *(f"--{name}={value}" for name, value in flags.items()))
-    cidr = wait_for(lambda: api.get(f"nodes/{node.name}")["spec"].get("podCIDR"), "the kubelet to register")
+    start_process("kubelet", *enter, Path(os.environ["KONTIKI_KUBERNETES"], "kubelet"), *(f"--{name}={value}" for name, value in flags.items()))
+    cidr = retry_until("the kubelet has registered", lambda: api.get(f"nodes/{node.name}")["spec"].get("podCIDR"))
     ipam = {"type": "host-local", "subnet": cidr, "routes": [{"dst": "0.0.0.0/0"}]}
     network = {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "isGateway": True, "ipam": ipam}]}
     (KUBELET / "cni/10-pods.conflist").write_text(json.dumps(network))
-    wait_for(lambda: is_ready(api.get(f"nodes/{node.name}")), "the kubelet's node to become ready")
+    retry_until("the kubelet's node is ready", lambda: is_ready(api.get(f"nodes/{node.name}")))
     return enter
 
 

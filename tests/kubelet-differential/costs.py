@@ -13,8 +13,10 @@ from pathlib import Path
 
 import cluster
 import images
-from api import Api, Json, is_ready, wait_for
+from api import Api, Json, is_ready
 from cluster import AGENT_NODE, NODES, Node
+from testbed.commands import kubectl
+from testbed.waiting import retry_until
 
 SINGLE_STARTS = 8
 IDLE_PODS = 30
@@ -94,14 +96,14 @@ def answers(pod: Json) -> bool:
 def delete_pods(api: Api, node: Node) -> None:
     pods = f"namespaces/{node.namespace}/pods"
     api.send("DELETE", pods)
-    wait_for(lambda: not api.get(pods)["items"], "the pods to go")
+    retry_until("the pods are gone", lambda: not api.get(pods)["items"])
 
 
 def start_one(api: Api, node: Node) -> tuple[float, float]:
     """The seconds until a pod is ready and answers, and the CPU seconds until then."""
     cpu_before, began = cpu_seconds(node), time.monotonic()
     path = create_pod(api, node, "single")
-    wait_for(lambda: answers(api.get(path)), "the pod to answer", interval=POLL_SECONDS)
+    retry_until("the pod answers", lambda: answers(api.get(path)), interval_s=POLL_SECONDS)
     costs = time.monotonic() - began, cpu_seconds(node) - cpu_before
     delete_pods(api, node)
     return costs
@@ -110,7 +112,7 @@ def start_one(api: Api, node: Node) -> tuple[float, float]:
 def idle_memory(api: Api, node: Node) -> Counter[str]:
     for n in range(IDLE_PODS):
         create_pod(api, node, f"idle-{n}")
-    wait_for(lambda: all(map(is_ready, api.get(f"namespaces/{node.namespace}/pods")["items"])), "all pods to be ready")
+    retry_until("all pods are ready", lambda: all(map(is_ready, api.get(f"namespaces/{node.namespace}/pods")["items"])))
     time.sleep(SETTLING_SECONDS)
     memory = memory_megabytes(node)
     delete_pods(api, node)
@@ -119,7 +121,7 @@ def idle_memory(api: Api, node: Node) -> Counter[str]:
 
 def report(api: Api) -> None:
     cluster.route_to_kubelets_pods(api)
-    cluster.kubectl("create", "ingress", "web", "--rule=web.test/*=kubernetes:443")
+    kubectl("create", "ingress", "web", "--rule=web.test/*=kubernetes:443")
     # The first start also unpacks the images.
     rounds = [[start_one(api, node) for node in NODES] for _ in range(SINGLE_STARTS + 1)][1:]
     for idx, node in enumerate(NODES):

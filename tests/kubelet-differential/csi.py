@@ -6,10 +6,12 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-import cluster
-from api import Failure, is_ready, wait_for
-from cluster import AGENT_NODE, KUBELET_NODE, WORK, kubectl
+from api import is_ready
+from cluster import AGENT_NODE, KUBELET_NODE
 from images import REPOSITORY
+from testbed.commands import Failure, kubectl
+from testbed.local import WORK, start_process
+from testbed.waiting import retry_until
 
 # `full` has each node capability of the specification.
 DRIVERS = {"bare": "", "staging": "1,3", "full": "1,2,3,4,5,6"}
@@ -56,9 +58,9 @@ def start_drivers(enter_kubelet):
     for node, enter in ((KUBELET_NODE, enter_kubelet), (AGENT_NODE, [])):
         (WORK / node.name).mkdir()
         command = [sys.executable, "-B", Path(__file__).with_name("csi_driver.py"), WORK / node.name]
-        cluster.start(f"csi-{node.name}", *enter, *command, *map("=".join, DRIVERS.items()))
+        start_process(f"csi-{node.name}", *enter, *command, *map("=".join, DRIVERS.items()))
     registered = ("get", "csinodes", "-o", "jsonpath={..drivers[*].name}")
-    wait_for(lambda: len(kubectl(*registered).split()) == 2 * len(DRIVERS), "the drivers to register")
+    retry_until("the drivers have registered", lambda: len(kubectl(*registered).split()) == 2 * len(DRIVERS))
 
 
 class Volume:
@@ -91,7 +93,7 @@ class Volume:
         self.api.send("PATCH", f"{claim}/status", {"status": status | {"conditions": [{"type": "FileSystemResizePending", "status": "True"}]}})
         # A kubelet only looks at the claim when it syncs the pod.
         self.api.send("PATCH", f"{self.scope}/pods/{self.case.name}", {"metadata": {"annotations": {"sync": "now"}}})
-        wait_for(lambda: self.api.get(claim)["status"]["capacity"] == size, "the expansion")
+        retry_until("the volume is expanded", lambda: self.api.get(claim)["status"]["capacity"] == size)
         return self.api.get(claim)["status"]
 
     def usage(self):
@@ -118,17 +120,17 @@ class Volume:
             "volumes": [{"name": "data"} | self.create()],
         }
         self.api.send("POST", f"{self.scope}/pods", {"metadata": {"name": case.name}, "spec": spec})
-        wait_for(lambda: is_ready(self.api.get(pod)), "the pod to become ready")
+        retry_until("the pod is ready", lambda: is_ready(self.api.get(pod)))
         started = self.order()
         facts = {"calls before the start": started}
         facts["group of the files"] = (WORK / self.node.name / self.calls()[0]["request"]["volume_id"]).stat().st_gid
         if case.expands:
             facts["claim"] = self.expand()
         if case.is_measured:
-            facts["usage"] = wait_for(self.usage, "the volume's usage", seconds=240, interval=5)
+            facts["usage"] = retry_until("the node reports the volume's usage", self.usage, timeout_s=240, interval_s=5)
         self.api.send("DELETE", pod)
         last = "NodeUnstageVolume OK" if "NodeStageVolume OK" in started else "NodeUnpublishVolume OK"
-        wait_for(lambda: last in self.order(), last)
+        retry_until(f"the driver has recorded {last}", lambda: last in self.order())
         facts["calls after the start"] = self.order()[len(started) :]
         for call in self.calls():
             if case.is_measured or call["method"] != "NodeGetVolumeStats":

@@ -6,7 +6,8 @@ import json
 import tarfile
 from pathlib import Path
 
-from api import Json, run
+from api import Json
+from testbed.commands import run
 
 BUSYBOX = Path("/bin/busybox")
 REPOSITORY = "example.test/busybox"

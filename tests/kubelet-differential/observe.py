@@ -5,11 +5,13 @@ import re
 import time
 
 import processes
-from api import Api, Failure, Json, has_condition, is_ready, wait_for
+from api import Api, Json, has_condition, is_ready
 from cluster import KUBELET_NODE, Node
 from kubernetes.utils import parse_quantity
 from processes import Facts
 from specs import Case
+from testbed.commands import Failure
+from testbed.waiting import retry_until
 
 # Nothing says when a node has written the last status and the last event of a state.
 QUIET_SECONDS = 3
@@ -115,7 +117,7 @@ class Observer:
                 return pod
             raise Failure(json.dumps([pod["status"].get("message"), *(it["state"] for it in statuses(pod))]))
 
-        return wait_for(reached, f"the state {states!r}", STATE_SECONDS)
+        return retry_until(f"the pod has the state {states!r}", reached, timeout_s=STATE_SECONDS)
 
     def event_facts(self, of_probes: bool) -> Facts:
         messages: dict[str, set[str]] = {}

@@ -6,7 +6,8 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from api import Failure, Json, run
+from api import Json
+from testbed.commands import Failure, run
 
 Facts = Iterator[tuple[str, object]]
 STATUS_FIELDS = ("Umask", "Uid", "Gid", "Groups", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb", "NoNewPrivs", "Seccomp")
@@ -75,7 +76,7 @@ def mounts(process: Path, host_paths: list[str]) -> Facts:
         if any(target.startswith(f"{path}/") for path in host_paths):
             continue
         size = re.findall(r"size=\d+k", super_options)
-        # namespaces.sh keeps the nodes' files in a tmpfs of this size.
+        # scripts/lib/machines/init.sh keeps the nodes' files in a tmpfs of this size.
         if size == [f"size={16 * 1024 * 1024}k"]:
             kind, size = "disk", []
         # Only newer versions of runc give a size to the read-only tmpfs that masks a directory.

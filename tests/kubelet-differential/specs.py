@@ -6,9 +6,11 @@ from functools import partial
 from pathlib import Path
 
 import yaml
-from api import Api, Json, wait_for
-from cluster import WORK, Node
+from api import Api, Json
+from cluster import Node
 from images import REPOSITORY
+from testbed.local import WORK
+from testbed.waiting import retry_until
 
 FINALIZER = "example.test/differential"
 POD_KEYS = {
@@ -34,7 +36,7 @@ def create_namespace(api: Api, node: Node) -> None:
     ports = [{"name": "http-alt", "port": 80}, {"name": "dns", "port": 53, "protocol": "UDP"}]
     api.send("POST", f"{path}/services", {"metadata": {"name": "my-web"}, "spec": {"ports": ports}})
     for name in ("serviceaccounts/default", "configmaps/kube-root-ca.crt"):
-        wait_for(partial(api.get, f"{path}/{name}"), name)
+        retry_until(f"{name} exists", partial(api.get, f"{path}/{name}"))
 
 
 def expand_variable(name: str, value: str | Json) -> Json:

@@ -62,10 +62,10 @@ ARGOCD_BINARY_NAME=argocd-repo-server argocd --redis 127.0.0.1:6379 >repo-server
 ARGOCD_BINARY_NAME=argocd-application-controller argocd --redis 127.0.0.1:6379 --repo-server 127.0.0.1:8081 \
     --app-resync 5 --app-resync-jitter 0 >controller.log 2>&1 &
 
-eventually has deployment/web .spec.replicas 2
+eventually_or_logs has deployment/web .spec.replicas 2
 commit_schedule "0 2 1 1 *"
 kubectl annotate application/site argocd.argoproj.io/refresh=hard
-eventually has cronjob/report .spec.schedule "0 2 1 1 *"
+eventually_or_logs has cronjob/report .spec.schedule "0 2 1 1 *"
 kubectl set image deployment/web web=web:2
-eventually has deployment/web '.spec.template.spec.containers[0].image' web:1
-eventually has application/site .status.sync.status Synced
+eventually_or_logs has deployment/web '.spec.template.spec.containers[0].image' web:1
+eventually_or_logs has application/site .status.sync.status Synced

@@ -2,6 +2,8 @@
 # shellcheck shell=bash
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../scripts/lib/env.sh"
+# shellcheck source=scripts/lib/assertions.sh
+. "$ROOT/scripts/lib/assertions.sh"
 # shellcheck source=scripts/lib/browser.sh
 . "$ROOT/scripts/lib/browser.sh"
 
@@ -10,16 +12,11 @@ cd "$HOME" || exit
 SERVER=$(kubectl config view --minify -o 'jsonpath={.clusters[0].cluster.server}')
 export SERVER CA_FILE=$KONTIKI_DATA_DIR/pki/api-ca.crt
 
-# Repeats a command until it succeeds. If it does not, shows the logs of the test's servers.
-eventually() {
-    local deadline=$((SECONDS + 120))
-    until "$@" >last-attempt.log 2>&1; do
-        if [ "$SECONDS" -ge "$deadline" ]; then
-            tail -n 15 ./*.log >&2
-            die "timed out waiting for: $*"
-        fi
-        sleep 0.5
-    done
+# Like `eventually`, but prints the logs of the test's servers after a timeout.
+eventually_or_logs() {
+    (eventually "$@") && return
+    tail -n 15 ./*.log >&2
+    exit 1
 }
 
 # has OBJECT JSONPATH VALUE

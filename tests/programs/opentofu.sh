@@ -10,5 +10,5 @@ tofu init -plugin-dir "$PROGRAMS/../plugins" >/dev/null
 for hour in 1 2; do
     tofu apply -auto-approve -var hour=$hour >/dev/null
 done
-eventually has deployment/web .spec.replicas 2
+eventually_or_logs has deployment/web .spec.replicas 2
 tofu plan -no-color -detailed-exitcode -var hour=2

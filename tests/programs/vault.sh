@@ -6,7 +6,7 @@ set -euo pipefail
 
 export VAULT_ADDR=http://127.0.0.1:8200 VAULT_TOKEN=root
 vault server -dev -dev-root-token-id root >vault.log 2>&1 &
-eventually vault auth enable jwt
+eventually_or_logs vault auth enable jwt
 kubectl create serviceaccount app
 token=$(kubectl create token app --audience vault)
 

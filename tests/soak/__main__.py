@@ -10,12 +10,14 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from functools import partial
 
 import usage
-from cluster import NET, SERVERS, until
 from events import COMMANDS, Events, schedule
 from hardware import Hardware
-from inbox import Inbox
 from on_call import OnCall
 from shop import ADDRESS, Shop
+from testbed.cluster import NET, SERVERS
+from testbed.commands import CommandTimeout
+from testbed.inbox import Inbox
+from testbed.waiting import until
 
 DAYS_PER_ROUND = 10
 # kubectl keeps the real time, and certificates are backdated by a year.
@@ -40,7 +42,9 @@ def run_events(cluster, events, line):
     futures = {pool.submit(call): event for event, call in calls.items()}
     for future in as_completed(futures):
         event = futures[future]
-        if isinstance(future.exception(), AssertionError) and len(calls) > 1 and event.split(":")[0] in COMMANDS:
+        # Another event may make a command fail, but must not make it hang.
+        has_failed = isinstance(future.exception(), AssertionError) and not isinstance(future.exception(), CommandTimeout)
+        if has_failed and len(calls) > 1 and event.split(":")[0] in COMMANDS:
             print(f"  {event} will be repeated: {str(future.exception()).strip().splitlines()[-1]}")
             disturbed.append(calls[event])
         else:
@@ -89,8 +93,7 @@ def fail(cluster, error):
         traceback.print_exception(error)
         state = "kubectl get nodes,pods,events -n shop -o wide; kubectl describe pv; kontiki volume list; kontiki doctor"
         print(cluster.sh(f"set +e; {state}", check=False))
-        for machine in cluster.init_pids.keys() & SERVERS:
-            print(machine, cluster.as_root(machine, "tail -n 30 /run/fake/*.log", check=False))
+        cluster.print_server_logs(30)
     finally:
         os._exit(1)
 

@@ -3,7 +3,7 @@
 import random
 import time
 
-from cluster import SERVERS
+from testbed.cluster import SERVERS
 
 # This machine is never switched off, so that a leak can show in its processes.
 LONG_LIVED = SERVERS[0]

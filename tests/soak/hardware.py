@@ -6,8 +6,8 @@ import time
 from collections import defaultdict
 from contextlib import contextmanager
 
-from cluster import NET, SERVERS
-from disks import ServersWithDisks
+from testbed.cluster import NET, SERVERS
+from testbed.disks import ServersWithDisks
 
 SERVICES = ["server", "agent"]
 

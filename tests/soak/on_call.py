@@ -5,7 +5,7 @@ import json
 import re
 import time
 
-from cluster import until
+from testbed.waiting import until
 
 # The grace period of the service that receives the heartbeats, which come every minute.
 HEARTBEAT_GRACE_S = 150

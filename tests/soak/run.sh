@@ -3,12 +3,10 @@
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
-# shellcheck source=scripts/lib/engine.sh
-. "$ROOT/scripts/lib/engine.sh"
-# shellcheck source=tests/tutorial/machines.sh
-. "$ROOT/tests/tutorial/machines.sh"
+# shellcheck source=scripts/lib/machines.sh
+. "$ROOT/scripts/lib/machines.sh"
 cd "$ROOT"
 
 work=$1
 start_engine_and_mirror
-PYTHONPATH=tests/drill:tests/standby:tests/tutorial python3 -B -u tests/soak --folder "$@"
+python3 -B -u tests/soak --folder "$@"

@@ -11,9 +11,11 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster import NET, run, until
-from copies import VOLUMES, query_copy
-from page import read_steps
+from testbed.cluster import NET
+from testbed.commands import run
+from testbed.page import read_steps
+from testbed.postgres import VOLUMES, query_copy
+from testbed.waiting import until
 
 HOST, ADDRESS, CLAIM = "shop.example.com", f"{NET}.10", "shop/shop-data"
 STANDBY = "{x-storage-class: standby, x-size: 1g, x-promotion: automatic}"
@@ -113,4 +115,4 @@ class Shop:
         authority.write_text(self.cluster.sh(r"kubectl -n kube-system get configmap kontiki-local-ca -o 'jsonpath={.data.ca\.crt}'"))
         connect = f"timeout 10 openssl s_client -connect {ADDRESS}:443 -servername {HOST} -verify_hostname {HOST} -CAfile {authority}"
         verify = f"{connect} -verify_return_error -attime {self.cluster.now():.0f} >&2 && echo valid"
-        until("the site has a valid certificate", lambda: run(["sh", "-c", verify], check=False), 30)
+        until("the site has a valid certificate", lambda: run("sh", "-c", verify, check=False), 30)

@@ -3,11 +3,11 @@
 import argparse
 
 import failures
-from cluster import NET, SERVERS
 from copies import copies
 from cost import cost
 from database import Database
-from servers import Servers
+from testbed.cluster import NET
+from testbed.servers import Servers
 
 
 def main():
@@ -47,8 +47,7 @@ def main():
     except AssertionError:
         state = "kubectl get pods,events -n standby; kubectl describe pv; kubectl logs -n standby db-0 --tail 20; kontiki volume list"
         print(cluster.sh(f"set +e; {state}", check=False))
-        for machine in cluster.init_pids.keys() & SERVERS:
-            print(machine, cluster.as_root(machine, "tail -n 15 /run/fake/*.log", check=False))
+        cluster.print_server_logs(15)
         raise
 
 

@@ -1,25 +1,10 @@
 """Starts PostgreSQL from backups and standby copies that were taken under load, without a hook."""
 
-from cluster import until
-from database import BIN
+from testbed.postgres import VOLUMES, query_copy
+from testbed.waiting import until
 
-VOLUMES = "/var/lib/kontiki/agent/local-volumes"
 # pgbench adds each amount to an account, a teller and a branch in one transaction.
 SUMS = " union ".join(f"select sum({table[0]}balance) from pgbench_{table}" for table in ["accounts", "tellers", "branches"])
-
-
-def query_copy(cluster, machine, path, query):
-    """Starts PostgreSQL in a copy of its data directory, which must pass pg_amcheck."""
-    return cluster.as_root(
-        machine,
-        f"""mkdir -p /mnt/check; mount --bind {path} /mnt/check; cd /; chown -R anna /mnt/check; rm -f /mnt/check/postmaster.pid
-        pg() {{ setpriv --reuid anna env PGHOST=/home/anna PGUSER=postgres PGDATA=/mnt/check HOME=/home/anna {BIN}/"$@"; }}
-        trap 'tail -n 30 /home/anna/check.log >&2; df -h /mnt/check >&2' EXIT
-        pg pg_ctl start --silent --timeout 500 --log /home/anna/check.log -o '-h "" -k /home/anna -F'
-        pg pg_amcheck --install-missing --heapallindexed postgres >&2
-        pg psql -XAtc '{query}'
-        pg pg_ctl stop --silent --mode immediate; umount --lazy /mnt/check""",
-    )
 
 
 def check(cluster, machine, path):

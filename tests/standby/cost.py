@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 from statistics import median
 
-from cluster import run
+from testbed.commands import LONG_TIMEOUT_S, run
 
 SECONDS = 60
 
@@ -18,7 +18,7 @@ def written_bytes(folder):
 
 def measure(cluster, database):
     before = written_bytes(cluster.folder)
-    output = run(database.command("pgbench", "--no-vacuum", "--client", "4", "--time", str(SECONDS)))
+    output = run(*database.command("pgbench", "--no-vacuum", "--client", "4", "--time", str(SECONDS)), timeout_s=LONG_TIMEOUT_S)
     database.sql("checkpoint")
     if database.namespace == "standby":
         database.wait_until_copied()

@@ -6,12 +6,12 @@ import subprocess
 import threading
 import time
 from contextlib import contextmanager
-from pathlib import Path
 from typing import NamedTuple
 
-from cluster import run, until
+from testbed.commands import LONG_TIMEOUT_S, run
+from testbed.postgres import BIN
+from testbed.waiting import until
 
-BIN = max(Path("/usr/lib/postgresql").glob("*/bin"))
 START = """[ -d /data/pg ] || { initdb -A trust /data/pg && echo 'host all all all trust' >>/data/pg/pg_hba.conf; }
 rm -f /data/pg/postmaster.pid
 postgres -D /data/pg -h 0.0.0.0 -k /tmp -c max_wal_size=$WAL_SIZE &
@@ -54,7 +54,7 @@ class Database:
         self.cluster_ip = self.kubectl("get service db -o jsonpath={.spec.clusterIP}")
         until("the database answers", lambda: self.sql("select 1"))
         self.sql("create table rows (id int primary key)")
-        run(self.command("pgbench", "--initialize", "--init-steps", "dtGvp", "--scale", str(scale)))
+        run(*self.command("pgbench", "--initialize", "--init-steps", "dtGvp", "--scale", str(scale)), timeout_s=LONG_TIMEOUT_S)
 
     def kubectl(self, line):
         return self.cluster.sh(f"kubectl --request-timeout 5s -n {self.namespace} {line}", check=False)
@@ -66,7 +66,7 @@ class Database:
 
     def sql(self, statement, machine="client"):
         """Returns the output, which is empty after a failure."""
-        return run(["timeout", "30", *self.command("psql", "-XqAtc", statement, machine=machine)], check=False).strip()
+        return run("timeout", "30", *self.command("psql", "-XqAtc", statement, machine=machine), check=False).strip()
 
     def record(self):
         volume = self.kubectl("get pvc data-db-0 -o jsonpath={.spec.volumeName}")

@@ -5,8 +5,9 @@ import random
 import re
 import time
 
-from cluster import SERVERS, until
 from database import assert_one_writer, longest_pause
+from testbed.cluster import SERVERS
+from testbed.waiting import until
 
 LEASE_S = 45
 

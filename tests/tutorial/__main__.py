@@ -6,8 +6,9 @@ import time
 from pathlib import Path
 
 from output import match
-from page import Step, read_steps
 from shell import Shell
+from testbed.page import Step, read_steps
+from testbed.waiting import attempts
 
 REPEAT_TIMEOUT_S = 180
 REPEAT_INTERVAL_S = 0.5
@@ -40,20 +41,18 @@ def select_steps(arguments: argparse.Namespace) -> list[Step]:
 def run_step(page: Path, step: Step, shell: Shell, commands: str) -> dict[str, str]:
     """Returns the real values of the texts that the reader copies from the output."""
     start = time.monotonic()
-    deadline = start + REPEAT_TIMEOUT_S
-    while True:
+    for _ in attempts(REPEAT_TIMEOUT_S, REPEAT_INTERVAL_S):
         code, output = shell.attempt(commands) if step.is_repeated else shell.run(commands)
         values = {} if step.output is None else match(step.output, output, step.varying)
-        if (code == 0 and values is not None) or not step.is_repeated or time.monotonic() >= deadline:
+        if (code == 0 and values is not None) or not step.is_repeated:
             break
-        time.sleep(REPEAT_INTERVAL_S)
     print(f"{output}[{time.monotonic() - start:.0f} s]")
     if code != 0:
         raise SystemExit(f"{page}:{step.line}: a command of this block failed with exit code {code}; its output is above")
     if values is None:
         raise SystemExit(
             f"\n{page}:{step.line}: the commands printed the output above, but the page shows:\n{step.output}"
-            "Correct the page, or mark what varies as tests/tutorial/page.py describes."
+            "Correct the page, or mark what varies as scripts/lib/testbed/page.py describes."
         )
     return {text: values[text] for text in step.copied}
 

@@ -4,12 +4,10 @@
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
-# shellcheck source=scripts/lib/assertions.sh
-. "$ROOT/scripts/lib/assertions.sh"
-# shellcheck source=scripts/lib/engine.sh
-. "$ROOT/scripts/lib/engine.sh"
-# shellcheck source=tests/tutorial/machines.sh
-. "$ROOT/tests/tutorial/machines.sh"
+# shellcheck source=scripts/lib/machines.sh
+. "$ROOT/scripts/lib/machines.sh"
+# shellcheck source=tests/tutorial/follow.sh
+. "$ROOT/tests/tutorial/follow.sh"
 cd "$ROOT"
 
 URL=https://shop.example.com/

@@ -1,7 +1,7 @@
 """MetalLB announces an address of its own pool, at which the client's machine reaches a Service."""
 
-from cluster import NET
 from installation import Installation
+from testbed.cluster import NET
 
 POOL = f"""
 apiVersion: metallb.io/v1beta1

@@ -7,7 +7,7 @@ directly above a block, which readers do not see, tell the test more:
     <!-- file: PATH -->         saves the block, whatever its language, as this file
     <!-- on: NAME, NAME -->     runs the commands, or saves the file, on each of these machines instead of the first one
     <!-- repeat -->             repeats the commands until they succeed and their output matches, as a reader who waits would
-    <!-- varies: TEXT, TEXT --> names the parts of the output that differ between runs; output.py has the other rules
+    <!-- varies: TEXT, TEXT --> names the parts of the output that differ between runs; see also tests/tutorial/output.py
     <!-- copy: TEXT -->         the same for a part that the reader copies: later blocks get its real value
 """
 
@@ -66,6 +66,6 @@ def read_directives(comments: str, place: str) -> dict[str, list[str]]:
     for comment in comments.splitlines():
         directive = DIRECTIVE.fullmatch(comment)
         if not directive:
-            raise SystemExit(f"{place}: unknown comment {comment}; tests/tutorial/page.py lists the known ones")
+            raise SystemExit(f"{place}: unknown comment {comment}; scripts/lib/testbed/page.py lists the known ones")
         directives.setdefault(directive[1], []).extend(directive[2].split(", ") if directive[2] else [])
     return directives

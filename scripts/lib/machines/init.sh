@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The first process of the test's namespaces: namespaces.sh CGROUP COMMAND...
-# Hides the machine's cgroups, sockets and state from the command, and keeps the command from changing its sysctls.
+# The first process in the namespaces of a test or of a machine: init.sh CGROUP COMMAND...
+# Runs the command in a new cgroup, hides the host's cgroups, sockets and state from it, and protects the host's sysctls.
 set -euo pipefail
 
 hierarchies=$(findmnt --list --noheadings --types cgroup,cgroup2 --output TARGET)
@@ -20,7 +20,7 @@ fi
 cgroup=$2
 shift 2
 
-# Copies of the mounts of the machine's containers would keep their file systems in use.
+# This namespace has copies of the mounts of the host's containers. Unmount them, or the host could not release those file systems.
 for folder in /var/lib/docker /run/netns; do
     ! mountpoint --quiet "$folder" || umount --lazy "$folder"
 done
@@ -44,7 +44,7 @@ if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
     cat /run/controllers >/sys/fs/cgroup/cgroup.subtree_control
 fi
 
-# The kubelet sets these for the whole machine, so it gets files that already have its values.
+# A kubelet would change these sysctls for the whole host. Cover each one with a file that already has the value that the kubelet wants.
 for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
     kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
     file=$(mktemp /run/sysctl.XXXXXX)
@@ -56,6 +56,6 @@ mkdir /run/proc
 mount -t proc proc /run/proc
 mount --make-rshared /
 
-# This shell stays, to reap orphans.
+# No exec, because this shell is PID 1 and has to reap orphaned processes.
 "$@" &
 wait $!

@@ -25,7 +25,7 @@ make_python() {
 }
 
 make_postgres() {
-    "$(dirname "$0")/../support/postgres-image.sh" "$folder/postgres" postgres-programs
+    "$(dirname "$0")/../../../tests/support/postgres-image.sh" "$folder/postgres" postgres-programs
     mkdir "$folder/context"
     cat >"$folder/context/start" <<'END'
 if [ ! -e "$PGDATA/PG_VERSION" ]; then

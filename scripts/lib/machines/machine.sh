@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Makes new namespaces look like a Debian machine with systemd, kubectl and no Docker, on which the user anna may use sudo.
 #
-#   machine.sh boot NAME FOLDER    sets the machine up with the shared files of FOLDER, writes FOLDER/NAME.booted, and keeps running;
-#                                  its own files are in the folder or disk image FOLDER/NAME.disk, or else in memory
-#   machine.sh run COMMAND...      in the machine's namespaces: runs a command as anna
+#   machine.sh boot NAME FOLDER    sets the machine up with the shared files in FOLDER, creates FOLDER/NAME.booted, and keeps running
+#   machine.sh run COMMAND...      runs a command as anna; the caller must have entered the machine's namespaces
+#
+# The machine stores its files in FOLDER/NAME.disk, which is a directory or a disk image. Without that, the files are kept in memory.
 set -euo pipefail
 
-# Changes to these folders stay on this machine, so the tutorial's commands can use the real paths.
+# Keeps changes to these directories from reaching the host, so that commands from the manual can use the real paths.
 make_files_private() {
     local folder layer
     for folder in /etc /usr; do
@@ -37,7 +38,7 @@ boot() {
     [ ! -d "$shared/$name.disk" ] || mount --bind "$shared/$name.disk" /var/lib
     [ ! -f "$shared/$name.disk" ] || mount -o loop "$shared/$name.disk" /var/lib
     # Copied first, because the checkout and kubectl may be in /home.
-    cp "$(dirname "$0")/../support/fake-systemd.sh" "$KUBECTL" /var/lib/
+    cp "$(dirname "$0")/../../../tests/support/fake-systemd.sh" "$KUBECTL" /var/lib/
     make_files_private
     hostname "$name"
     [ -e /etc/sudoers.d/anna ] || first_boot "$shared"
@@ -45,7 +46,7 @@ boot() {
     mount --bind "$shared/backups" /mnt/backups
     install -d -o anna -g anna /home/anna
     cp "$shared/release/install.sh" /home/anna/
-    # A failed request must fail the test, and a terminal would show no progress meter.
+    # Make curl fail on an error status. Also hide its progress meter, which a user at a terminal would not see.
     printf '%s\n' fail no-progress-meter 'max-time 10' >/home/anna/.curlrc
     touch "$shared/$name.booted"
     exec sleep infinity
