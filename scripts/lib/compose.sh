@@ -1,4 +1,4 @@
-# What scripts/checks/differential-compose needs: Docker Compose, and the files of its images. Sourced after env.sh, not run.
+# Provides Docker Compose and the images for scripts/checks/differential-compose. Sourced after env.sh, not run.
 # shellcheck shell=bash
 
 # Sets KONTIKI_DOCKER_COMPOSE to conda-forge's docker-compose, unless it already names one.

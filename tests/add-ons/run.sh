@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# run.sh FOLDER [ARGUMENT...]: the part of scripts/checks/add-ons that runs in its namespaces.
+# run.sh FOLDER [ARGUMENT...]: the part of scripts/checks/add-ons that runs inside the test's namespaces.
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
@@ -17,8 +17,8 @@ for socket in "$work"/caches/*.sock; do
     echo "$(basename "$socket" .sock) $port" >>"$work/mirrors"
 done
 
-# Nothing listens at this address of scripts/isolate, so queries for outside names fail at once. With a server that is silent,
-# Argo CD's liveness probe times out, because gRPC looks for a TXT record.
+# Nothing listens at this address of scripts/isolate, so queries for outside names fail at once. If a name server did not
+# answer at all, Argo CD's liveness probe would time out, because gRPC looks for a TXT record.
 echo "nameserver 198.19.0.2" >"$work/resolv.conf"
 mount --bind "$work/resolv.conf" /etc/resolv.conf
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Boots the machines of the drill, and runs it: run.sh FOLDER [ARGUMENT...], where FOLDER/release has a release's files. scripts/checks/drill
-# starts this script in namespaces of its own, with which all machines end.
+# Boots the drill's machines, and runs the drill: run.sh FOLDER [ARGUMENT...]. FOLDER/release must contain the files of a release.
+# scripts/checks/drill starts this script in new namespaces, so all machines end with it.
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
@@ -17,5 +17,5 @@ for name in "${!init_pids[@]}"; do
 done
 if ! python3 -B -u tests/drill --folder "$work" "${machine_flags[@]}" "${@:2}"; then
     print_logs server-{1,2,3} worker-{1,2}
-    die "the drill failed; the reason is above the logs"
+    die "the drill failed. The reason is printed above the logs."
 fi

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# run.sh FOLDER [ARGUMENT...]: the part of scripts/checks/soak that runs in its namespaces.
+# run.sh FOLDER [ARGUMENT...]: the part of scripts/checks/soak that runs inside the test's namespaces.
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"

@@ -13,5 +13,5 @@ cd "$ROOT"
 start_machines "$1"
 if ! follow_page docs/start/servers.md "server-1 server-2 server-3 client"; then
     print_logs server-{1,2,3}
-    die "docs/start/servers.md failed; the step is above the logs"
+    die "a step of docs/start/servers.md failed. It is printed above the logs."
 fi

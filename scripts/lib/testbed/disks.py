@@ -24,7 +24,7 @@ class ServersWithDisks(Servers):
         super().power_on(machine)
 
     def power_off(self, machine: str) -> None:
-        """The file system is shut down without a flush, so only what was synced is left."""
+        """Shuts the file system down without a flush, so that only synced writes survive."""
         self.assert_no_panic(machine)
         run("ip", "link", "set", machine, "down")
         root = os.open(f"/proc/{self.init_pids[machine]}/root/var/lib", os.O_RDONLY)
