@@ -60,7 +60,9 @@ cargo clippy "${packages[@]}" --all-targets -- -D warnings
 step "build"
 if $runs_system_tests; then
     # These tests run the binary. Building it together with tests gives it the same features, and so the same artifacts, as a full run.
-    cargo build "${packages[@]}" --package kontiki --bins --tests
+    binary=()
+    [[ " $crates " == *" kontiki "* ]] || binary=(--package kontiki)
+    cargo build "${packages[@]}" "${binary[@]}" --bins --tests
     export KONTIKI=$CARGO_TARGET_DIR/debug/kontiki
     scripts/images
 else
