@@ -4,7 +4,6 @@ After each step, it compares what the containers and their clients see.
 """
 
 import argparse
-import shutil
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -14,8 +13,9 @@ import host
 import projects
 import timings
 from compare import Comparison
-from host import Failure
 from projects import Project
+from testbed.commands import Failure
+from testbed.local import copy_logs
 from tools import DockerCompose, KontikiCompose
 
 
@@ -43,7 +43,7 @@ def main() -> int:
     # As a background job, the test would pass an ignored SIGINT on to `watch`.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     known = projects.read_all()
-    parser = argparse.ArgumentParser(prog="scripts/differential-compose", description=__doc__, allow_abbrev=False)
+    parser = argparse.ArgumentParser(prog="scripts/checks/differential-compose", description=__doc__, allow_abbrev=False)
     parser.add_argument("projects", nargs="*", metavar="PROJECT", help=f"some of {', '.join(known)}; the default is all")
     parser.add_argument("--against-itself", action="store_true", help="compare Docker Compose with itself, which checks the projects")
     parser.add_argument("--timings", action="store_true", help="measure the time from saving a file under `watch` to the new answer instead")
@@ -62,9 +62,8 @@ def main() -> int:
     except Failure as error:
         print(f"FAILED {error}", file=sys.stderr)
     finally:
-        for folder in (host.LOGS, host.CLUSTER / "logs"):
-            if options.logs and folder.exists():
-                shutil.copytree(folder, options.logs, dirs_exist_ok=True)
+        if options.logs:
+            copy_logs(options.logs)
     if not options.logs:
         print("--logs FOLDER keeps the commands' output and all facts", file=sys.stderr)
     return 1

@@ -20,6 +20,7 @@ from extensions import ExtensionRun
 from histories import History
 from mutations import APPLY, JSON_PATCH, MERGE, STRATEGIC
 from servers import Request
+from testbed.waiting import until
 from verdicts import Score, differences
 
 HERE = Path(__file__).parent
@@ -191,7 +192,7 @@ class Run:
                     return is_listed and self.reference.send(Request("GET", f"/openapi/v3{path}")).ok
 
                 if self.kontiki.send(Request("GET", f"{url}/{definition['metadata']['name']}")).ok:
-                    servers.wait_for(is_served, f"{definition['metadata']['name']} to be served")
+                    until(f"{definition['metadata']['name']} is served", is_served)
         self.documents.clear()
 
 
@@ -208,7 +209,7 @@ def compare_requests(run, manifests, options):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="scripts/differential", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/checks/differential", description=__doc__)
     parser.add_argument("folder", nargs="?", type=Path, help="a folder with further manifests")
     parser.add_argument("--seed", default="0", help="chooses the mutations")
     parser.add_argument("--mutations", type=int, default=120, help="at most so many for each manifest and step")

@@ -4,14 +4,14 @@
 set -euo pipefail
 # shellcheck source=scripts/lib/env.sh
 . "$(dirname "$0")/../../scripts/lib/env.sh"
-# shellcheck source=scripts/lib/checks.sh
-. "$ROOT/scripts/lib/checks.sh"
-# shellcheck source=tests/tutorial/machines.sh
-. "$ROOT/tests/tutorial/machines.sh"
+# shellcheck source=scripts/lib/machines.sh
+. "$ROOT/scripts/lib/machines.sh"
+# shellcheck source=tests/tutorial/follow.sh
+. "$ROOT/tests/tutorial/follow.sh"
 cd "$ROOT"
 
 start_machines "$1"
 if ! follow_page docs/start/servers.md "server-1 server-2 server-3 client"; then
     print_logs server-{1,2,3}
-    die "docs/start/servers.md failed; the step is above the logs"
+    die "a step of docs/start/servers.md failed. It is printed above the logs."
 fi
