@@ -1,8 +1,9 @@
-//! What a client can ask of an agent through `pods/exec`, beyond the options of that API.
+//! Requests that a client sends to an agent through `pods/exec`, for features that the Kubernetes
+//! API lacks: running a command as another user, and sending a signal.
 //!
-//! A request is a command whose program is [`EXEC_PROGRAM`], so authorization, admission and the
-//! audit log see all of it. No container can have that program. A kubelet or an older agent, which
-//! tries to start it, therefore fails and runs nothing.
+//! A request is encoded as a command whose program is [`EXEC_PROGRAM`], so authorization, admission
+//! and the audit log see the whole request. No container can have that program. A kubelet or an
+//! older agent tries to start it, fails, and runs nothing.
 
 use crate::EXEC_PROGRAM;
 
@@ -15,8 +16,8 @@ pub enum Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// The request in a command; `None` for an ordinary command, or for an unknown request, which
-    /// then fails like a missing program.
+    /// Decodes the request in a command. Returns `None` for an ordinary command, and for an unknown
+    /// request, which then fails like a missing program.
     pub fn parse(words: &'a [String]) -> Option<Self> {
         let [program, verb, argument, command @ ..] = words else {
             return None;
@@ -37,8 +38,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Whether `USER[:GROUP]` cannot be root. An image's `/etc/passwd` may map any name to root, and
-/// runtimes truncate large numbers.
+/// Whether `USER[:GROUP]` is certain not to be root. Only a positive 32-bit number is: an image's
+/// `/etc/passwd` may map any name to root, and runtimes truncate larger numbers.
 pub fn is_non_root(user: &str) -> bool {
     let user = user.split_once(':').map_or(user, |(user, _)| user);
     user.bytes().all(|byte| byte.is_ascii_digit()) && user.parse::<i32>().is_ok_and(|uid| uid > 0)

@@ -1,10 +1,11 @@
 //! Docker's options for pods and containers that the Kubernetes API has no field for. Commands
 //! write these types as JSON into annotations, and agents read them.
 //!
-//! Anybody who can create a pod can set its annotation, and Pod Security does not look at it. So no
-//! option gives access to anything that the pod's spec does not name: a device requires a mount,
-//! and a limit above the node's requires a capability. Unknown options are errors, so that no agent
-//! ignores those of a later version.
+//! Anybody who can create a pod can set its annotations, and Pod Security does not check them. So
+//! no option may give access to anything that the pod's spec does not name. For example, a device
+//! requires a mount, and a limit above the node's limit requires a capability.
+//!
+//! Unknown options are errors, so that an agent never ignores an option of a later version.
 
 pub mod exec;
 mod names;
@@ -45,8 +46,9 @@ pub struct Networks {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct PodOptions {
-    /// The pod's own Service, whose [`Networks`] decide what short names resolve to. The pod
-    /// gets the address that an earlier pod of this Service and namespace has had on its node.
+    /// The name of the pod's own Service, whose [`Networks`] decide what short names resolve to.
+    /// The pod reuses the address that an earlier pod of the same Service and namespace had on its
+    /// node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// A host name that `spec.hostname` does not allow.
@@ -87,13 +89,15 @@ pub struct ContainerOptions {
     pub awaits_attach: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
-    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none. They are capped at the agent's own
-    /// hard limits, and `nofile` at the default of containers, unless the container has
-    /// `SYS_RESOURCE`, or `IPC_LOCK` for `memlock`.
+    /// Soft and hard limits, by their names in [`ULIMITS`]. -1 means unlimited.
+    ///
+    /// Limits are capped at the agent's own hard limits, and `nofile` at the default for
+    /// containers. The capability `SYS_RESOURCE` lifts the caps, and `IPC_LOCK` lifts the cap of
+    /// `memlock`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, (i64, i64)>,
-    /// The paths of mounts whose volumes, while they are empty, get the files that the image has
-    /// there.
+    /// The paths of mounts whose volumes are filled from the image. While such a volume is empty,
+    /// it gets the files that the image has at that path.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fill: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -115,12 +119,14 @@ pub struct Lifecycle {
     /// How often [`RestartPolicy::OnFailure`] restarts the container; `None` for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_retries: Option<u32>,
-    /// Each change starts the container, after stopping it if it runs.
+    /// A counter that requests a start. Each change starts the container, and first stops it if it
+    /// is running.
     #[serde(skip_serializing_if = "is_zero")]
     pub generation: u64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
-    /// The grace period for `stopped` and `generation`. The deletion of the pod has its own.
+    /// The grace period of a stop that `stopped` or `generation` causes. The deletion of the pod
+    /// uses the pod's own grace period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_seconds: Option<u64>,
 }

@@ -1,10 +1,10 @@
 //! Applies manifests as `kubectl apply` does, optionally only if the cluster is still in the state
 //! that a plan was based on.
 //!
-//! A new object is created. An existing one gets a patch that sets the manifest's fields, and
-//! removes those that only the last applied manifest had. That manifest is recorded in kubectl's
-//! annotation, so both tools can manage the same object. A plan sends the same requests as dry
-//! runs.
+//! A new object is created. An existing object gets a patch that sets the fields of the manifest,
+//! and removes the fields that were dropped since the last applied manifest. The last applied
+//! manifest is recorded in kubectl's annotation, so both tools can manage the same object. A plan
+//! sends the same requests as dry runs.
 
 pub(crate) mod last_applied;
 pub(crate) mod messages;
@@ -18,6 +18,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use kontiki_base::retry::{Attempts, Policy};
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::manifests::{Index, planned};
@@ -28,11 +29,11 @@ use self::request::{Answer, Request};
 use self::target::Target;
 use crate::undo::ApplyId;
 
-/// Attempts per object, where concurrent writes cause conflicts.
-const MAX_ATTEMPTS: usize = 20;
-/// How many times one apply polls until the kinds that it has defined are served: ten seconds in
-/// all.
-const MAX_POLLS: usize = 100;
+/// The maximum number of attempts per object, if concurrent writes cause conflicts.
+const MAX_ATTEMPTS: u32 = 20;
+/// A kind is not served at once after its CustomResourceDefinition is created. One apply waits at
+/// most this many times for new kinds, which is ten seconds in all.
+const MAX_POLLS: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const UNCHANGED: &str = "unchanged";
 
@@ -45,9 +46,9 @@ pub struct Applied {
     pub warnings: Vec<String>,
 }
 
-/// Applies the objects in order and reports each. A rejected object does not stop the others; a
-/// server that does not answer does. With the index of a plan, nothing is applied if the objects or
-/// the manifests have changed since.
+/// Applies the objects in order and reports each result. The apply continues after a rejected
+/// object, but stops if the server does not answer. With `plan_index`, nothing is applied if the
+/// objects or the manifests have changed since that plan.
 pub async fn apply(
     objects: &ObjectClient,
     manifests: &[Value],
@@ -85,12 +86,16 @@ pub async fn apply_recording(
         }
         if index.text() != expected {
             let message = format!(
-                "the objects or their files have changed since plan {expected}, so nothing was applied; run `kontiki plan` again"
+                "the objects or their files have changed since plan {expected}, so nothing was \
+                 applied. Run `kontiki plan` again."
             );
             return Err(with_reason(Reason::Conflict, message));
         }
     }
-    let mut applier = Applier { objects, written, n_polls: 0 };
+    let mut polls = Policy::attempts(1 + MAX_POLLS).with_delay(POLL_INTERVAL).start();
+    // The first attempt has no delay. Using it up here makes each later one wait.
+    polls.next().await;
+    let mut applier = Applier { objects, written, polls };
     for (target, planned_state) in targets.iter().zip(planned_states) {
         if report(applier.apply(target, planned_state).await?).is_break() {
             break;
@@ -102,7 +107,8 @@ pub async fn apply_recording(
 struct Applier<'a> {
     objects: &'a ObjectClient,
     written: &'a mut ApplyId,
-    n_polls: usize,
+    /// The waits for new kinds, whose limit all objects share.
+    polls: Attempts,
 }
 
 impl Applier<'_> {
@@ -122,8 +128,9 @@ impl Applier<'_> {
             Ok(endpoint) => endpoint,
             Err(error) => return failed(anyhow!(error.clone())),
         };
-        let mut n_attempts = 0;
-        while n_attempts < MAX_ATTEMPTS {
+        let mut attempts = Policy::attempts(MAX_ATTEMPTS).start();
+        attempts.next().await;
+        loop {
             let response = self.objects.send("GET", &endpoint.object, None).await?;
             let current = match response.json() {
                 Ok(current) => Some(current),
@@ -133,16 +140,18 @@ impl Applier<'_> {
             let mut request = Request::new(&target.manifest, current.as_ref());
             // If the manifest's API version is new, the plan read the object in another version, so
             // the two cannot be compared.
-            if let Some(planned_state) = planned_state.as_ref().filter(|_| endpoint.is_served)
+            if endpoint.is_served
+                && let Some(planned_state) = &planned_state
                 && current.as_ref().map(planned) != planned_state.as_ref().map(planned)
             {
                 return failed(anyhow!(
-                    "the object has changed since the plan; run `kontiki plan` again"
+                    "the object has changed since the plan was made. Run `kontiki plan` again."
                 ));
             }
             // Without a precondition, a patch that changes nothing may return the revision of
-            // somebody else's write. The last attempt has none, so that a busy object is applied.
-            let is_conditional = planned_state.is_some() || n_attempts + 1 < MAX_ATTEMPTS;
+            // another client's write. The last attempt has no precondition, so that an object that
+            // is written often is still applied.
+            let is_conditional = planned_state.is_some() || !attempts.is_last();
             if is_conditional {
                 request.require_current_version();
             }
@@ -156,17 +165,22 @@ impl Applier<'_> {
                             self.written.record(&new);
                         } else {
                             warnings.push(
-                                "others keep writing it, so `kontiki undo --apply` will leave it alone".into(),
+                                "other clients keep writing this object, so `kontiki undo \
+                                 --apply` will not revert it"
+                                    .into(),
                             );
                         }
                     }
                     return Ok(applied(Ok(outcome), warnings));
                 }
-                Err(it) if it.code == 404 && !endpoint.is_served && self.n_polls < MAX_POLLS => {
-                    self.n_polls += 1;
-                    tokio::time::sleep(POLL_INTERVAL).await;
+                Err(it) if it.code == 404 && !endpoint.is_served && !self.polls.is_last() => {
+                    self.polls.next().await;
                 }
-                Err(it) if it.code == 409 && !request.is_outdated() => n_attempts += 1,
+                Err(it) if it.code == 409 && !request.is_outdated() => {
+                    if !attempts.next().await {
+                        break;
+                    }
+                }
                 Err(it) => return Ok(applied(Err(it.into()), warnings)),
             }
         }

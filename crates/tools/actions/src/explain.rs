@@ -1,10 +1,12 @@
-//! Why an object does not work: a pod, a workload, a CronJob, an autoscaler, a Service, an Ingress,
-//! a route, a claim or a node. Each module finds the [`Cause`]s for one kind, and follows
-//! references to the others, so that the answer names what has to change. For requests, a [`Trace`]
-//! shows the way to the pods, whose ports are really tried.
+//! Explains why an object does not work: a pod, a workload, a CronJob, an autoscaler, a Service, an
+//! Ingress, a route, a claim or a node.
 //!
-//! The reasoning that the leader's checks share is in `kontiki_findings`. The modules here read the
-//! objects that it needs.
+//! Each module finds the [`Cause`]s for one kind. It follows references to other objects, so that
+//! the answer names the object that has to change. For objects that receive requests, a [`Trace`]
+//! shows each step from the client to the pods, and includes a real connection to their ports.
+//!
+//! The rules that find causes are in `kontiki_findings`, because the leader's health checks use
+//! them too. The modules here read the objects that those rules need.
 
 mod autoscaler;
 mod backends;
@@ -57,7 +59,8 @@ use self::service::Inspected;
 pub use self::trace::{Step, StepOutcome, Trace};
 use crate::placement;
 
-/// The findings that need no list of the cluster's nodes and pods.
+/// What is wrong with an object. It is found without listing all nodes and pods of the cluster;
+/// [`Explanation::report`] adds the scheduler's view, which needs those lists.
 #[derive(Default)]
 pub struct Explanation {
     /// The most likely cause comes first. Empty if nothing is wrong.
@@ -65,11 +68,11 @@ pub struct Explanation {
     /// The object's state in one line, followed by a workload's failure conditions or an Ingress's
     /// certificates; empty for a pod.
     pub workload: Vec<String>,
-    /// The pod that was asked for, or the pod that stands for a workload's unready pods.
+    /// The pod that was asked for, or one example of the unready pods of a workload.
     pub pod: Option<Pod>,
-    /// The symptoms of that pod on its node.
+    /// The problems that the node reports for `pod`.
     pub problems: Vec<String>,
-    /// The ways of requests from an Ingress, a route or a Service to its pods.
+    /// The paths that requests take from an Ingress, a route or a Service to the pods.
     pub traces: Vec<Trace>,
     /// The reads that failed, and may hide a cause.
     pub notes: Vec<String>,
@@ -99,8 +102,8 @@ impl Explanation {
         Self::of_object(objects, &resource, &object, None, from, now_ms).await
     }
 
-    /// Explains the rule of an Ingress or an HTTPRoute that a URL leads to. It is sought in one
-    /// namespace, or in all if `namespace` is empty.
+    /// Explains the rule of an Ingress or an HTTPRoute that a URL leads to. Searches `namespace`,
+    /// or all namespaces if it is empty.
     pub async fn for_url(
         objects: &ObjectClient,
         url: &str,
@@ -190,8 +193,8 @@ impl Explanation {
         self.traces.extend(traces);
     }
 
-    /// Whether a URL's requests have reached their Services, so that a missing one is another
-    /// rule's.
+    /// Whether the requests for `url` have reached all their Services. If so, a missing Service
+    /// belongs to another rule, and does not explain this URL.
     fn has_reached_services(&self, url: Option<&UrlRequest>) -> bool {
         url.is_some() && self.traces.iter().all(|it| !it.has_failed_at("Service"))
     }
@@ -278,9 +281,9 @@ fn not_found(object_ref: &ObjectRef) -> anyhow::Error {
     let kind = resource.kind.to_lowercase();
     let plural = &resource.plural;
     let message = match object_ref.namespace.as_str() {
-        "" => format!("there is no {kind} {name}; see `kubectl get {plural}`"),
+        "" => format!("there is no {kind} {name}. See `kubectl get {plural}`."),
         namespace => format!(
-            "there is no {kind} {name} in namespace {namespace}; see `kubectl get {plural} -A`"
+            "there is no {kind} {name} in namespace {namespace}. See `kubectl get {plural} -A`."
         ),
     };
     with_reason(Reason::NotFound, message)

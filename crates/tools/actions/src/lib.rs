@@ -2,9 +2,9 @@
 //! [`explain`] a pod, read an object's [`history`], [`undo`] a change, and roll back a
 //! [`release`] that fails.
 //!
-//! All of it uses the public API with the rights of the user, and returns data in which the values
-//! of Secrets are hidden, unless a field holds a whole object. Deliberately absent: flags,
-//! printing, files and HTTP.
+//! Every action uses the public API with the rights of the user. The results hide the values of
+//! Secrets, except in fields that hold a whole object. This crate has no flags, printing, files or
+//! HTTP server: those belong to its callers.
 
 pub mod apply;
 pub mod explain;

@@ -1,5 +1,6 @@
-//! What applying manifests would change, where new pods would be scheduled, which pods they would
-//! preempt, and what a quota would refuse. It changes nothing.
+//! Predicts what applying manifests would do, without changing anything: which objects would
+//! change, where new pods would be scheduled, which pods they would preempt, and what a quota would
+//! refuse.
 //!
 //! ```text
 //! manifests ─▶ dry runs ─▶ differences ─▶ new pods ─▶ admission ─▶ quotas ─▶ scheduler
@@ -15,6 +16,7 @@ mod preceding;
 use anyhow::Result;
 pub use changes::{Action, Change};
 pub use forecast::{Forecast, Placement};
+use kontiki_base::retry::Policy;
 use kontiki_client::manifests::Index;
 use kontiki_client::objects::ObjectClient;
 pub use lines::line_diff;
@@ -24,7 +26,7 @@ use self::preceding::PrecedingChanges;
 use crate::apply::target;
 
 /// Attempts to plan an object that others keep writing.
-const MAX_ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 /// The changes to objects. [`Forecast`] adds their effect on pods.
 pub struct Plan {
@@ -40,11 +42,10 @@ impl Plan {
         let mut index = Index::default();
         let mut changes = Vec::new();
         for target in target::resolve(objects, manifests, namespace) {
+            let mut attempts = Policy::attempts(MAX_ATTEMPTS).start();
+            attempts.next().await;
             let mut change = Change::plan(objects, &target, PrecedingChanges(&changes)).await?;
-            for _ in 1..MAX_ATTEMPTS {
-                if !change.has_concurrent_write() {
-                    break;
-                }
+            while change.has_concurrent_write() && attempts.next().await {
                 change = Change::plan(objects, &target, PrecedingChanges(&changes)).await?;
             }
             target.add_to(&mut index, change.old.as_ref());

@@ -1,12 +1,12 @@
-//! `--rollback-on-failure`: applies a release, waits for its rollout, and takes it back if it
-//! fails.
+//! Implements `--rollback-on-failure`: applies a release, waits for its rollout, and rolls it back
+//! if it fails. A release is the set of writes that one `apply` or `compose up` makes.
 //!
 //! ```text
 //! apply, and watch the rollouts ─┬─ all are healthy ─▶ success
 //!                                └─ error, failure or signal ─▶ explain ─▶ undo ─▶ wait ─▶ error
 //! ```
-//! The caller applies its objects through [`Release::client`], which records each write. So nothing
-//! that it does can be missing from the rollback.
+//! The caller applies its objects through [`Release::client`], which records each write. The
+//! rollback therefore covers everything that the caller has changed.
 
 mod hold;
 mod journal;
@@ -40,7 +40,8 @@ use crate::workload::is_workload;
 
 /// The default limit for the rollout of each workload.
 pub const TIMEOUT_SECONDS: u64 = 300;
-/// The previous release gets at least this long, because its pods may have to start again.
+/// After a rollback, the previous release gets at least this long to become healthy, because its
+/// pods may have to start again.
 const MIN_RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Receives the lines for the user. They may contain any text of the cluster's objects and logs.
@@ -49,7 +50,7 @@ pub type Report<'a> = &'a dyn Fn(&str);
 pub struct Release {
     api: Retrying,
     journal: Journal,
-    /// Its writes are not recorded.
+    /// A client whose writes are not recorded in the journal.
     objects: ObjectClient,
     /// The limit for the rollout of each workload.
     timeout: Duration,
@@ -76,9 +77,9 @@ impl Release {
         ObjectClient::discover(Box::new(self.journal.clone()), self.objects.namespace.clone()).await
     }
 
-    /// Runs `apply`, which writes through [`Self::client`], and succeeds once the workloads that it
-    /// has changed and those among `manifests` are healthy. From this call on, SIGINT and SIGTERM
-    /// no longer end the process.
+    /// Runs `apply`, which must write through [`Self::client`]. Succeeds once the changed workloads
+    /// and the workloads among `manifests` are healthy. From this call on, SIGINT and SIGTERM start
+    /// a rollback instead of ending the process.
     pub async fn run(
         &self,
         (manifests, namespace): (&[Value], &str),
@@ -90,7 +91,7 @@ impl Release {
         let signals = async {
             first.await;
             let second = shutdown_signal()?;
-            report("Interrupted; a second signal exits without finishing the rollback");
+            report("Interrupted. A second signal exits without finishing the rollback.");
             interrupted.notify_one();
             second.await;
             anyhow::Ok(())
@@ -109,13 +110,14 @@ impl Release {
         }
     }
 
-    /// Finishes the rollback of a release whose command has ended before that.
+    /// Finishes a rollback that an earlier command left incomplete.
     pub async fn finish_rollback(&self, id: &ApplyId, report: Report<'_>) -> Result<()> {
         let (changes, missing) = Changed::from_history(&self.objects, id).await?;
         self.restore(&changes, id, report).await?;
         if !missing.is_empty() {
             bail!(
-                "the rest was rolled back, but the history has no change that you may see at these revisions: {missing}"
+                "the rollback is incomplete: the history has no change that you may see at the \
+                 revisions {missing}. All other changes were rolled back."
             );
         }
         report("The release was rolled back");
@@ -137,7 +139,10 @@ impl Release {
             watcher.notes().iter().for_each(|it| report(it));
             for subject in changed.iter().filter(|it| it.is_held) {
                 if let Err(error) = hold::lift(&self.objects, &subject.path).await {
-                    report(&format!("{} keeps its minReadySeconds: {error:#}", subject.title));
+                    report(&format!(
+                        "Failed to remove the temporary minReadySeconds of {}: {error:#}",
+                        subject.title
+                    ));
                 }
             }
             let checked = tokio::select! {
@@ -151,9 +156,10 @@ impl Release {
             }
             return checked;
         };
-        let reason = format!("{failure}");
+        // Further sentences follow the reason, which may have a full stop of its own.
+        let reason = failure.to_string().trim_end_matches('.').to_owned();
         if !matches!(failure, Failure::Interrupted) {
-            // The logs go with the pods, so they are read before the rollback.
+            // The rollback deletes the failed pods and their logs, so read the logs first.
             let culprit = failure.path();
             tokio::select! {
                 lines = watcher.explain(changed, culprit) => lines.iter().for_each(|it| report(it)),
@@ -163,9 +169,9 @@ impl Release {
         let settled = self.journal.settle().await;
         let changes = self.journal.changes();
         let id = self.journal.id();
-        settled.with_context(|| format!("{reason}; failed to roll back{}", self.hint(&id)))?;
+        settled.with_context(|| format!("{reason}. The rollback failed{}", self.hint(&id)))?;
         if changes.is_empty() {
-            bail!("{reason}; nothing was changed");
+            bail!("{reason}. There is no rollback, because nothing was changed.");
         }
         report(&format!("Rolling back: {reason}"));
         self.restore(&changes, &id, report).await.context(reason.clone())?;
@@ -178,16 +184,18 @@ impl Release {
         }
         if unchanged.is_empty() && changes.iter().all(|it| it.original().is_none()) {
             bail!(
-                "{reason}; this was the first release, so there is nothing to go back to: it was removed, and its data was kept"
+                "{reason}. This was the first release, so there is nothing to go back to. The \
+                 release was removed, and its data was kept."
             );
         }
         if let Err(failure) = self.wait(unchanged, Mode::Unchanged, report).await {
-            bail!("{reason}; it was rolled back, but {failure}");
+            bail!("{reason}. The release was rolled back, but {failure}.");
         }
-        bail!("{reason}; it was rolled back, and the previous release is healthy")
+        bail!("{reason}. The release was rolled back, and the previous release is healthy.")
     }
 
-    /// The rollouts are watched while `apply` runs, because that may wait for a failed workload.
+    /// Runs `apply` and waits for the rollouts. They are watched while `apply` runs, because
+    /// `apply` may itself be waiting for a workload that has failed.
     async fn roll_out(
         &self,
         watcher: &mut Watcher<'_>,
@@ -220,7 +228,7 @@ impl Release {
                 verdict = watching => verdict,
                 () = interrupted.notified() => Err(Failure::Interrupted),
             };
-            // A write that is abandoned on its way could arrive after the rollback.
+            // Wait for a write in flight, because it could otherwise arrive after the rollback.
             self.journal.wait_for_write().await;
             verdict
         };
@@ -229,8 +237,8 @@ impl Release {
             verdict = verdict => return verdict,
             Err(error) = applying => error,
         };
-        // If `apply` has waited for a failed workload, its error refers to logs that the rollback
-        // deletes.
+        // Prefer the failure of a workload to the error of `apply`. If `apply` was waiting for that
+        // workload, its error refers to logs that the rollback deletes.
         watcher.set_subjects(self.journal.workloads());
         match watcher.poll().await {
             Err(failure @ Failure::Workload { .. }) => Err(failure),
@@ -238,10 +246,13 @@ impl Release {
         }
     }
 
-    /// A workload that was broken before is no reason to roll back, but neither is it a success.
+    /// Checks the workloads that the release did not change. If one is unhealthy, the command
+    /// fails, but there is no rollback, because the release is not at fault.
     async fn check_unchanged(&self, unchanged: Vec<Subject>, report: Report<'_>) -> Result<()> {
         if let Err(failure) = self.wait(unchanged, Mode::Unchanged, report).await {
-            bail!("{failure}; this release has not changed it, so nothing was rolled back");
+            bail!(
+                "{failure}. This release has not changed that workload, so nothing was rolled back."
+            );
         }
         report("The release is healthy");
         Ok(())
@@ -292,10 +303,11 @@ impl Release {
         };
         let mut undoer = ReleaseUndoer::new(&objects, changes, self.timeout);
         undoer.restore_configuration(&mut on_step).await;
-        // These pods are sought now, so that none is among them that the next step starts.
+        // Look for stale pods before the workloads are restored, so that the pods which the restore
+        // starts are not mistaken for stale ones.
         let with_stale_pods = stale::find(&objects, changes).await;
         undoer.restore_workloads(&mut on_step).await;
-        report("Data is never rolled back: volumes stay as the release has left them");
+        report("Data is never rolled back: volumes keep what the failed release wrote");
 
         let mut subjects = with_stale_pods.unwrap_or_else(|error| {
             report(&format!("Failed to look for pods with the new configuration: {error:#}"));
@@ -316,43 +328,52 @@ impl Release {
         let recovered = self.wait(subjects, Mode::Recovery, report).await;
         if !left.is_empty() {
             let hint = if may_continue { self.hint(id) } else { String::new() };
-            bail!("the rollback is incomplete, and lacks {}{hint}", left.join(", "));
+            bail!("the rollback is incomplete, and did not restore {}{hint}", left.join(", "));
         }
-        recovered.map_err(|it| anyhow!("it was rolled back, but in the previous release, {it}"))
+        recovered
+            .map_err(|it| anyhow!("the release was rolled back, but in the previous release, {it}"))
     }
 
-    /// The end of a message, with the command that finishes the rollback.
+    /// The last sentence of an error message, which names the command that finishes the rollback.
+    /// It is empty if nothing was written.
     fn hint(&self, id: &ApplyId) -> String {
         let command = self.undo_command(&["--failed"], id);
-        command.map(|it| format!("; to finish it, run: {it}")).unwrap_or_default()
+        command.map(|it| format!(". To finish the rollback, run: {it}")).unwrap_or_default()
     }
 
-    /// `None` if nothing was written.
+    /// The `kontiki undo` command for the writes of `id`; `None` if nothing was written.
     fn undo_command(&self, flags: &[&str], id: &ApplyId) -> Option<String> {
+        if id.is_empty() {
+            return None;
+        }
         let id_text = id.to_string();
         let mut words = [&["kontiki", "undo"], flags, &["--apply", &id_text]].concat();
         words.extend(self.cluster_flags.iter().map(String::as_str));
-        shlex::try_join(words).ok().filter(|_| !id.is_empty())
+        shlex::try_join(words).ok()
     }
 }
 
-/// What has happened to an object, and whether it still belongs to the failed release.
+/// Describes what the rollback did with an object. Also returns whether the object is still in the
+/// state of the failed release.
 fn describe(change: &Changed, outcome: &RollbackOutcome) -> (String, bool) {
     let is_job = change.kind() == "Job";
     if let (RollbackOutcome::Reverted(_), Some(image)) = (outcome, change.lost_image()) {
         let line = format!(
-            "restored, but its image {image} has been replaced, so new pods run the failed build; build the previous version again"
+            "restored, but its image {image} has been replaced, so new pods run the failed build. \
+             Build the previous version again."
         );
         return (line, true);
     }
     match outcome {
         RollbackOutcome::Reverted(_) => ("restored".to_owned(), false),
         RollbackOutcome::Deleted(_) if is_job && change.original().is_some() => (
-            "deleted; its effects stay, and the Job of the previous release is not run again"
+            "deleted, but its effects stay, and the Job of the previous release is not run again"
                 .into(),
             false,
         ),
-        RollbackOutcome::Deleted(_) if is_job => ("deleted; its effects stay".to_owned(), false),
+        RollbackOutcome::Deleted(_) if is_job => {
+            ("deleted, but its effects stay".to_owned(), false)
+        }
         RollbackOutcome::Deleted(_) => ("deleted".to_owned(), false),
         RollbackOutcome::AlreadyUndone => ("unchanged".to_owned(), false),
         RollbackOutcome::Kept(reason) => (

@@ -1,6 +1,8 @@
-//! Restores an earlier version of an object, even of a deleted one. It is an ordinary write through
-//! the API: it needs the same rights, passes admission, fails if somebody else has changed the
-//! object in the meantime, and can itself be undone. A [`Rollback`] takes back a whole apply.
+//! Restores an earlier version of an object, even of a deleted object. A [`Rollback`] takes back a
+//! whole apply.
+//!
+//! An undo is an ordinary write through the API. It needs the same rights, passes admission, fails
+//! if somebody else has changed the object in the meantime, and can itself be undone.
 
 mod apply_id;
 mod contents;
@@ -42,7 +44,7 @@ pub struct Undone {
     pub revision: Option<u64>,
     /// How the restored object differs from the earlier one.
     pub notes: Vec<String>,
-    /// The objects that had been deleted with it, and the revision of that deletion.
+    /// The objects that were deleted together with this one, and the revision of that deletion.
     pub contents: Contents,
     pub contents_revision: u64,
 }
@@ -63,7 +65,8 @@ pub async fn undo(
         None => before_last_change(&history.versions)?,
     };
     if history.is_terminating {
-        let message = "the object is still being deleted; try again when it is gone, or look at its finalizers if it stays";
+        let message = "the object is still being deleted. Try again when it is gone. If it stays, \
+            check its finalizers.";
         return Err(with_reason(Reason::Conflict, message));
     }
     let path = object_ref.path();
@@ -87,10 +90,11 @@ pub async fn undo(
             ("recreated", recreated.object, deletions.next())
         }
         (_, ChangeType::Deleted) if restored.n_contents == 0 => bail!(
-            "the object was deleted at revision {from}; to delete it again, use `kubectl delete`"
+            "the object was deleted at revision {from}. To delete it again, use `kubectl delete`."
         ),
         (_, ChangeType::Deleted) if to.is_none() => bail!(
-            "the object was deleted at revision {from}, and exists again; `--to {from}` brings back the objects that it had then"
+            "the object was deleted at revision {from}, and has been created again since. To \
+             bring back the objects that it contained then, add `--to {from}`."
         ),
         (_, ChangeType::Deleted) => ("refilled", current.object.clone(), Some(restored)),
         _ => {
@@ -108,40 +112,45 @@ pub async fn undo(
     let contents = match deletion {
         Some(deletion) => {
             contents::restore(objects, &path, deletion, is_dry_run).await.with_context(|| {
-                format!("failed to restore the contents; `--to {contents_revision}` continues")
+                format!(
+                    "failed to restore the contents (run the command with `--to \
+                     {contents_revision}` to continue)"
+                )
             })?
         }
         None => Contents::default(),
     };
     let is_namespace = recreate::is_kind(&written, "v1", "Namespace");
     if is_namespace && deletion.is_some_and(|it| !matches!(it.origin, Origin::User { .. })) {
-        notes.push("it is empty, because its deletion is not in the history".to_owned());
+        notes.push("the namespace is empty, because its deletion is not in the history".to_owned());
     }
     let revision = Meta::new(&written).resource_version().parse().ok();
     Ok(Undone {
         outcome,
         from,
-        revision: revision.filter(|_| !is_dry_run),
+        revision: if is_dry_run { None } else { revision },
         notes,
         contents,
         contents_revision,
     })
 }
 
-/// Fails if `object`, which is `restored` again, would run the image of a later version.
+/// Fails if writing `object`, the content of the version `restored`, would run the image of a later
+/// version. That happens when a later build or pull has moved the image's tag.
 fn check_image(object: &Value, restored: &Version, history: &History) -> Result<()> {
     let mut later = history.versions.iter().filter(|it| it.revision > restored.revision);
     if let Some(image) = later.find_map(|it| marks::lost_image(object, &it.object)) {
         bail!(
-            "revision {} names its image by the tag {image}, which a later image has taken over, so the earlier program would not come back; build or pull that version again, and run `kontiki compose up`",
+            "cannot go back to revision {}: the tag {image} now points to a newer image. Build or \
+             pull the old version again, then run `kontiki compose up`.",
             restored.revision
         );
     }
     Ok(())
 }
 
-/// Restores the configs and secrets that belong to a version of a Compose service, and names them.
-/// `trial` is a dry run of the workload's write.
+/// Restores the configs and secrets that belong to a version of a Compose service, and returns a
+/// note for each. `trial` is a dry run of the workload's write.
 async fn restore_files<T>(
     objects: &ObjectClient,
     restored: &Version,
@@ -150,7 +159,8 @@ async fn restore_files<T>(
 ) -> Result<Vec<String>> {
     let files = service::changed_files(objects, restored).await?;
     if !files.is_empty() {
-        // The files have to be written first, but must stay if the workload is refused.
+        // The files are written before the workload. Try the workload first, so that the files stay
+        // unchanged if the server refuses it.
         trial.await?;
     }
     let mut notes = Vec::new();
@@ -180,14 +190,16 @@ fn with_hint(error: anyhow::Error, object_ref: &ObjectRef) -> anyhow::Error {
     if namespace.is_empty() || reason_of(&error) != Reason::NotFound {
         return error;
     }
-    let message =
-        format!("{error:#}; `kontiki undo namespace/{namespace}` brings it back with its objects");
+    let message = format!(
+        "{error:#}. Run `kontiki undo namespace/{namespace}` to bring the namespace back with its \
+         objects."
+    );
     with_reason(Reason::NotFound, message)
 }
 
-/// The version before the last change by a user, and the content that takes this change back. Later
-/// changes by controllers are kept, such as a pod's node or an autoscaler's replicas. If no user
-/// has changed the object, it is the previous version.
+/// Returns the version before the last change by a user, and the content that takes this change
+/// back. Later changes by controllers are kept, such as the node of a pod or the replicas that an
+/// autoscaler has set. If no user has changed the object, returns the previous version.
 fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
     let [.., previous, current] = versions else {
         bail!("the object has no earlier version");
@@ -203,19 +215,23 @@ fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
             Ok((before, content))
         }
         _ if skipped.contains(&current.revision) || skipped.contains(&previous.revision) => bail!(
-            "the object has no earlier version, except those of releases that were rolled back; `--to` restores one of them"
+            "all earlier versions of the object belong to releases that were rolled back. To \
+             restore one of them, use `--to`."
         ),
         _ => Ok((previous, previous.content())),
     }
 }
 
-/// The revisions that `undo` passes over: those of failed releases and their rollbacks, which
-/// cancel each other, and those that only end the hold of a rollout.
+/// The revisions that `undo` skips:
+///
+/// - failed releases and their rollbacks, which cancel each other out;
+/// - writes that only remove the temporary `minReadySeconds` of a rollout.
 fn changes_of_releases(versions: &[Version]) -> BTreeSet<u64> {
     let is_held = |it: &Version| Meta::new(&it.object).annotation(marks::HELD).is_some();
     let target =
         |it: &Version| Meta::new(&it.object).annotation(marks::ROLLED_BACK_TO)?.parse::<u64>().ok();
-    // The annotation stays on later versions, and an undo may bring an older value back.
+    // The annotation stays on later versions, and an undo may bring back an older value. So only a
+    // value that is higher than all earlier ones marks a new rollback.
     let mut revisions = BTreeSet::new();
     let mut newest_target = versions.first().and_then(target);
     for (before, after) in versions.iter().zip(versions.iter().skip(1)) {
@@ -239,7 +255,8 @@ fn take_back(current: &mut Value, before: &Value, after: &Value) {
     let (Some(old), Some(new), Some(fields), false) =
         (before.as_object(), after.as_object(), current.as_object_mut(), is_unchanged_since)
     else {
-        return current.clone_from(before);
+        current.clone_from(before);
+        return;
     };
     fields.retain(|name, _| old.contains_key(name) || !new.contains_key(name));
     for (name, value) in old.iter().filter(|(name, it)| new.get(*name) != Some(it)) {

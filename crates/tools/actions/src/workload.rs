@@ -1,7 +1,7 @@
-//! A typed view of the fields that the kinds which run pods have in common.
+//! A typed view of the fields that workloads have in common, such as `replicas` and `template`.
 //!
-//! Custom kinds use the same names, but may give them other types. Such a field reads as absent,
-//! and does not hide the others.
+//! A custom kind may use the same field names with other types. A field of the wrong type reads as
+//! absent, and the other fields are still decoded.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ pub(crate) struct Spec {
     pub update_strategy: Strategy,
     /// A label selector, or the plain map of labels that a ReplicationController has.
     pub selector: Value,
-    /// The pod template with all its fields, as a dry run has to send it.
+    /// The pod template. It stays JSON, because a dry run has to send all of its fields.
     pub template: Value,
 }
 
@@ -124,7 +124,8 @@ pub(crate) fn is_workload(object: &Value) -> bool {
     )
 }
 
-/// The kinds and names of the ConfigMaps and Secrets that the containers of a pod's spec get.
+/// The kinds and names of the ConfigMaps and Secrets that a pod's spec uses in variables and
+/// volumes.
 pub(crate) fn configuration_of(spec: &Value) -> BTreeSet<(&'static str, String)> {
     let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
     let variables = containers.flat_map(|it| {

@@ -1,5 +1,5 @@
-//! Creates, updates and removes a project: service by service, waiting for the conditions of
-//! `depends_on` in between.
+//! Creates, updates and removes the objects of a Compose project. Services are applied one at a
+//! time, and each waits for the conditions in its `depends_on`.
 
 mod addresses;
 pub(crate) mod nodes;
@@ -30,10 +30,10 @@ use crate::service::{Condition, Service};
 use crate::workload::{Kind, Workload, retry_in_place};
 use crate::{published, security};
 
-/// Annotation of pods that changes whenever they have to be replaced although nothing has changed.
+/// A pod annotation that gets a new value to force new pods when nothing else has changed.
 const RESTARTED: &str = "kontiki.io/compose-restarted";
-/// Annotation of a workload with a hash of all that needs new pods if it changes: the spec of a
-/// Job, and otherwise the template.
+/// A workload annotation with a hash of the fields whose change needs new pods. For a Job these are
+/// the whole spec, and for other workloads the pod template.
 const SPEC_HASH: &str = "kontiki.io/compose-hash";
 
 pub struct UpOptions {
@@ -55,7 +55,8 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
     // Outdated objects are removed first, because they may hold ports and volumes.
     remove::outdated(cluster, project, options.keep_orphans).await?;
     let mut versions = BTreeMap::new();
-    // Services are created before workloads, so that every name resolves when a container starts.
+    // Service objects are created before workloads, so that every name resolves when a container
+    // starts.
     let services = project.services.iter().flat_map(|it| &it.services);
     let services: Vec<Value> = services.map(|it| json!(it)).collect();
     for object in project.shared.iter().chain(&services) {
@@ -64,7 +65,7 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
         versions.insert((kind_of(object), name_of(object)), version);
     }
     let mut progress = Progress::default();
-    // The pods of each service before it was applied, and the services that get new ones.
+    // The pods of each service before the apply, and the services that get new pods.
     let mut earlier_pods = Vec::new();
     let mut replaced = BTreeSet::new();
     for service in &project.services {
@@ -72,7 +73,10 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
         for dependency in &service.after {
             let other = project.services.iter().find(|it| it.runs(&dependency.service));
             let can_wait = has_nodes || dependency.condition != Condition::Started;
-            let Some(other) = other.filter(|_| can_wait) else {
+            if !can_wait {
+                continue;
+            }
+            let Some(other) = other else {
                 continue;
             };
             let other = (other.name.as_str(), &other.workload);
@@ -91,24 +95,31 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
         earlier_pods.push(pods);
         progress.end("applied");
     }
-    for service in project.services.iter().filter(|_| options.wait) {
-        progress.begin(&service.name);
-        let (condition, outcome) = if service.is_awaited {
-            (Condition::Completed, "completed")
-        } else {
-            (Condition::Healthy, "is ready")
-        };
-        let own = (service.name.as_str(), &service.workload);
-        wait(cluster, &mut progress, own, condition, options.timeout).await?;
-        progress.end(outcome);
+    if options.wait {
+        for service in &project.services {
+            progress.begin(&service.name);
+            let (condition, outcome) = if service.is_awaited {
+                (Condition::Completed, "completed")
+            } else {
+                (Condition::Healthy, "is ready")
+            };
+            let own = (service.name.as_str(), &service.workload);
+            wait(cluster, &mut progress, own, condition, options.timeout).await?;
+            progress.end(outcome);
+        }
     }
-    for (service, before) in project.services.iter().zip(earlier_pods).filter(|_| has_nodes) {
+    // Without nodes, no container starts.
+    if !has_nodes {
+        return Ok(());
+    }
+    for (service, before) in project.services.iter().zip(earlier_pods) {
         let own = (service.name.as_str(), &service.workload);
         for line in start(cluster, own, options.timeout).await? {
             output::warn(&line);
         }
         let after = cluster.pods(&service.workload).await?;
-        // The proxy follows the pods of a domain, so only other services can miss an address.
+        // The proxy follows the pods of a service with a domain. A new address of such a service
+        // only matters if another service depends on it.
         let mut dependencies = project.services.iter().flat_map(|it| &it.after);
         if (service.domain.is_none() || dependencies.any(|it| service.runs(&it.service)))
             && let Some(line) = addresses::describe_change(&service.name, &before, &after)
@@ -120,8 +131,8 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
     Ok(())
 }
 
-/// A service's workload as it is applied. `versions` are those of the ConfigMaps and Secrets, by
-/// kind and name.
+/// Returns the workload of a service, adapted to this cluster. `versions` has the content version
+/// of each ConfigMap and Secret, by kind and name.
 fn adapt(
     service: &Service,
     versions: &BTreeMap<(&str, &str), String>,
@@ -142,15 +153,16 @@ fn adapt(
     if nodes.have_lifecycle {
         retry_in_place(&mut workload);
     }
-    // Larger clusters may have policies that rely on `runAsUser`, or kubelets.
+    // Only a local cluster drops `runAsUser`. Larger clusters may have policies that rely on that
+    // field, or stock kubelets that ignore its replacement.
     if nodes.are_one_docker_host {
         security::allow_other_users(&mut workload)?;
     }
     Ok(workload)
 }
 
-/// Applies a workload whose current pods are `pods`. If those stay, they get `request`. Returns
-/// whether the workload has changed.
+/// Applies a workload whose current pods are `pods`. If the pods are not replaced, sends them
+/// `request` to start or restart their containers. Returns whether the workload has changed.
 async fn apply_workload(
     cluster: &Cluster,
     mut workload: Workload,
@@ -171,7 +183,8 @@ async fn apply_workload(
         None => addresses::prefer_nodes(&mut workload, pods),
     }
     let written = Workload::decode(&write_workload(cluster, &workload, recreate, options).await?)?;
-    // The hash does not show what others have changed in the stored template.
+    // The hash is unchanged if another client has edited the stored template, but the apply then
+    // still replaces the pods.
     let has_drifted = kept.as_ref().is_some_and(|it| it.template() != written.template());
     if kept.is_some() && !has_drifted {
         Target::new(&workload).run(cluster, request, options.timeout).await?;
@@ -199,14 +212,16 @@ async fn check_sources(cluster: &Cluster, project: &Project) -> Result<()> {
         if is_used && cluster.objects.get(&cluster.path(&object)?).await?.is_none() {
             let namespace = &cluster.namespace;
             bail!(
-                "the external {kind} {name} does not exist in namespace {namespace}; create it, or remove `external`"
+                "the external {kind} {name} does not exist in namespace {namespace}. Create it, \
+                 or remove `external`."
             );
         }
     }
     Ok(())
 }
 
-/// The stored version of an object. Fails if that does not belong to the project.
+/// Reads the stored version of an object. Fails if the stored object does not belong to the
+/// project.
 async fn get_own(cluster: &Cluster, object: &Value) -> Result<Option<Value>> {
     let path = cluster.path(object)?;
     let Some(found) = cluster.objects.get(&path).await? else {
@@ -214,7 +229,8 @@ async fn get_own(cluster: &Cluster, object: &Value) -> Result<Option<Value>> {
     };
     if [PART_OF, MANAGED_BY].iter().any(|it| label_of(&found, it) != label_of(object, it)) {
         bail!(
-            "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
+            "{path} already exists and does not belong to this project. Delete it, or choose \
+             another --namespace."
         );
     }
     Ok(Some(found))
@@ -232,7 +248,8 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
     cluster.objects.apply(object, &cluster.namespace).await
 }
 
-/// Like [`apply`], but also handles the changes that a stored workload does not accept.
+/// Like [`apply`], for a workload. Also handles the changes that the server would refuse as an
+/// update: a changed Job, and a switch to the strategy `Recreate`.
 async fn write_workload(
     cluster: &Cluster,
     workload: &Workload,
@@ -263,8 +280,10 @@ async fn write_workload(
     Ok(applied)
 }
 
-/// Whether a Job has to be replaced: it has finished, and `up` restarts exited containers as
-/// Compose does, or its template, which is immutable, has changed.
+/// Whether a Job has to be replaced. There are two reasons:
+///
+/// - The Job has finished, and `up` starts exited containers again, as Compose does.
+/// - The template has changed, and the template of a Job is immutable.
 fn must_run_again(found: &Workload, job: &Workload) -> bool {
     found.annotation(SPEC_HASH) != job.annotation(SPEC_HASH) || found.is_finished()
 }
@@ -278,7 +297,7 @@ async fn replace(cluster: &Cluster, object: &Value, timeout: Duration) -> Result
     Ok(())
 }
 
-/// Has a Deployment or DaemonSet replace its pods.
+/// Makes a Deployment or DaemonSet replace its pods.
 async fn roll(cluster: &Cluster, workload: &Value) -> Result<()> {
     let generation = Meta::new(workload).generation().to_string();
     let patch =
@@ -287,8 +306,8 @@ async fn roll(cluster: &Cluster, workload: &Value) -> Result<()> {
     cluster.objects.send("PATCH", &path, Some(&patch)).await?.check()
 }
 
-/// Gives a stored workload new pods. A Job is created again from its JSON, which also has the
-/// fields that this version does not know.
+/// Replaces the pods of a stored workload. A Job is deleted and created again. The new Job is made
+/// from the stored JSON, so that it keeps the fields that this version does not know.
 pub(crate) async fn replace_pods(
     cluster: &Cluster,
     workload: &Value,

@@ -1,4 +1,5 @@
-//! Services with a `build` section: `docker build` creates their images on this machine.
+//! Builds the images of services that have a `build` section, by running `docker build` on this
+//! machine.
 
 mod classic;
 
@@ -22,7 +23,7 @@ use crate::pull;
 pub(crate) struct BuildArgs {
     /// Services to build [default: all]
     pub services: Vec<String>,
-    /// Also build the services that they depend on
+    /// Also build the services that the named ones depend on
     #[arg(long)]
     with_dependencies: bool,
     /// Set a build argument; repeatable
@@ -67,7 +68,7 @@ pub struct Build {
     flags: Vec<Flag>,
     /// The service's `platform`, or else `build.platforms`.
     platforms: Vec<String>,
-    /// Whether an existing image is rebuilt too.
+    /// Whether the image is built even if it already exists.
     pub(crate) is_always: bool,
     pub(crate) is_quiet: bool,
 }
@@ -156,8 +157,9 @@ impl Build {
         self.path_in_file == format!("services.{service}.build")
     }
 
-    /// The platform for which to build an image that the nodes can run; `None` leaves the choice to
-    /// the engine. `nodes` are their architectures, as far as they are known.
+    /// Chooses the platform to build for, so that the nodes can run the image. `None` leaves the
+    /// choice to the engine. `nodes` has the known architectures of the nodes, and `engine` is the
+    /// architecture of the Docker Engine.
     pub(crate) fn platform_for(&self, nodes: &[String], engine: &str) -> Result<Option<String>> {
         if self.platforms.is_empty() {
             return Ok(kontiki_local_engine::store::foreign_platform(nodes, engine));
@@ -169,7 +171,8 @@ impl Build {
         match usable.min_by_key(|it| architecture_of(it) != engine) {
             Some(platform) => Ok(Some(platform.clone())),
             None => bail!(
-                "{}: the image is for {}, but the nodes have {}; change `platform` or `build.platforms`",
+                "{}: the image is for {}, but the nodes have {}. Change `platform` or \
+                 `build.platforms`.",
                 self.path_in_file,
                 self.platforms.join(", "),
                 nodes.join(", ")
@@ -187,18 +190,22 @@ impl Build {
     pub(crate) async fn run_for(&self, nodes: &[String], engine: &str) -> Result<()> {
         let platform = self.platform_for(nodes, engine)?;
         let flags = Vec::from_iter(platform.clone().map(|it| ("platform", it)));
-        // An attestation records the time, so it would give an unchanged image a new id.
+        // An attestation records the time of the build, so it would give an unchanged image a new
+        // ID.
         let built = self.run(&flags, &[("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")]).await;
         match platform.filter(|it| architecture_of(it) != engine) {
             None => built,
-            Some(platform) => built.with_context(|| format!(
-                "this {engine} engine has to build for {platform}; if it cannot, set up emulation \
-                 with QEMU, or set DOCKER_HOST to an engine of that platform"
-            )),
+            Some(platform) => built.with_context(|| {
+                format!(
+                    "failed to build for {platform} on an {engine} engine (if the engine lacks \
+                     that platform, set up emulation with QEMU, or set DOCKER_HOST to an engine \
+                     that has it)"
+                )
+            }),
         }
     }
 
-    /// `flags` override those from the file.
+    /// Builds the image. `flags` override the flags from the Compose file.
     async fn run(&self, flags: &[Flag], env: &[(&str, &str)]) -> Result<()> {
         let failed = || format!("{}: failed to build the image {}", self.path_in_file, self.image);
         let flags = [&self.flags, flags].concat();
@@ -242,7 +249,7 @@ impl Build {
 pub(crate) async fn run_locally(loaded: &Loaded, args: &BuildArgs) -> Result<()> {
     let mut flags = Vec::new();
     for entry in &args.build_arg {
-        // A name alone passes on the project's value.
+        // A name without a value takes the value of the project's variable.
         flags.push(match loaded.variables.get(entry) {
             Some(value) => ("build-arg", format!("{entry}={value}")),
             None => ("build-arg", entry.clone()),

@@ -19,16 +19,17 @@ use crate::names::{
 use crate::storage::site::Site;
 use crate::workload::{Record, Workload};
 
-/// The resources whose objects are named after services. All their objects are listed, to find name
-/// conflicts.
+/// The resources whose objects are named after services. All of their objects in the namespace are
+/// listed, in order to find name conflicts.
 const NAMED_AFTER_SERVICES: [&str; 4] =
     ["deployments.apps", "daemonsets.apps", "jobs.batch", "services"];
-/// All policies are listed too, because those of a project would widen others.
+/// All NetworkPolicies are listed too, because the policies of a project would allow traffic that
+/// other policies block.
 const POLICIES: &str = "networkpolicies.networking.k8s.io";
-/// Only some projects need the rights to these resources.
+/// The resources that only some projects use. The user need not have the right to list them.
 const OPTIONAL: [&str; 3] =
     [POLICIES, "ingresses.networking.k8s.io", "poddisruptionbudgets.policy"];
-/// The other resources of projects.
+/// The remaining resources of a project. Only the objects that Compose projects manage are listed.
 const SHARED: [&str; 3] = ["configmaps", "secrets", "persistentvolumeclaims"];
 
 /// The objects of a namespace, divided into the project's own and others.
@@ -48,14 +49,16 @@ pub struct Existing {
     of_other_projects: BTreeSet<(String, String)>,
     /// Whether the namespace has NetworkPolicies that no project has created.
     pub(crate) has_other_policies: bool,
-    /// Where the nodes are. Only the commands that create pods find that out.
+    /// Where the nodes run, relative to this command. Only commands that create pods set this.
     pub(crate) site: Site,
 }
 
 impl Existing {
-    /// Sorts the objects of a namespace. Earlier versions called the project `former_name`, because
-    /// they ignored `COMPOSE_PROJECT_NAME` and kept punctuation; a project that they started keeps
-    /// its label, and with that its volumes.
+    /// Divides the objects of a namespace into those of the project and others.
+    ///
+    /// `former_name` is the name that earlier versions gave the project: they ignored
+    /// `COMPOSE_PROJECT_NAME` and kept punctuation. A project that such a version started keeps its
+    /// label, and so keeps its volumes.
     pub fn new(project: &str, former_name: &str, objects: Vec<Value>) -> Result<Self> {
         let is_managed = |object: &Value| label_of(object, MANAGED_BY) == MANAGER;
         let owners: BTreeSet<(&str, &str)> = objects
@@ -109,7 +112,7 @@ impl Existing {
         self.of_other_projects.contains(&(kind.to_owned(), name.to_owned()))
     }
 
-    /// The workload that an item of `own` is, if it is one.
+    /// Returns the decoded form of an item of `own`, if that item is a workload.
     pub(crate) fn as_workload(&self, object: &Value) -> Option<&Workload> {
         self.workloads
             .iter()
@@ -117,7 +120,7 @@ impl Existing {
     }
 }
 
-/// A project in a namespace.
+/// A connection to the cluster, with the objects of one project in one namespace.
 pub struct Cluster {
     pub(crate) objects: ObjectClient,
     pub namespace: String,
@@ -215,7 +218,8 @@ impl Cluster {
         stored.as_ref().map(Workload::decode).transpose()
     }
 
-    /// The list of nodes as it was at the first call; `None` if the user may not read it.
+    /// The list of nodes, which is read once and then cached; `None` if the user may not list
+    /// nodes.
     pub(crate) async fn nodes(&self) -> Result<Option<&Value>> {
         let list = || async {
             let response = self.objects.send("GET", "/api/v1/nodes", None).await?;
@@ -266,7 +270,7 @@ impl Cluster {
             services.iter().find(|it| !known.iter().any(|known| is_named(known, it)))
         {
             bail!(
-                "project {} has no service {service:?} in namespace {}; see `kontiki compose ps`",
+                "project {} has no service {service:?} in namespace {}. See `kontiki compose ps`.",
                 self.project,
                 self.namespace
             );
@@ -306,7 +310,8 @@ fn is_at_localhost(server: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whether the user means this service. Earlier versions only recorded names as DNS labels.
+/// Whether `typed`, a name from the command line, refers to this service. Earlier versions recorded
+/// the names of services as DNS labels, so that form matches too.
 pub(crate) fn is_named(service: &str, typed: &str) -> bool {
     service == typed || service == name(typed)
 }

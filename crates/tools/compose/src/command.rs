@@ -1,4 +1,4 @@
-//! `kontiki compose`: its flags, and what each subcommand does with them.
+//! Defines the flags of `kontiki compose`, and dispatches to its subcommands.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -47,8 +47,8 @@ pub(crate) struct Files {
     file: Vec<PathBuf>,
 }
 
-// The flags of a subcommand that takes `-p` too. That flag is not global, because after `run` it
-// means `--publish`.
+// Adds `-p` to the flags of a subcommand. The flag is not global, because after `run` it means
+// `--publish`.
 #[derive(Debug, clap::Args)]
 struct Named<T: clap::Args> {
     /// Short for --project-name
@@ -81,7 +81,7 @@ pub(crate) struct ProjectArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Create or update the services, in dependency order, and remove those that left the file
+    /// Create or update the services in dependency order, and remove those no longer in the file
     Up(Named<UpArgs>),
     /// Stop the services and delete the project's objects
     Down(Named<DownArgs>),
@@ -144,7 +144,7 @@ impl Action {
 struct DownArgs {
     #[command(flatten)]
     files: Files,
-    /// Delete its named volumes too
+    /// Delete the project's named volumes too
     #[arg(short, long)]
     volumes: bool,
     /// Also remove the services that other files have started under this project name
@@ -189,7 +189,7 @@ struct LogsArgs {
     /// Number of earlier lines to print for each container
     #[arg(long, default_value = "all", value_name = "LINES")]
     tail: String,
-    /// Print only output since a time (2026-01-02T15:04:05Z) or of a period (10m)
+    /// Print only output since a time (2026-01-02T15:04:05Z) or from the last period (10m)
     #[arg(long)]
     since: Option<String>,
     /// Print the time of each line
@@ -208,7 +208,7 @@ struct LogsArgs {
 
 #[derive(Debug, clap::Args)]
 struct ExecArgs {
-    /// Do not allocate a terminal [default: if input and output are one]
+    /// Do not allocate a terminal [default: allocate one if input and output are terminals]
     #[arg(short = 'T', long, alias = "no-TTY")]
     no_tty: bool,
     /// Accepted for compatibility: input is always passed on
@@ -313,7 +313,7 @@ async fn run_action(args: Args) -> Result<i32> {
     Ok(0)
 }
 
-/// Reads the project, in which the named services are enabled, and prints the notes about it.
+/// Loads the project with the named services enabled, and prints the notes about it.
 fn load(options: Options, services: &[String]) -> Result<Loaded> {
     let warnings = Warnings::default();
     let loaded = crate::load(&Options { services: services.to_vec(), ..options }, &warnings)?;
@@ -340,8 +340,10 @@ async fn down(
         (Some(file), None) => project.open_loaded(file).await?,
         _ => project.find(options).await?,
     };
-    // With `-p`, the file in this directory may be that of another project.
-    if let Some(file) = file.as_ref().filter(|_| !remove_orphans && project.given_name().is_none())
+    // Skip this with `-p`, because the file in this directory may then belong to another project.
+    if !remove_orphans
+        && project.given_name().is_none()
+        && let Some(file) = &file
     {
         crate::origin::spare_foreign(&mut cluster, file, with_volumes).await;
     }
@@ -374,18 +376,18 @@ impl ProjectArgs {
         Cluster::open(objects, &self.kubeconfig.server()?, namespace, name, former_name).await
     }
 
-    /// An empty name counts as none. It would match every project of an earlier version, as those
-    /// record no name.
+    /// The project name from the command line. An empty name counts as none: earlier versions
+    /// recorded no name, so it would match all of their projects.
     fn given_name(&self) -> Option<&str> {
         self.project_name.as_deref().filter(|it| !it.is_empty())
     }
 
-    /// Opens a running project. Its file is only needed for its name.
+    /// Opens a running project. The Compose file is only read to find the project's name.
     async fn find(&self, options: &Options) -> Result<Cluster> {
         Ok(self.find_with_file(options).await?.0)
     }
 
-    /// Also returns the file, if that has given the name.
+    /// Like [`Self::find`], and also returns the Compose file if the name came from it.
     async fn find_with_file(&self, options: &Options) -> Result<(Cluster, Option<Loaded>)> {
         if let Some(name) = self.given_name() {
             return Ok((self.open(name, name).await?, None));
@@ -414,7 +416,7 @@ fn convert(options: &Options, show_secrets: bool) -> Result<()> {
     let mut project = crate::convert(loaded, &empty, &warnings)?;
     for reason in &project.missing {
         warnings.push(format!(
-            "{reason}, so its object is left out, and services that mount it cannot start"
+            "{reason}. Its object is left out, so services that mount it cannot start."
         ));
     }
     print_notes(warnings);
@@ -465,7 +467,7 @@ async fn execute(project: &ProjectArgs, options: &Options, mut args: ExecArgs) -
     if args.words.len() > 1 && args.words[0] == "--" {
         args.words.remove(0);
     }
-    // A name alone passes on this shell's value.
+    // A name without a value takes the value from this process's environment.
     let env = args.env.into_iter().filter_map(|entry| {
         let inherited = || Some(format!("{entry}={}", std::env::var(&entry).ok()?));
         if entry.contains('=') { Some(entry.clone()) } else { inherited() }

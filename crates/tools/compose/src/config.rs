@@ -1,4 +1,5 @@
-//! `kontiki compose config`: prints the project as it was read, or one kind of its names.
+//! `kontiki compose config`: prints the project as it was read, or only the names of its services,
+//! volumes, networks, profiles or images.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! The process of a service: its command, environment, health check, hooks and resources.
+//! Converts the keys that describe the process of a service: its command, environment, health
+//! check, hooks and resources.
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{
@@ -17,8 +18,8 @@ use crate::units::literal;
 
 /// Docker's default for `stop_grace_period`.
 const GRACE_SECONDS: i64 = 10;
-/// With 0, a pod would be deleted before its containers have ended, and its successor would find
-/// its ports and volumes in use.
+/// With a grace period of 0, a pod would be deleted before its containers have ended. The next pod
+/// would then find the ports and volumes in use.
 const MIN_GRACE_SECONDS: i64 = 1;
 
 pub fn take(
@@ -85,7 +86,8 @@ fn environment(service: &mut Mapping<'_>) -> Result<Vec<EnvVar>> {
 }
 
 /// A health check becomes a readiness probe, not a liveness probe, because Compose never restarts
-/// an unhealthy container. Without a `test`, the node makes the probe from the image's.
+/// an unhealthy container. Without a `test`, the node makes the probe from the image's
+/// `HEALTHCHECK`.
 fn health_check(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
     let mut keys = service.nested("healthcheck")?;
     let count = |number: i64| (number > 0).then(|| i32::try_from(number).unwrap_or(i32::MAX));
@@ -112,7 +114,11 @@ fn hook(service: &mut Mapping<'_>, key: &str) -> Result<Option<Vec<String>>> {
     let mut commands = Vec::new();
     for mut hook in service.mappings(key)? {
         if hook.take("user").is_some() | hook.flag("privileged")? {
-            service.note(key, "hooks run with the user and the privileges of the container, so commands that need more will fail");
+            service.note(
+                key,
+                "hooks run with the user and the privileges of the container, so commands that \
+                 need more privileges will fail",
+            );
         }
         if let Some(folder) = hook.text("working_dir")? {
             commands.push((vec!["cd".to_owned(), folder], false));
@@ -166,7 +172,13 @@ fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Reso
             fields.limits.get_or_insert_default().insert(name.to_owned(), quantity(limit));
         }
         if limit.is_some_and(|limit| request > Some(limit)) {
-            resources.note("reservations", format!("only as much {name} as the limit is reserved"));
+            resources.note(
+                "reservations",
+                format!(
+                    "the reservation of {name} is higher than the limit, so only the limit is \
+                     reserved"
+                ),
+            );
         }
         // Without a request, Kubernetes would reserve the whole limit, and projects would not fit
         // on a node that Docker runs them on.

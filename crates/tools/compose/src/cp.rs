@@ -1,7 +1,7 @@
 //! `kontiki compose cp`: copies files between this machine and a service's containers.
 //!
-//! The API can only run commands, so the container's `sh` inspects paths, and its `tar` packs and
-//! unpacks. Archives are streamed.
+//! The API can only run commands in a container. So `sh` in the container inspects paths, and `tar`
+//! in the container packs and unpacks files. Archives are streamed.
 
 mod pack;
 mod paths;
@@ -22,7 +22,8 @@ use self::paths::{Found, Kind, Operand, Source};
 use crate::cluster::{Cluster, Replica};
 use crate::exec::{self, Connection, INPUT_BYTES};
 
-/// Prints whether it runs as root, the type of the file `$1`, and its target if it is a link.
+/// A script that prints up to three lines: whether it runs as root, the type of the file `$1`, and
+/// the target of that file if it is a link.
 const INSPECT: &str = r#"exec 2>/dev/null
 command -v tar >/dev/null || exit 127
 if [ -O / ]; then echo root; else echo user; fi
@@ -36,7 +37,7 @@ pub struct CpArgs {
     pub source: String,
     /// SERVICE:PATH, a local path, or - for a tar archive on standard output
     pub destination: String,
-    /// Container of the service, counted from 1 [default: from the first, and to all]
+    /// Container of the service, counted from 1 [default: copy from the first one, and to all]
     #[arg(long)]
     pub index: Option<usize>,
     /// Keep the owners of files that are copied into a container
@@ -59,13 +60,13 @@ pub async fn run(cluster: &Cluster, api: &ApiClient, args: &CpArgs) -> Result<()
             download(api, replica, &path, local, args.follow_link).await
         }
         (Operand::Service(..), Operand::Service(..)) => {
-            bail!("cannot copy between services; copy to this machine first")
+            bail!("cannot copy between services. Copy to this machine first.")
         }
         _ => bail!("either the source or the destination must be SERVICE:PATH"),
     }
 }
 
-/// Returns at least one container.
+/// Returns the containers of a service, or only the one at `index`. Fails if there is none.
 async fn containers(
     cluster: &Cluster,
     service: &str,
@@ -78,7 +79,7 @@ async fn containers(
     let which = index.map(|index| format!(" {index}")).unwrap_or_default();
     ensure!(
         !replicas.is_empty(),
-        "service {service} has no container{which}; see `kontiki compose ps --all`"
+        "service {service} has no container{which}. See `kontiki compose ps --all`."
     );
     Ok(replicas)
 }
@@ -97,11 +98,11 @@ struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    /// Docker copies as root. If the node or the pod does not allow that, the container's user is
-    /// used instead.
+    /// Finds out what exists at `path`. Commands run as root, as with `docker cp`. If the node or
+    /// the pod does not allow that, they run as the container's user.
     async fn inspect(api: &ApiClient, replica: &'a Replica, path: &str) -> Result<Self> {
         let name = replica.name();
-        ensure!(is_running(replica), "{name} is not running; `cp` needs a running container");
+        ensure!(is_running(replica), "{name} is not running. `cp` needs a running container.");
         let path = paths::trim(path);
         let command = ["sh", "-c", INSPECT, "sh", path].map(String::from);
         let as_root = Request::RunAs { user: "0", command: &command }.to_words();
@@ -111,15 +112,15 @@ impl<'a> Remote<'a> {
         if !can_switch_user {
             result = exec::capture(api, &url, &command, &[]).await;
         }
-        let needed = || format!("failed to inspect {name}; `cp` needs sh and tar in the image");
+        let needed = || format!("failed to inspect {name} (`cp` needs sh and tar in the image)");
         let (code, output) = result.with_context(needed)?;
         ensure!(code == 0, "{}", needed());
         let (is_root, found) = parse_inspection(path, &output)
-            .with_context(|| format!("sh in {name} has printed {output:?} instead of a type"))?;
+            .with_context(|| format!("sh in {name} printed {output:?} instead of a file type"))?;
         Ok(Self { replica, found, can_switch_user, is_root })
     }
 
-    /// Runs `tar` with the input of `channel`, and passes its output to `write`.
+    /// Runs `tar` in the container. `channel` supplies its input, and `write` gets its output.
     async fn tar(
         &self,
         api: &ApiClient,
@@ -137,7 +138,7 @@ impl<'a> Remote<'a> {
         let (sender, input) = channel.unwrap_or_else(|| mpsc::channel(1));
         let (code, errors) = connection.stream(sender, input, write).await?;
         let name = self.replica.name();
-        ensure!(code == 0, "tar has failed in {name} with exit code {code}: {}", errors.trim());
+        ensure!(code == 0, "tar failed in {name} with exit code {code}: {}", errors.trim());
         Ok(())
     }
 }
@@ -273,7 +274,7 @@ async fn download(
     let packed = remote.tar(api, &arguments, None, write).await;
     drop(writer);
     let unpacked = unpacking.await?.with_context(|| format!("failed to copy to {local}"));
-    // The side that fails first makes the other one fail too.
+    // A failure on one side makes the other side fail too. Report the side that failed first.
     if is_refused { unpacked.and(packed) } else { packed.and(unpacked) }?;
     eprintln!("Copied {}:{path} to {local}", replica.name());
     Ok(())

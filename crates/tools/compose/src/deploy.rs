@@ -1,5 +1,5 @@
-//! How a service's pods are run: the keys `deploy`, `restart` and `scale`, which decide between a
-//! Deployment, a DaemonSet and a Job.
+//! Converts the keys `deploy`, `restart` and `scale`. They decide whether a service becomes a
+//! Deployment, a DaemonSet or a Job.
 
 mod update;
 
@@ -48,12 +48,12 @@ impl From<Restart> for Lifecycle {
 }
 
 pub struct Deploy {
-    /// The policy of its pods, which applies on nodes that ignore `lifecycle`.
+    /// The restart policy of the pods. It applies on nodes that ignore `lifecycle`.
     restart: Restart,
     pub lifecycle: Lifecycle,
     replicas: i32,
     is_global: bool,
-    /// Whether it is expected to complete.
+    /// Whether the service is expected to run to completion.
     is_task: bool,
     update: Option<update::Config>,
     /// Set by [`Self::plan_updates`].
@@ -70,7 +70,7 @@ impl Deploy {
     ) -> Result<Self> {
         let mode = deploy.text("mode")?.unwrap_or_default();
         if mode == "global-job" {
-            deploy.note("mode", "the job runs on one node, not on each");
+            deploy.note("mode", "the job runs on one node, not on each node");
         }
         let asked = restart(service, deploy)?;
         let restart = match asked {
@@ -78,7 +78,8 @@ impl Deploy {
             None | Some(Restart::Always) if mode.ends_with("-job") => Restart::OnFailure(None),
             _ => asked.unwrap_or(Restart::Always),
         };
-        // A service without a policy is long-running, but stays exited as with `no`.
+        // A service without a restart policy gets a long-running workload. Its containers still
+        // stay exited, as with `restart: "no"`.
         let effective = match restart {
             Restart::Always => asked.unwrap_or(Restart::Never),
             other => other,
@@ -106,32 +107,35 @@ impl Deploy {
         (!self.is_global).then_some(self.replicas)
     }
 
-    /// Whether a constraint names the one node on which it may run.
+    /// Whether a placement constraint restricts the service to one named node.
     pub fn is_on_named_node(&self) -> bool {
         named_node(required_terms(self.affinity.as_ref())).is_some()
     }
 
-    /// Makes the workload one that can replace its pods gradually, as a service with a domain
-    /// needs. The nodes still follow its restart policy.
+    /// Chooses a long-running workload, which can replace its pods gradually. A service with a
+    /// domain needs that. The nodes still follow the restart policy of the service.
     pub fn keep_running(&mut self) -> Result<()> {
         ensure!(!self.is_task, "a service that runs to completion cannot have a domain");
         self.restart = Restart::Always;
         Ok(())
     }
 
-    /// Decides how the complete pod is replaced. `note` takes a key of the service and a text.
+    /// Decides how an update replaces the pods. `pod` must be complete. `note` reports a text about
+    /// a key of the service to the user.
     pub fn plan_updates(&mut self, pod: &Pod, has_domain: bool, note: &dyn Fn(&str, &str)) {
         if self.restart == Restart::Always {
             self.rolling = Rolling::choose(self.update.as_ref(), has_domain, pod, note);
         } else if self.update.is_some() {
             note(
                 update::KEY,
-                "this is ignored: with `restart: \"no\"` or `on-failure`, or if others wait for the service to complete, an update stops all its containers first",
+                "this key is ignored, and an update stops all containers first. That applies to a \
+                 service with `restart: \"no\"` or `on-failure`, and to a service that others \
+                 wait for to complete.",
             );
         }
     }
 
-    /// Whether some of its pods keep running during an update.
+    /// Whether some pods keep running during an update.
     pub fn is_rolling(&self) -> bool {
         self.rolling.is_some()
     }
@@ -140,13 +144,13 @@ impl Deploy {
         self.rolling.as_ref().is_some_and(|it| it.order == Order::StartFirst)
     }
 
-    /// Whether several of its pods may run side by side.
+    /// Whether several pods of the service may run at the same time.
     pub fn has_other_pods(&self, pod: &Pod) -> bool {
         self.is_rolling() || !pod.is_exclusive && (self.update.is_some() || self.replicas > 1)
     }
 
-    /// The lifecycle of a service that uses this one's network. In a Job it has this one's, so that
-    /// the Job can complete.
+    /// The lifecycle of a guest: a service that shares this service's network, and so its pod. In a
+    /// Job, the guest gets the lifecycle of this service, so that the Job can complete.
     pub fn guest_lifecycle(
         &self,
         service: &mut Mapping<'_>,
@@ -219,13 +223,13 @@ impl Deploy {
     }
 }
 
-/// Takes a number of pods, for which the API has 32 bits.
+/// Takes a number of pods. It must fit into the 32 bits of the API's field.
 fn count(keys: &mut Mapping<'_>, key: &str) -> Result<Option<i32>> {
     let count = keys.number(key)?.map(i32::try_from).transpose();
     count.with_context(|| format!("{}: expected a number from 0 to {}", keys.path(key), i32::MAX))
 }
 
-/// Fits a number that is not negative into a field of the API.
+/// Converts a non-negative number to `i32`, saturating at the maximum.
 fn saturate(number: i64) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
@@ -246,7 +250,8 @@ fn restart(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Option
         "on-failure" => Restart::OnFailure(count.parse().ok().or(attempts).filter(|it| *it > 0)),
         "always" | "unless-stopped" | "any" => Restart::Always,
         _ => bail!(
-            "{}: invalid restart policy {text:?}: expected no, always, on-failure or unless-stopped",
+            "{}: invalid restart policy {text:?}: expected no, always, on-failure or \
+             unless-stopped",
             service.path("restart")
         ),
     }))
@@ -265,7 +270,7 @@ pub fn named_node(terms: &[NodeSelectorTerm]) -> Option<&String> {
     all.find(|it| it.operator == "In" && it.key == HOSTNAME)?.values.as_ref()?.first()
 }
 
-/// `node.hostname == x` and `node.labels.y != z` as node affinity.
+/// Converts constraints such as `node.hostname == x` and `node.labels.y != z` to node affinity.
 fn placement(deploy: &mut Mapping<'_>) -> Result<Option<Affinity>> {
     let mut placement = deploy.nested("placement")?;
     let mut terms = Vec::new();

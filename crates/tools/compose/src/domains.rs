@@ -1,10 +1,10 @@
-//! The key `x-domain`, which serves a service over HTTPS under a name.
+//! Implements the key `x-domain`, which serves a service over HTTPS under a host name.
 //!
 //! ```text
 //! x-domain ─▶ routes ─▶ objects ─▶ site: local names, conflicts, issuer ─▶ (apply) ─▶ check of each URL
 //! ```
-//! The Ingress leads to a Service of its own. The headless Service also lists unready pods, and the
-//! proxies of earlier releases would send requests to them.
+//! The Ingress gets a separate Service. It cannot use the service's headless Service, which also
+//! lists unready pods: the proxies of earlier releases would send requests to them.
 
 mod check;
 mod network;
@@ -31,11 +31,11 @@ use crate::pod::Pod;
 /// The suffix of the names of a domain's objects.
 const SUFFIX: &str = "-domain";
 
-/// The names under which a service is served.
+/// The host names and paths under which one service is served.
 #[derive(Debug)]
 pub struct Domain {
     routes: Vec<Route>,
-    /// The metadata of its Ingress, Service and PodDisruptionBudget.
+    /// The metadata of the domain's Ingress, Service and PodDisruptionBudget.
     metadata: ObjectMeta,
     /// Selects the service's pods.
     labels: Labels,
@@ -47,29 +47,30 @@ pub struct Domain {
 /// How a service keeps answering while a node is drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Drain {
-    /// A PodDisruptionBudget lets one of its replicas go at a time.
+    /// A PodDisruptionBudget lets the drain evict one replica at a time.
     OneAtATime,
-    /// Its only pod keeps serving for a while, during which the next one starts. A budget would
-    /// block the drain for ever.
+    /// The only pod keeps serving for a while after its eviction, and the next pod starts in that
+    /// time. A PodDisruptionBudget would block the drain forever.
     Overlap,
-    /// It does not: its pods cannot move, or must not overlap.
+    /// The service stops answering, because its pods cannot move or must not overlap.
     Interrupted,
     /// A drain leaves the pods of a DaemonSet alone.
     Unaffected,
 }
 
-/// Where the names of a project lead.
+/// Where the host names of a project resolve to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Site {
-    /// DNS leads them to the cluster.
+    /// Public DNS resolves the names to the cluster.
     Public,
-    /// They lead elsewhere, so each also gets a name below `localhost`.
+    /// The cluster is local, so the names resolve elsewhere. Each route therefore also gets a name
+    /// below `localhost`.
     Local,
 }
 
 impl Domain {
-    /// Also prepares the pod for updates without failed requests. `workload` is the name of the
-    /// service's workload, and `labels` select its pods.
+    /// Creates the domain, and prepares `pod` for updates without failed requests. `workload` is
+    /// the name of the service's workload, and `labels` select its pods.
     pub fn new(
         routes: Vec<Route>,
         names: &Names<'_>,
@@ -83,7 +84,7 @@ impl Domain {
             name = unique_name(&format!("{name}/{}", names.label));
         }
         let mut metadata = names.metadata(&name);
-        // With this label, the objects stay while a profile leaves their service alone.
+        // With this label, `up` keeps the objects while the service's profile is inactive.
         set_label(&mut metadata, NAME, &labels[NAME]);
         let can_move = !pod.is_exclusive && !deploy.is_on_named_node();
         let drain = match deploy.replicas() {
@@ -103,7 +104,8 @@ impl Domain {
             if lifecycles.any(|it| it.pre_stop.is_some()) {
                 note(
                     "pre_stop",
-                    "it replaces the pause in which requests move to other containers; begin it with `sleep 5`, or an update may fail some",
+                    "this hook replaces the pause in which requests move to other containers, so \
+                     an update may fail some requests. Begin the hook with `sleep 5`.",
                 );
             }
             objects::delay_stop(&mut pod.spec, objects::STOP_DELAY_SECONDS);
@@ -111,7 +113,8 @@ impl Domain {
         Self { routes, metadata, labels: labels.clone(), drain, site: None }
     }
 
-    /// Fails if an Ingress among the objects of other services has one of the routes.
+    /// Fails if an Ingress among `objects`, which belong to other services, has the same host and
+    /// path as a route of this domain.
     pub fn check_unique(&self, objects: &[Value]) -> Result<()> {
         for object in objects.iter().filter(|it| kind_of(it) == "Ingress") {
             let other = Ingress::decode(object)?;
@@ -119,7 +122,8 @@ impl Domain {
                 if self.routes.iter().any(|it| it.name == host && it.path == path) {
                     let service = crate::fields::label(&other.metadata, NAME);
                     bail!(
-                        "{host}{path} also leads to {service}; give one of the services another name or `path`"
+                        "{host}{path} also leads to {service}. Give one of the services another \
+                         name or `path`."
                     );
                 }
             }

@@ -38,8 +38,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// The command to run. The API takes nothing else, so the container's `sh` and `env` set the
-    /// working directory and the variables.
+    /// The command to send. The API has no options for a working directory or for variables, so
+    /// `sh` and `env` in the container set them.
     fn words(&self) -> Vec<String> {
         let mut words: Vec<&str> = Vec::new();
         if let Some(folder) = &self.workdir {
@@ -69,7 +69,7 @@ pub async fn run(
     let Some(replica) = running.find(|it| options.index.is_none_or(|index| it.index == index))
     else {
         let which = options.index.map(|index| format!(" {index}")).unwrap_or_default();
-        bail!("service {service} has no running container{which}; see `kontiki compose ps --all`");
+        bail!("service {service} has no running container{which}. See `kontiki compose ps --all`.");
     };
     let mut terminated = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -128,7 +128,8 @@ enum Channel {
 pub(crate) struct Connection(exec::Stream);
 
 impl Connection {
-    /// `path` is that of a container's `exec`, or of its `attach`, which takes no command.
+    /// `path` is the `exec` subresource of a container, or its `attach` subresource, which takes no
+    /// command.
     pub async fn open(
         api: &ApiClient,
         path: &str,
@@ -150,8 +151,9 @@ impl Connection {
         self.exchange(sender, outgoing, tty, print_output).await
     }
 
-    /// Sends the messages of `outgoing`, whose sender is `sender`, and passes standard output to
-    /// `write`. Returns the exit code and the start of standard error.
+    /// Sends the messages of `outgoing` to the command, and passes its standard output to `write`.
+    /// `sender` must be the sending half of `outgoing`. Returns the exit code and the start of
+    /// standard error.
     pub async fn stream(
         self,
         sender: mpsc::Sender<Input>,
@@ -190,7 +192,7 @@ impl Connection {
     }
 }
 
-/// The output is the program's own, as with `docker exec`, so it is not escaped.
+/// Prints the command's output without escaping it, as `docker exec` does.
 fn print_output(channel: Channel, output: &[u8]) -> io::Result<()> {
     match channel {
         Channel::Stdout => io::stdout().write_all(output).and_then(|()| io::stdout().flush()),

@@ -1,7 +1,7 @@
 //! Reads and writes the optional fields of typed objects.
 //!
-//! Generated objects leave out empty lists. An empty list would change the hash of a pod template,
-//! and so replace the pods of a service that has not changed.
+//! The objects that Kontiki generates must leave out empty lists. An empty list would change the
+//! hash of a pod template, and so replace the pods of a service that has not changed.
 
 use std::collections::BTreeMap;
 

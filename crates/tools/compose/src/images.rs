@@ -1,10 +1,11 @@
-//! Provides the images of a project before it is applied, and decides how containers name them.
+//! Builds, pulls and uploads the images of a project before it is applied, and decides by which
+//! reference each container names its image.
 //!
 //! ```text
 //! pull ─▶ build ─▶ choose a source for each container ─▶ check architectures ─▶ upload or copy
 //! ```
-//! An image that no registry has is uploaded to the cluster, and named by its content. A rebuild
-//! then changes the pod template, and each revision keeps its own build.
+//! An image that no registry has is uploaded to the cluster, and is named by a digest of its
+//! content. A rebuild then changes the pod template, and each revision keeps its own build.
 
 mod copy;
 mod deployed;
@@ -52,8 +53,8 @@ enum PullPolicy {
 impl ImageArgs {
     pub const REBUILD: Self = Self { build: true, no_build: false, pull: None };
 
-    /// Makes `--pull` the containers' own policy, and returns the other flags. That suits a one-off
-    /// container, which has no rollout that a changed policy could cause.
+    /// Turns `--pull` into the `imagePullPolicy` of the containers, and returns the remaining
+    /// flags. This suits a one-off container. For a service, a changed policy causes a rollout.
     pub fn leave_pulls_to_nodes(self, project: &mut Project) -> Self {
         let policy = match self.pull {
             None => return self,
@@ -71,13 +72,13 @@ impl ImageArgs {
     }
 }
 
-/// What `--pull always` and the builds have done, by the names of images.
+/// The images that this command has pulled or built, by name.
 #[derive(Default)]
 struct Updates {
     /// The images that a service of the project builds.
     buildable: BTreeSet<String>,
     built: BTreeSet<String>,
-    /// The pulled images, each with its id before the pull.
+    /// The pulled images, each with the ID that it had before the pull.
     pulled: BTreeMap<String, Option<String>>,
 }
 
@@ -88,7 +89,7 @@ impl Updates {
     }
 }
 
-/// The decision about one container.
+/// Where the image of one container comes from.
 struct Choice {
     /// The image's name in the file.
     name: String,
@@ -96,8 +97,8 @@ struct Choice {
     local: Option<NamedImage>,
 }
 
-/// Builds and pulls images, gives the cluster those that it needs, and updates the containers.
-/// Nothing is given to the cluster unless all images are fit for it.
+/// Builds and pulls images, sends the cluster the images that it needs, and updates the containers
+/// to refer to them. All images are checked before the first one is sent.
 pub(crate) async fn provide(
     project: &mut Project,
     cluster: &Cluster,
@@ -112,7 +113,8 @@ pub(crate) async fn provide(
         }
         if args.pull == Some(PullPolicy::Always) {
             eprintln!(
-                "note: without a Docker Engine, nodes pull when a container starts; add --force-recreate to replace unchanged ones"
+                "note: there is no Docker Engine, so the nodes pull an image when a container \
+                 starts. Add --force-recreate to replace unchanged containers too."
             );
             args = args.leave_pulls_to_nodes(project);
         }
@@ -124,11 +126,12 @@ pub(crate) async fn provide(
         }
         for build in needed_builds(project, &provider, args).await? {
             build.run_for(provider.architectures().await?, &engine.architecture().await?).await?;
-            // The classic builder can ignore the platform, and take the base image or its cache.
+            // The classic builder may ignore the platform, and use that of the base image or of its
+            // cache.
             ensure!(
                 has_usable_image(build, &provider).await?,
-                "the engine has not built {} for the platform that the nodes need; install Docker's \
-                 buildx plugin, or set DOCKER_HOST to an engine of that platform",
+                "the engine did not build {} for the platform that the nodes need. Install \
+                 Docker's buildx plugin, or set DOCKER_HOST to an engine of that platform.",
                 build.image
             );
             updates.pulled.remove(&build.image);
@@ -139,7 +142,7 @@ pub(crate) async fn provide(
 }
 
 /// Updates the containers like [`provide`], but changes neither the engine nor the cluster. Returns
-/// the images that would be built, whose containers keep what they run now.
+/// the images that would be built. Containers with such an image keep the image that they run now.
 pub(crate) async fn preview(
     project: &mut Project,
     cluster: &Cluster,
@@ -157,7 +160,7 @@ pub(crate) async fn preview(
     Ok(updates.built.into_iter().collect())
 }
 
-/// Decides about all containers, and then carries that out.
+/// Chooses the image source of every container first, and then delivers the images.
 async fn assign(
     project: &mut Project,
     provider: &Provider<'_>,
@@ -174,7 +177,8 @@ async fn assign(
     Ok(())
 }
 
-/// Whether an image has the default name of a build without `image`, so that no registry has it.
+/// Whether the image comes from a `build` section without `image`. It then has a generated name,
+/// which no registry knows.
 fn is_unnamed(service: &Service, image: &str, project: &str) -> bool {
     let default = |name: &String| format!("{project}-{name}").to_ascii_lowercase();
     service.builds.iter().any(|it| it.image == image)
@@ -188,7 +192,10 @@ async fn needed_builds<'a>(
     args: ImageArgs,
 ) -> Result<Vec<&'a Build>> {
     let mut needed: Vec<&Build> = Vec::new();
-    for service in project.services.iter().filter(|_| !args.no_build) {
+    if args.no_build {
+        return Ok(needed);
+    }
+    for service in &project.services {
         for build in &service.builds {
             let is_forced = args.build || build.is_always && args.pull.is_none();
             let is_available = needed.iter().any(|it| it.image == build.image)
@@ -220,7 +227,8 @@ fn is_pulled_by_nodes(
         && !is_unnamed(service, image, &provider.cluster.project)
 }
 
-/// `--pull always`. As in Compose, an image that can be built need not be in a registry.
+/// Implements `--pull always`, and returns the ID that each pulled image had before. As in Compose,
+/// a failed pull is only a warning if the image can be built.
 async fn pull_all(
     project: &Project,
     provider: &Provider<'_>,
@@ -261,7 +269,9 @@ async fn choose(
     for container in service.workload.containers() {
         let name = container.image.or_empty();
         let is_built = updates.built.contains(name);
-        let image = provider.find(name).await?.filter(|_| !(is_built && provider.is_dry_run));
+        let found = provider.find(name).await?;
+        // A dry run skips the build, so the local image is not the one that would be used.
+        let image = if is_built && provider.is_dry_run { None } else { found };
         let is_pulled = updates.pulled.contains_key(name);
         let is_unnamed = is_unnamed(service, name, &provider.cluster.project);
         let current = stored.and_then(|it| deployed::image(it, &container.name));
@@ -283,13 +293,15 @@ async fn choose(
                 _ => false,
             },
         });
-        if let Some(image) = image.as_ref().filter(|_| source == Source::Upload || is_pulled) {
+        if (source == Source::Upload || is_pulled)
+            && let Some(image) = &image
+        {
             let checked = provider.check_platform(name, image).await;
             checked.with_context(|| format!("services.{}", service.name))?;
         }
         ensure!(
             !(args.no_build && is_unnamed && source == Source::Name && current != Some(name)),
-            "services.{}: the image {name} does not exist; build it, or leave out --no-build",
+            "services.{}: the image {name} does not exist. Build it, or leave out --no-build.",
             service.name
         );
         choices.push(Choice { name: name.to_owned(), source, local: image });
@@ -297,7 +309,7 @@ async fn choose(
     Ok(choices)
 }
 
-/// Gives the cluster the images of a workload, and makes its containers name them.
+/// Sends the images of a workload to the cluster, and makes its containers refer to them.
 async fn deliver(
     workload: &mut Workload,
     choices: &[Choice],
@@ -312,7 +324,8 @@ async fn deliver(
         let is_unchanged = stored.and_then(|it| deployed::image(it, &container)) == Some(name);
         let policy = &mut workload.pod_spec_mut().containers[idx].image_pull_policy;
         match args.pull {
-            // Another policy would replace the containers, whose nodes have the image already.
+            // `Never` is only set for a changed container. For an unchanged one, the node already
+            // has the image, and a new policy would replace the container.
             Some(PullPolicy::Never) if !is_unchanged && local.is_none() => {
                 *policy = Some("Never".to_owned());
             }
@@ -338,7 +351,8 @@ async fn deliver(
             (Source::Deployed, _, Some(stored)) => {
                 if !updates.built.contains(name) {
                     eprintln!(
-                        "note: this computer has no usable image {name}, so {container} keeps the one that it runs"
+                        "note: this machine has no usable image {name}, so {container} keeps the \
+                         image that it runs now"
                     );
                 }
                 deployed::keep(workload, stored, &container)?;
@@ -348,7 +362,10 @@ async fn deliver(
                 if before.is_some() {
                     provider.copy(name).await?;
                 }
-                let Some(stored) = stored.filter(|_| is_unchanged) else { continue };
+                if !is_unchanged {
+                    continue;
+                }
+                let Some(stored) = stored else { continue };
                 let has_new_pull = before.is_some_and(|before| match choices {
                     [_] => pull::is_outdated(&stored.metadata, before.as_deref(), &image.id),
                     // The annotation only records one of the pod's images.

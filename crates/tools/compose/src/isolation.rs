@@ -1,8 +1,9 @@
-//! Keeps services without a common network apart, with NetworkPolicies.
+//! Creates NetworkPolicies that keep services apart if they have no network in common.
 //!
-//! Each pod has a label for each of its networks. A network's policy admits the pods with its
-//! label, and since policies add up, a service admits everyone with whom it shares a network. A
-//! project whose services all share one gets no policy, so that other pods can still reach it.
+//! Each pod has a label for each of its networks, and the policy of a network admits the pods with
+//! that label. Policies add up, so a service admits every service with which it shares a network.
+//! If all services share a network, the project gets no policy, so that other pods can still reach
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +22,11 @@ use crate::mapping::Warnings;
 use crate::names::{NAME, Names, PART_OF, PUBLISHED, unique_name};
 use crate::service::{Service, is_headless};
 
-/// Label of the pods that have no network with a way out.
+/// The label of pods whose networks are all `internal`, so that they cannot reach the outside.
 const INTERNAL: &str = "kontiki.io/compose-internal";
 
 /// Labels the pods of the services, and returns the policies. `internal` has the names of the
-/// networks without a way out.
+/// networks that are marked `internal`.
 pub fn policies(
     services: &mut [Service],
     internal: &BTreeSet<String>,
@@ -55,8 +56,9 @@ pub fn policies(
     }
     if names.existing.has_other_policies {
         warnings.push(
-            "networks: services without a common network are not kept apart, and internal networks are not closed, because the \
-             namespace has NetworkPolicies that the project's own would widen; use a namespace of its own",
+            "networks: services without a common network are not kept apart, and internal \
+             networks are not closed. The namespace has other NetworkPolicies, which the \
+             project's policies would weaken. Give the project its own namespace.",
         );
         return Vec::new();
     }
@@ -73,7 +75,8 @@ pub fn policies(
         let Some(policy) = admit_to_published_ports(service, names) else { continue };
         if own.is_subset(internal) {
             warnings.push(format!(
-                "services.{}.ports: unlike under Docker, they are published although the service has no network with a way out",
+                "services.{}.ports: unlike under Docker, these ports are published although all \
+                 networks of the service are internal",
                 service.name
             ));
         }
@@ -96,8 +99,8 @@ fn network_label(network: &str) -> String {
     format!("{NETWORK_LABEL_PREFIX}{}", unique_name(network))
 }
 
-/// A policy for those of the project's pods that have these labels. Other projects on a shared
-/// network have policies of their own, or none.
+/// A policy that selects the project's pods with these labels. It leaves out the pods of other
+/// projects on a shared network, which have their own policies or none.
 fn policy(
     names: &Names<'_>,
     purpose: &str,
@@ -128,7 +131,8 @@ fn members(network: &str) -> NetworkPolicyPeer {
     NetworkPolicyPeer { pod_selector: Some(selector(member_labels(network))), ..Default::default() }
 }
 
-/// The proxy is admitted too, because an Ingress takes the place of a proxy that reads labels.
+/// A policy that admits the members of a network to each other. It admits the proxy too, because an
+/// Ingress takes the place of a reverse proxy such as Traefik, which would be on the network.
 fn admit_members(network: &str, names: &Names<'_>) -> NetworkPolicy {
     let proxy = NetworkPolicyPeer {
         namespace_selector: Some(selector(labels(&[(
@@ -183,7 +187,7 @@ fn admit_to_published_ports(service: &Service, names: &Names<'_>) -> Option<Netw
     let label = service.workload.label(NAME);
     let purpose = format!("{}{PUBLISHED}", service.workload.name());
     let mut policy = policy(names, &purpose, labels(&[(NAME, label)]), spec);
-    // With this label, the policy stays while a profile leaves its service alone.
+    // With this label, `up` keeps the policy while the service's profile is inactive.
     set_label(&mut policy.metadata, NAME, label);
     Some(policy)
 }
@@ -208,7 +212,8 @@ networks: {front: {}, back: {internal: true}}";
         project.shared.iter().filter(|it| it["kind"] == "NetworkPolicy").map(|it| &it["spec"])
     }
 
-    /// Evaluates the policies. A name that is no service stands for the outside.
+    /// Evaluates the policies for a connection. A name that is not a service stands for the
+    /// outside.
     fn reaches(project: &Project, from: &str, to: &str, port: u16) -> bool {
         let selects = |selector: &Value, name: &str| {
             let service = project.services.iter().find(|it| it.name == name);

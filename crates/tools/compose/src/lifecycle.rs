@@ -1,5 +1,5 @@
-//! `stop`, `start` and `restart`. They keep a service's pods, and tell the agents what to do in
-//! each pod's [`LIFECYCLE_ANNOTATION`].
+//! Implements `stop`, `start` and `restart`. These commands keep the pods of a service. They write
+//! a request into each pod's [`LIFECYCLE_ANNOTATION`], and the node's agent carries it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -72,7 +72,7 @@ pub(crate) enum Request {
 pub(crate) struct Target<'a> {
     workload: &'a Workload,
     depth: usize,
-    /// The service of each of those containers.
+    /// Maps each selected container to the name of its service.
     services: BTreeMap<String, String>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Target<'a> {
 struct Pending {
     pod_uid: Option<String>,
     container: String,
-    /// Its restart count at the request; `None` if it had never run.
+    /// The restart count of the container when the request was made; `None` if it had never run.
     restart_count: Option<i32>,
 }
 
@@ -91,7 +91,8 @@ pub async fn stop(cluster: &Cluster, file: Option<&Loaded>, args: &StopArgs) -> 
     for target in &targets {
         if let Some(node) = target.node_among(cluster, &unsupported).await? {
             bail!(
-                "{} cannot be stopped, because its node {node} has an older agent or a kubelet; run `kontiki upgrade`, or use `down`",
+                "{} cannot be stopped, because its node {node} has an older agent or a kubelet. \
+                 Run `kontiki upgrade`, or use `down`.",
                 target.name()
             );
         }
@@ -115,8 +116,7 @@ pub async fn stop(cluster: &Cluster, file: Option<&Loaded>, args: &StopArgs) -> 
     Ok(())
 }
 
-/// Starts the containers of services, and of those that they depend on, that are stopped or have
-/// exited.
+/// Starts the stopped or exited containers of the named services and of their dependencies.
 pub async fn start(cluster: &Cluster, file: Option<&Loaded>, args: &StartArgs) -> Result<()> {
     let mut services = named(cluster, file, &args.services).await?;
     for (record, _) in records(cluster).into_iter().rev() {
@@ -129,8 +129,11 @@ pub async fn start(cluster: &Cluster, file: Option<&Loaded>, args: &StartArgs) -
     let workloads: Vec<&Workload> = targets.iter().map(|it| it.workload).collect();
     crate::published::check_stored(cluster, &workloads).await?;
     start_in_order(cluster, &targets, Request::Start, timeout).await?;
+    if !args.wait {
+        return Ok(());
+    }
     let mut progress = Progress::default();
-    for target in targets.iter().filter(|_| args.wait) {
+    for target in &targets {
         let name = target.name();
         progress.begin(&name);
         let own = (name.as_str(), target.workload);
@@ -143,9 +146,11 @@ pub async fn start(cluster: &Cluster, file: Option<&Loaded>, args: &StartArgs) -
 /// Restarts services, and those whose `depends_on` has `restart: true` for them.
 pub async fn restart(cluster: &Cluster, file: Option<&Loaded>, args: &RestartArgs) -> Result<()> {
     let mut services = named(cluster, file, &args.services).await?;
-    for (record, _) in records(cluster).into_iter().filter(|_| !args.no_deps) {
-        if !record.restarts_with.is_disjoint(&services) {
-            services.extend(record.services.into_values());
+    if !args.no_deps {
+        for (record, _) in records(cluster) {
+            if !record.restarts_with.is_disjoint(&services) {
+                services.extend(record.services.into_values());
+            }
         }
     }
     let request = Request::Restart { grace_s: grace_seconds(args.timeout) };
@@ -153,7 +158,8 @@ pub async fn restart(cluster: &Cluster, file: Option<&Loaded>, args: &RestartArg
     start_in_order(cluster, &targets(cluster, &services), request, timeout).await
 }
 
-/// Starts or restarts the targets, each once its dependencies among them meet their conditions.
+/// Starts or restarts the targets in the order of their dependencies. A target waits until its
+/// dependencies among `targets` meet their conditions.
 async fn start_in_order(
     cluster: &Cluster,
     targets: &[Target<'_>],
@@ -162,7 +168,7 @@ async fn start_in_order(
 ) -> Result<()> {
     if targets.is_empty() {
         bail!(
-            "project {} has no containers in namespace {}; run `kontiki compose up`",
+            "project {} has no containers in namespace {}. Run `kontiki compose up`.",
             cluster.project,
             cluster.namespace
         );
@@ -203,14 +209,16 @@ fn records(cluster: &Cluster) -> Vec<(Record, &Workload)> {
     records
 }
 
-/// The services that the user has named. If none is, those of the `file` that has given the project
-/// its name, or else all.
+/// The services that a command applies to. These are the `typed` names. Without names, they are the
+/// services of `file`, or all services of the project if there is no file.
 async fn named(
     cluster: &Cluster,
     file: Option<&Loaded>,
     typed: &[String],
 ) -> Result<BTreeSet<String>> {
-    if let Some(file) = file.filter(|_| typed.is_empty()) {
+    if typed.is_empty()
+        && let Some(file) = file
+    {
         return Ok(origin::own_services(&cluster.existing, file).await.into_iter().collect());
     }
     cluster.check_services(typed)?;
@@ -240,7 +248,7 @@ impl<'a> Target<'a> {
         Self { workload, depth, services }
     }
 
-    /// Has the agents carry out a request, and waits for that.
+    /// Sends a request, and waits until the agents have carried it out.
     pub(crate) async fn run(
         &self,
         cluster: &Cluster,
@@ -305,8 +313,8 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    /// Sends a request to start, or replaces the pods that cannot follow one: those of a finished
-    /// Job, and those on the `unsupported` nodes.
+    /// Sends a request to start or restart. Replaces the pods instead if they cannot follow the
+    /// request: the pods of a finished Job, and pods on the `unsupported` nodes.
     async fn begin_start(
         &self,
         cluster: &Cluster,
@@ -316,13 +324,14 @@ impl<'a> Target<'a> {
     ) -> Result<Vec<Pending>> {
         let path = cluster.path(&self.workload.to_json())?;
         let Some(current) = cluster.objects.get(&path).await? else {
-            bail!("{} was deleted; run `kontiki compose up`", self.name());
+            bail!("{} was deleted. Run `kontiki compose up`.", self.name());
         };
         let is_unsupported =
             request != Request::Start && self.node_among(cluster, unsupported).await?.is_some();
         if is_unsupported {
             eprintln!(
-                "note: {} gets new containers and addresses, because its node has an older agent or a kubelet",
+                "note: {} gets new containers and addresses, because its node has an older agent \
+                 or a kubelet",
                 self.name()
             );
         } else if !self.workload.is_job()
@@ -376,7 +385,8 @@ impl<'a> Target<'a> {
         Ok(pending)
     }
 
-    /// Waits until the agents have carried out a request, for the grace period and `timeout` more.
+    /// Waits until the agents have carried out a request. The limit is the grace period plus
+    /// `timeout`.
     async fn finish(
         &self,
         cluster: &Cluster,
@@ -401,7 +411,8 @@ impl<'a> Target<'a> {
         let Ok(finished) = tokio::time::timeout(timeout, finished).await else {
             let verb = if matches!(request, Request::Stop { .. }) { "stopped" } else { "started" };
             bail!(
-                "{} has not {verb} within {} s: see `kontiki compose ps -a`, and check that its node is up",
+                "{} has not {verb} within {} s. See `kontiki compose ps -a`, and check that its \
+                 node is up.",
                 self.name(),
                 timeout.as_secs()
             );
@@ -452,7 +463,8 @@ fn lifecycles(pod: &Pod) -> Result<Lifecycles> {
     let text = annotation(&pod.metadata, LIFECYCLE_ANNOTATION).unwrap_or("{}");
     serde_json::from_str(text).with_context(|| {
         format!(
-            "pod {} has an invalid annotation {LIFECYCLE_ANNOTATION}, or this program is too old for it",
+            "pod {} has an invalid annotation {LIFECYCLE_ANNOTATION}, or this version of kontiki \
+             is too old to read it",
             typed::name_of(pod)
         )
     })

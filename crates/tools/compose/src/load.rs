@@ -5,8 +5,8 @@
 //! discover ─▶ for each file: yaml ─▶ interpolate ─▶ include, extends ─▶ merge ─▶ long_form ─▶ schema
 //!          ─▶ defaults, paths ─▶ values of the right type ─▶ profiles ─▶ consistency ─▶ env_file
 //! ```
-//! The order of these steps decides what a file means, so it is Compose's. Messages name keys and
-//! lines but quote no free text, which may be a password.
+//! The order of these steps decides what a file means, so it is the same as in Compose. Messages
+//! name keys and lines, but never quote free text, because it may be a password.
 
 mod consistency;
 mod defaults;
@@ -56,7 +56,7 @@ pub struct Options {
     /// The files of variables. By default `COMPOSE_ENV_FILES`, or `.env`.
     pub env_files: Vec<PathBuf>,
     pub project_name: Option<String>,
-    /// The folder that paths are relative to. By default the first file's.
+    /// The directory that paths are relative to. By default, the directory of the first file.
     pub project_directory: Option<PathBuf>,
     /// The active profiles. By default `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
@@ -73,18 +73,22 @@ pub struct Options {
 pub struct Loaded {
     /// The name that Compose gives the project.
     pub name: String,
-    /// The name before Compose's rules apply, and regardless of `COMPOSE_PROJECT_NAME`. Kontiki 0.1
-    /// named volumes after it.
+    /// The project name that Kontiki 0.1 used, and named volumes after. It is not normalized by
+    /// Compose's rules, and ignores `COMPOSE_PROJECT_NAME`.
     pub former_name: String,
-    /// The folder that paths were relative to.
+    /// The directory that paths were relative to.
     pub folder: PathBuf,
     /// The Compose files, where `-` is standard input.
     pub files: Vec<PathBuf>,
-    /// The mounted paths that were relative to a folder or to `~`, and how they were written.
+    /// The mounted paths that were relative to a directory or to `~`, each with the text in the
+    /// file.
     pub relative_paths: BTreeMap<PathBuf, String>,
-    /// What `docker compose config --format json` prints, except that `$` is not doubled,
-    /// extensions (`x-`) and `models` are kept, `label_file` is gone like `env_file`, and secrets
-    /// and configs from a variable have its value as their `content`.
+    /// What `docker compose config --format json` prints, with these differences:
+    ///
+    /// - `$` is not doubled.
+    /// - Extensions (`x-`) and `models` are kept.
+    /// - `label_file` is resolved and removed, like `env_file`.
+    /// - A secret or config from a variable has the value of that variable as its `content`.
     pub document: Value,
     /// The services that no active profile enables. Their `env_file` and `label_file` are not read.
     pub disabled: Map<String, Value>,
@@ -101,8 +105,8 @@ impl Loaded {
         self.document["services"].as_object().into_iter().flatten()
     }
 
-    /// The enabled services among the named ones and, if asked, those that they depend on. No names
-    /// mean all services.
+    /// The names of the enabled services among `named`, and, with `with_dependencies`, of their
+    /// dependencies. An empty `named` selects all services.
     pub(crate) fn names(&self, named: &[String], with_dependencies: bool) -> BTreeSet<String> {
         let mut pending: Vec<&String> = named.iter().collect();
         if named.is_empty() {
@@ -136,7 +140,7 @@ pub struct NoFile;
 
 impl fmt::Display for NoFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no compose.yaml in the current directory or above it; specify a file with -f")
+        f.write_str("no compose.yaml in the current directory or above it. Specify a file with -f.")
     }
 }
 

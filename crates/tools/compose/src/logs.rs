@@ -76,12 +76,12 @@ fn check_index(replicas: &[Replica], services: &[String], index: usize) -> Resul
     for service in services {
         ensure!(
             selected.iter().any(|it| is_named(&it.service, service)),
-            "service {service} has no container {index}; see `kontiki compose ps --all`"
+            "service {service} has no container {index}. See `kontiki compose ps --all`."
         );
     }
     ensure!(
         !selected.is_empty(),
-        "no service has a container {index}; see `kontiki compose ps --all`"
+        "no service has a container {index}. See `kontiki compose ps --all`."
     );
     Ok(())
 }
@@ -111,7 +111,8 @@ impl<'a> Follower<'a> {
                 Some(ms) => since_time(ms),
                 None => {
                     let seconds = units::seconds(since).context(
-                        "--since takes a duration such as 10m, or a time such as 2026-01-02T15:04:05Z",
+                        "--since takes a duration such as 10m, or a time such as \
+                         2026-01-02T15:04:05Z",
                     )?;
                     format!("&sinceSeconds={}", seconds.max(1))
                 }

@@ -16,7 +16,7 @@ use crate::ps;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LsArgs {
-    /// Count containers that have exited too, and list projects that have no others
+    /// Count exited containers too, and list projects that have only exited containers
     #[arg(short, long)]
     all: bool,
     /// Print only the names

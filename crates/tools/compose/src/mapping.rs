@@ -1,5 +1,5 @@
-//! Mappings from which keys are removed as they are handled. The remaining keys are not supported,
-//! and are reported to the user.
+//! [`Mapping`] wraps a mapping of the Compose file, and removes each key when the conversion
+//! handles it. The keys that remain are not supported, and are reported to the user.
 
 use std::cell::RefCell;
 use std::fmt::Display;

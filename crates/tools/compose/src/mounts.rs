@@ -1,4 +1,5 @@
-//! The mounts of a service: volumes, files of the host, tmpfs, images, configs and secrets.
+//! Converts the mounts of a service: volumes, files of the host, tmpfs, images, configs and
+//! secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,8 +24,8 @@ use crate::storage::anonymous;
 use crate::storage::binds::SHIPPED;
 use crate::units::bytes;
 
-/// The key that names the service that owns a mount's anonymous volume, after `volumes_from` has
-/// been resolved.
+/// An internal key that [`inherit`] adds to a mount from `volumes_from`. It names the service that
+/// owns the mount's anonymous volume.
 const OWNER: &str = "x-owner";
 
 pub struct Mounts<'a> {
@@ -35,7 +36,8 @@ pub struct Mounts<'a> {
     pub pod: &'a mut Pod,
 }
 
-/// Resolves `volumes_from` of a service. The services that it names must have been resolved before.
+/// Copies the mounts of the services in `volumes_from` into a service. Those services must have
+/// been resolved before.
 pub fn inherit(services: &mut Value, name: &str) {
     let mut all = Vec::new();
     for entry in items(&services[name]["volumes_from"]).iter().filter_map(Value::as_str) {
@@ -57,8 +59,9 @@ pub fn inherit(services: &mut Value, name: &str) {
     set(&mut services[name], "volumes", kept);
 }
 
-/// The services whose volumes a service gets through `volumes_from`, and whether it may only read
-/// them. `earlier` has the results for the services that it names.
+/// Returns the services whose volumes a service gets through `volumes_from`, directly or
+/// indirectly, each with whether the access is read-only. `earlier` has the results for the
+/// services that it names.
 pub fn lenders(
     service: &Value,
     earlier: &BTreeMap<String, BTreeMap<String, bool>>,
@@ -91,21 +94,35 @@ impl Mounts<'_> {
             host_paths.extend(self.volume(mount).with_context(|| service.path("volumes"))?);
         }
         if host_paths.iter().any(|path| path.ends_with("/docker.sock")) {
-            service.note("volumes", "through the node's docker.sock, containers have the names and labels of pods, not those in this file");
+            service.note(
+                "volumes",
+                "in the node's docker.sock, containers have the names and labels of their pods, \
+                 not those of this Compose file",
+            );
         }
         if !host_paths.is_empty() {
             let paths = host_paths.join(", ");
-            service
-                .note("volumes", format!("the node that runs the service mounts its own {paths}"));
+            service.note(
+                "volumes",
+                format!("these paths are mounted from the node that runs the service: {paths}"),
+            );
         }
         for entry in service.strings("tmpfs")? {
             let (target, options) = entry.split_once(':').unwrap_or((&entry, ""));
             let mut size = None;
             for option in options.split(',') {
                 match option.split_once('=').unwrap_or((option, "")) {
-                    ("size", text) if !text.ends_with('%') => size = Some(bytes(text).with_context(|| service.path("tmpfs"))?),
+                    ("size", text) if !text.ends_with('%') => {
+                        size = Some(bytes(text).with_context(|| service.path("tmpfs"))?)
+                    }
                     ("" | "rw" | "exec", _) => {}
-                    _ => service.note("tmpfs", format!("options of {target} other than a size in bytes are ignored: all users can write and run files there")),
+                    _ => service.note(
+                        "tmpfs",
+                        format!(
+                            "the options of {target} are ignored, except for a size in bytes. All \
+                             users can write and run files there."
+                        ),
+                    ),
                 }
             }
             self.add_memory(target, size);
@@ -113,8 +130,11 @@ impl Mounts<'_> {
         let added = &self.pod.spec.volumes.or_empty()[n_earlier..];
         let mut directories = added.iter().filter_map(|it| it.empty_dir.as_ref());
         if directories.any(|it| it.medium.or_empty() == "Memory") {
-            service
-                .note("tmpfs", "its files stay when the container restarts, until it is replaced");
+            service.note(
+                "tmpfs",
+                "the files in a tmpfs stay when the container restarts. They are only removed \
+                 when the container is replaced.",
+            );
         }
         if let Some(size) = service.size("shm_size")? {
             self.add_memory("/dev/shm", Some(size));
@@ -127,7 +147,7 @@ impl Mounts<'_> {
         Ok(())
     }
 
-    /// Adds a mount, unless its path has one.
+    /// Adds a mount, unless the container already has a mount at the same path.
     fn add(&mut self, source: Volume, mut mount: VolumeMount) {
         let mounts = &mut self.container.spec.volume_mounts;
         if mounts.or_empty().iter().all(|it| it.mount_path != mount.mount_path) {
@@ -154,7 +174,8 @@ impl Mounts<'_> {
         // Compose takes one letter for a Windows drive, and Docker then refuses the path.
         if matches!(target.as_bytes(), [letter, b':', ..] if letter.is_ascii_alphabetic()) {
             bail!(
-                "{target:?} is read as a path on a Windows drive; give the volume a name of more than one letter"
+                "{target:?} is read as a path on a Windows drive. Give the volume a name of more \
+                 than one letter."
             );
         }
         let target = clean_path(&target);
@@ -209,14 +230,16 @@ impl Mounts<'_> {
         }
         options.skip(&["labels"]);
         options.finish();
-        // A volume has `bind` for the options `z` and `Z`, and nodes relabel volumes anyway.
+        // The options `z` and `Z` give a volume the key `bind`. It is skipped, because nodes
+        // relabel volumes anyway.
         keys.skip(&["consistency", "bind"]);
         keys.finish();
         Ok(host_path)
     }
 
     /// The source of an anonymous volume. Compose keeps such a volume when it replaces a container,
-    /// which needs a claim. Replicas cannot each have a claim, so they get an `emptyDir`.
+    /// so a single pod gets a claim. The replicas of a workload cannot each have a claim, so they
+    /// get an `emptyDir`.
     fn anonymous(&mut self, owner: Option<String>, target: &str) -> Volume {
         if !self.pod.is_single && owner.is_none() {
             return Volume { empty_dir: Some(Default::default()), ..Default::default() };
@@ -233,7 +256,7 @@ impl Mounts<'_> {
         options: &mut Mapping<'_>,
         mount: &mut VolumeMount,
     ) -> Result<Volume> {
-        // With a type, the node waits for the path and does not create it.
+        // If the `hostPath` has a type, the node waits for the path instead of creating it.
         let is_awaited =
             options.take("create_host_path") == Some(false.into()) && !Path::new(path).exists();
         let propagation = match options.text("propagation")?.as_deref() {
@@ -241,7 +264,8 @@ impl Mounts<'_> {
             Some("shared" | "rshared") => {
                 options.note(
                     "propagation",
-                    "mounts that the container makes only reach the node if it is privileged",
+                    "mounts that the container makes only reach the node if the container is \
+                     privileged",
                 );
                 Some("HostToContainer")
             }
@@ -277,7 +301,13 @@ impl Mounts<'_> {
                 let ids = [keys.text("uid")?, keys.text("gid")?];
                 if ids.iter().flatten().any(|id| id != "0") {
                     mode |= 0o444;
-                    keys.note("uid", format!("{path} belongs to root instead, and all users of the container can read it"));
+                    keys.note(
+                        "uid",
+                        format!(
+                            "this key is ignored: {path} belongs to root, and all users of the \
+                             container can read it"
+                        ),
+                    );
                 }
                 mount.sub_path = Some(FILE_KEY.to_owned());
                 file_source(section, name.clone(), mode.cast_signed())

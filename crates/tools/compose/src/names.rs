@@ -16,18 +16,19 @@ use crate::workload::Workload;
 pub const NAME: &str = "app.kubernetes.io/name";
 /// Label of the project that an object is part of.
 pub const PART_OF: &str = "app.kubernetes.io/part-of";
-/// The label with the tool that has created an object. Charts and operators also set the label
-/// above, so an object only belongs to a project if it has both.
+/// Label of the tool that created an object. Charts and operators set [`PART_OF`] too, so an object
+/// only belongs to a project if it has both labels.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The value of that label.
+/// The value of [`MANAGED_BY`] for Compose projects.
 pub const MANAGER: &str = "kontiki-compose";
-/// Label of the pod of `run` and of the objects for its ports, with the name of the pod.
+/// Label of the pod that `compose run` creates, and of the objects for its ports. The value is the
+/// name of the pod.
 pub const ONE_OFF: &str = "kontiki.io/compose-one-off";
 /// Annotation with the project's name as Compose spells it. Objects of earlier versions lack it.
 pub const PROJECT: &str = "kontiki.io/compose-project";
 
-/// The suffixes of the Services for ports with a number of their own, and for ports that get any
-/// free number.
+/// The name suffixes of the Services for published ports. [`PUBLISHED`] is for ports with a fixed
+/// number, and [`EPHEMERAL`] for ports that get any free number.
 pub const PUBLISHED: &str = "-published";
 pub const EPHEMERAL: &str = "-ephemeral";
 const MAX_LABEL_BYTES: usize = 63;
@@ -41,20 +42,21 @@ pub fn name(text: &str) -> String {
     cut.trim_end_matches('-').to_owned()
 }
 
-/// A hash that is the same in all versions, because names of objects contain it.
+/// A hash that must never change between versions, because the names of stored objects contain it.
 pub fn hash(text: &str) -> u64 {
     let digest = Sha256::digest(text);
     digest.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Like [`name`], but different for different texts, and with room for the suffix of a Service.
+/// Like [`name`], but appends a hash, so that different texts get different names. Leaves room for
+/// a suffix such as [`PUBLISHED`].
 pub fn unique_name(text: &str) -> String {
     let start: String = name(text).chars().take(44).collect();
     name(&format!("{start}-{:08x}", hash(text) >> 32))
 }
 
-/// A different DNS label for each key. Of `a-b` and `a_b`, the one that needs no change keeps its
-/// name.
+/// Maps each key to a distinct DNS label. If two keys collide, as `a-b` and `a_b` do, the key that
+/// is already a DNS label keeps its name.
 pub fn distinct<'a>(
     keys: impl IntoIterator<Item = &'a String>,
     text_of: impl Fn(&str) -> String,
@@ -112,8 +114,9 @@ impl Names<'_> {
         }
     }
 
-    /// The name of a service's workload and headless Service: the workload's existing name, or else
-    /// the service's name, unless that is taken in the namespace.
+    /// The name of a service's workload and headless Service. It is the first of these that is
+    /// valid and free in the namespace: the name of the existing workload, the name of the service,
+    /// that name with the project as a prefix, and a name with a hash.
     pub fn workload(&self, service: &str) -> String {
         let label = &self.services[service];
         let is_usable = |name: &str| {

@@ -1,4 +1,5 @@
-//! The names of a service and the names that it can resolve.
+//! Converts the network keys of a service: the names under which it is found, and the names that it
+//! can resolve.
 //!
 //! All pods share one network. The networks of a project decide which names resolve: each node's
 //! DNS server reads them from an annotation of the service's headless Service. `isolation` turns
@@ -35,12 +36,17 @@ pub fn declared(file: &mut Mapping<'_>) -> Result<(BTreeMap<String, String>, BTr
             internal.insert(name.to_ascii_lowercase());
         }
         if network.text("driver")?.is_some_and(|it| it != "bridge" && it != "overlay") {
-            network.note("driver", "its services are on the pod network instead, and other machines only reach their published ports");
+            network.note(
+                "driver",
+                "this driver is ignored. The services of this network use the pod network, and \
+                 other machines only reach their published ports.",
+            );
         }
         let has_subnet = network.take("ipam").is_some_and(|ipam| !ipam["config"].is_null());
         if has_subnet | network.flag("enable_ipv6")? {
             network.warnings.push(format!(
-                "{}: its addresses are ignored: services get those of the pod network",
+                "{}: the addresses of this network are ignored. Services get addresses from the \
+                 pod network.",
                 network.path_in_file
             ));
         }
@@ -69,7 +75,13 @@ pub fn convert_service_networks(
         Some("host") => pod.spec.host_network = Some(true),
         Some(mode) => {
             if !matches!(mode, "bridge" | "default") {
-                service.note("network_mode", format!("{mode} is ignored: the service has a network of its own, from which it can reach the outside"));
+                service.note(
+                    "network_mode",
+                    format!(
+                        "{mode} is ignored: the service has a \
+                    network of its own, from which it can reach the outside"
+                    ),
+                );
             }
             // Docker's default bridge resolves no names but links.
             let keys = Mapping::new(service.path("network_mode"), Value::Null, service.warnings)?;
@@ -137,8 +149,10 @@ fn set_hostname(
     };
     if hostname.len() > MAX_HOSTNAME_BYTES || !is_word(&hostname) || hostname.ends_with(['-', '.'])
     {
-        service
-            .note("hostname", "it is not a valid host name, so the container has that of its pod");
+        service.note(
+            "hostname",
+            "this is not a valid host name, so the container has the host name of its pod",
+        );
     } else if dns1123_label(&hostname).is_empty() {
         pod.spec.hostname = Some(hostname.clone());
     } else if dns1123_subdomain(&hostname).is_empty() {

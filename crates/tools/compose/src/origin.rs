@@ -1,8 +1,8 @@
-//! Records which files a service or a volume came from. Projects in folders of the same name have
-//! the same name, and must not remove each other's.
+//! Records which Compose files a service or a volume came from. Two projects in directories with
+//! the same name get the same project name, and must not remove each other's services and volumes.
 //!
-//! The record is an annotation of the workload, not of its pods, so another checkout replaces no
-//! container.
+//! The record is an annotation of the workload, not of its pods, so running `up` from another
+//! checkout replaces no container.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,7 +23,8 @@ use crate::storage::anonymous::is_anonymous;
 use crate::storage::{CLAIM, pins};
 use crate::workload::{Record, Workload};
 
-/// Annotation of a workload, a claim or the record of a path with its [`Origin`].
+/// The annotation that holds an [`Origin`]. It is set on workloads, claims, and the ConfigMaps that
+/// record paths on nodes.
 const ORIGIN: &str = "kontiki.io/compose-origin";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +32,8 @@ const ORIGIN: &str = "kontiki.io/compose-origin";
 struct Origin {
     /// The absolute paths of the Compose files.
     files: BTreeSet<String>,
-    /// The same files by the address of their Git repository and their path in it, if they have
-    /// one.
+    /// The same files, each as the address of its Git repository and its path in the repository.
+    /// Empty if they are not in a repository with a remote.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     in_repository: BTreeSet<String>,
 }
@@ -42,7 +43,7 @@ impl Origin {
         let checkout = checkout(&loaded.folder).await;
         let mut origin = Self::default();
         for file in &loaded.files {
-            // This gives standard input, which is `-`, a path too.
+            // Joining also gives standard input, which is `-`, a path.
             let file = loaded.folder.join(file);
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             // Renaming `docker-compose.yml` does not make it another project.
@@ -59,13 +60,13 @@ impl Origin {
         origin
     }
 
-    /// `None` for a workload of an earlier version.
+    /// Reads the origin of a workload; `None` if an earlier version created the workload.
     fn recorded(workload: &Workload) -> Option<Self> {
         serde_json::from_str(workload.annotation(ORIGIN)?).ok()
     }
 
-    /// Whether both have a file in common. Jobs of CI check out different repositories at the same
-    /// path, so the repository decides if it is known.
+    /// Whether two origins have a file in common. CI jobs check out different repositories at the
+    /// same path, so the repository decides if both origins have one.
     fn overlaps(&self, other: &Self) -> bool {
         if self.in_repository.is_empty() || other.in_repository.is_empty() {
             !self.files.is_disjoint(&other.files)
@@ -74,8 +75,11 @@ impl Origin {
         }
     }
 
-    /// The labels of the existing services that are not among `own`, and have not come from these
-    /// files. Services without a record count as ours if the files define one of them.
+    /// Returns the labels of the existing services that came from other Compose files. `own` has
+    /// the labels of the services that these files define.
+    ///
+    /// Services of earlier versions have no origin. They count as ours if these files define at
+    /// least one of them.
     fn foreign(&self, existing: &Existing, own: &BTreeSet<String>) -> BTreeSet<String> {
         let (defined, others): (Vec<&Workload>, Vec<&Workload>) =
             existing.workloads.iter().partition(|it| own.contains(it.label(NAME)));
@@ -86,7 +90,7 @@ impl Origin {
     }
 }
 
-/// The address of the Git repository that contains a folder, and the root of its checkout.
+/// The address of the Git repository that contains a directory, and the root of its checkout.
 async fn checkout(folder: &Path) -> Option<(String, String)> {
     let git = async |args: &[&str]| {
         let mut command = Command::new("git");
@@ -98,7 +102,8 @@ async fn checkout(folder: &Path) -> Option<(String, String)> {
     Some((repository_address(&url), git(&["rev-parse", "--show-toplevel"]).await?))
 }
 
-/// The host and path of a remote, which are the same for SSH and HTTPS. Credentials are left out.
+/// The host and path of a Git remote, without credentials. The result is the same for its SSH and
+/// HTTPS URLs.
 fn repository_address(url: &str) -> String {
     let (has_scheme, rest) = url.split_once("://").map_or((false, url), |(_, rest)| (true, rest));
     let rest = rest.rsplit_once('@').map_or(rest, |(_, rest)| rest);
@@ -130,16 +135,16 @@ pub async fn record(project: &mut Project, existing: &Existing, loaded: &Loaded)
 
 /// Tells the user about the services of other files.
 pub fn report(existing: &Existing, foreign: &BTreeSet<String>) {
-    report_with(existing, foreign, "pass --remove-orphans to remove it");
+    report_with(existing, foreign, "Pass --remove-orphans to remove it");
 }
 
-/// `remedy` says what would make the command apply to such a service.
+/// Like [`report`]. `remedy` tells the user how to make the command apply to such a service.
 fn report_with(existing: &Existing, foreign: &BTreeSet<String>, remedy: &str) {
     for workload in existing.workloads.iter().filter(|it| foreign.contains(it.label(NAME))) {
         let file = Origin::recorded(workload).and_then(|it| it.files.into_iter().next());
         eprintln!(
-            "note: the service {} of this project is left alone, because it came from {}; {remedy}, or give \
-             this project another name with -p",
+            "note: the service {} of this project is left alone, because it came from {}. \
+             {remedy}, or give this project another name with -p.",
             workload.label(NAME),
             file.as_deref().unwrap_or("other files")
         );
@@ -149,12 +154,13 @@ fn report_with(existing: &Existing, foreign: &BTreeSet<String>, remedy: &str) {
 /// The services that a command applies to if none is named: all but those of other files.
 pub async fn own_services(existing: &Existing, loaded: &Loaded) -> Vec<String> {
     let foreign = Origin::of(loaded).await.foreign(existing, &labels(loaded));
-    report_with(existing, &foreign, "name it to include it");
+    report_with(existing, &foreign, "Name the service to include it");
     let own = existing.workloads.iter().filter(|it| !foreign.contains(it.label(NAME)));
     own.flat_map(|it| Record::of(it).services.into_values()).collect()
 }
 
-/// Makes `down` leave the services and volumes of other files alone, with what they need.
+/// Removes the services and volumes of other Compose files, and the objects that they need, from
+/// `cluster.existing`. `down` then leaves them alone.
 pub async fn spare_foreign(cluster: &mut Cluster, loaded: &Loaded, with_volumes: bool) {
     let existing = &mut cluster.existing;
     let origin = Origin::of(loaded).await;
@@ -169,8 +175,9 @@ pub async fn spare_foreign(cluster: &mut Cluster, loaded: &Loaded, with_volumes:
     spare_foreign_volumes(existing, &origin, &loaded.volumes, with_volumes);
 }
 
-/// Volumes outlast the services that would show whose they are. One that the file names, or that
-/// its services mount, is its own even if the folder has moved.
+/// Removes the volumes of other Compose files from `existing`. Volumes outlast their services, so
+/// each is judged by its own origin. A volume that this file names, or that a service mounts,
+/// counts as ours even if the directory has moved.
 fn spare_foreign_volumes(
     existing: &mut Existing,
     origin: &Origin,
@@ -188,11 +195,15 @@ fn spare_foreign_volumes(
             || existing.workloads.iter().any(|it| it.may_need(object));
         let recorded = Meta::new(object).annotation(ORIGIN);
         let recorded = recorded.and_then(|it| serde_json::from_str::<Origin>(it).ok());
-        let Some(other) = recorded.filter(|it| is_at_risk && !is_own && !it.overlaps(origin)) else {
+        let Some(other) = recorded.filter(|it| is_at_risk && !is_own && !it.overlaps(origin))
+        else {
             return true;
         };
         let file = other.files.first().map_or("other files", String::as_str);
-        eprintln!("note: the {kind} {name} stays, because it came from {file}; --remove-orphans deletes it");
+        eprintln!(
+            "note: the {kind} {name} stays, because it came from {file}. Pass --remove-orphans to \
+             delete it."
+        );
         false
     });
 }

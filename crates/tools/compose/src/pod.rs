@@ -1,5 +1,5 @@
-//! The pod of a service while it is assembled. Services that use another one's network are further
-//! containers of its pod.
+//! Collects the parts of a service's pod during the conversion. A service with `network_mode:
+//! service:NAME` becomes an additional container in the pod of that service.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use serde_json::json;
 use crate::fields::{Labels, push_unique};
 use crate::mapping::Mapping;
 
-/// Annotation with those labels of a service whose keys Kubernetes does not allow or reserves, as
-/// JSON.
+/// A pod annotation with a JSON object. It holds the labels of a service whose keys are invalid in
+/// Kubernetes, or reserved by Kontiki.
 const OTHER_LABELS: &str = "kontiki.io/compose-labels";
 
 pub struct Pod {
@@ -28,11 +28,12 @@ pub struct Pod {
     lifecycles: Lifecycles,
     annotations: BTreeMap<String, String>,
     other_labels: BTreeMap<String, String>,
-    /// Whether there is only one such pod.
+    /// Whether the service has only one pod.
     pub is_single: bool,
-    /// Whether it must have ended before its successor starts, because of its files or ports.
+    /// Whether the pod must end before the next one starts, because both would use the same files
+    /// or ports.
     pub is_exclusive: bool,
-    /// The claims of its anonymous volumes.
+    /// The claims of the pod's anonymous volumes.
     pub claims: Vec<PersistentVolumeClaim>,
 }
 
@@ -93,8 +94,8 @@ impl Pod {
         }
     }
 
-    /// Names a volume, adds it, and returns its name. All mounts of a claim have to use the same
-    /// volume.
+    /// Adds a volume under a generated name, and returns that name. A claim that the pod already
+    /// has keeps its volume, because all mounts of a claim must use the same volume.
     pub fn add_volume(&mut self, source: Volume) -> String {
         let volumes = self.spec.volumes.or_empty();
         let claim = &source.persistent_volume_claim;
@@ -111,7 +112,11 @@ impl Pod {
         let labels = service.pairs("labels")?;
         let is_for_proxy = |key: &str| key.starts_with("traefik.") || key.starts_with("caddy");
         if labels.iter().any(|(key, _)| is_for_proxy(key)) {
-            service.note("labels", "they become annotations of the pod, where proxies that read Docker's labels do not find them; use an Ingress");
+            service.note(
+                "labels",
+                "these labels become annotations of the pod, so proxies that read Docker's labels \
+                 do not find them. Use an Ingress instead.",
+            );
         }
         for (key, value) in labels.into_iter().chain(service.pairs("annotations")?) {
             let is_allowed = qualified_name(&key).is_empty() && !key.starts_with("kontiki.io/");

@@ -1,6 +1,9 @@
-//! Published ports. Those for all addresses are in a Service of type LoadBalancer, or of type
-//! NodePort if any number will do. Those for one address, such as 127.0.0.1, are host ports, which
-//! no other address or node opens.
+//! Converts the published ports of a service:
+//!
+//! - A port for all addresses goes into a Service of type LoadBalancer, or of type NodePort if any
+//!   number will do.
+//! - A port for one address, such as 127.0.0.1, becomes a host port, so that it is not open at any
+//!   other address or node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,8 +24,8 @@ use crate::pod::{Container, Pod};
 const MAX_SERVICE_PORTS: usize = 128;
 /// More host ports would exceed the size of an object.
 const MAX_PORTS: usize = 2048;
-/// The numbers for host ports that the file leaves open. Linux does not use them for outgoing
-/// connections.
+/// The range from which a host port gets its number if the file gives none. Linux does not use
+/// these numbers for outgoing connections.
 const FREE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 
 struct Port {
@@ -55,7 +58,7 @@ impl ServicePorts {
     }
 }
 
-/// The ports of a Service that lead to the same numbers in its pods.
+/// Service ports that forward each number to the same port of the pods.
 pub fn tcp_ports(numbers: &BTreeSet<u16>) -> Option<Vec<ServicePort>> {
     let port = |number: &u16| ServicePort {
         name: Some(format!("tcp-{number}")),
@@ -66,7 +69,8 @@ pub fn tcp_ports(numbers: &BTreeSet<u16>) -> Option<Vec<ServicePort>> {
     non_empty(numbers.iter().map(port).collect())
 }
 
-/// Consumes `ports` and `expose`. `seed` is unique to the service.
+/// Consumes `ports` and `expose`. `seed` must be unique to the service: free host ports are derived
+/// from it.
 pub fn take(
     service: &mut Mapping<'_>,
     seed: &str,
@@ -80,19 +84,32 @@ pub fn take(
     let mut found = ServicePorts::default();
     found.add_named(ports.iter().filter(|it| it.protocol == "TCP").map(|it| it.target));
     if pod.is_on_host_network() && !ports.is_empty() {
-        service.note("ports", "they are ignored, as by Docker: on the host's network, every port that the service opens is open on its node");
+        service.note(
+            "ports",
+            "these ports are ignored, as in Docker. The service is on the host's network, so \
+             every port that it opens is open on its node.",
+        );
         ports.clear();
     }
     if ports.len() > MAX_PORTS {
         service.note(
             "ports",
-            format!("only the first {MAX_PORTS} are published; use `network_mode: host` for more"),
+            format!(
+                "only the first {MAX_PORTS} ports are published. To open more, use `network_mode: \
+                 host`."
+            ),
         );
         ports.truncate(MAX_PORTS);
     }
     let are_many = ports.len() > MAX_SERVICE_PORTS;
     if are_many {
-        service.note("ports", format!("with more than {MAX_SERVICE_PORTS}, they are only open on the node that runs the service"));
+        service.note(
+            "ports",
+            format!(
+                "the service has more than {MAX_SERVICE_PORTS} ports, so they are only open on \
+                 the node that runs it"
+            ),
+        );
     }
     let (on_host, in_services): (Vec<_>, Vec<_>) =
         ports.iter().partition(|port| are_many || port.address.is_some());
@@ -115,11 +132,16 @@ pub fn take(
             ..Default::default()
         };
         if *ports.entry(name).or_insert_with(|| entry.clone()) != entry {
-            service
-                .note("ports", format!("{port} is published twice, and does not lead to {target}"));
+            service.note(
+                "ports",
+                format!(
+                    "port {port} is published twice. Only its first entry applies, so it does not \
+                     lead to {target}."
+                ),
+            );
         }
     }
-    // Only an Ingress needs these: other services can connect to any port.
+    // Only an Ingress needs the exposed ports. Other services can connect to any port.
     for text in service.strings("expose")? {
         let (number, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
         let (first, last) = number.split_once('-').unwrap_or((number, number));
@@ -155,12 +177,18 @@ fn publish_on_host(service: &Mapping<'_>, seed: &str, port: &Port, container: &m
         ContainerPort { host_port: Some(number.into()), ..container_port(*target, protocol) };
     match port.address {
         Some(ip) if ip.is_ipv6() && ip.is_loopback() => {
-            return service
-                .note("ports", format!("[{ip}]:{number} is not published; use 127.0.0.1"));
+            service.note("ports", format!("[{ip}]:{number} is not published. Use 127.0.0.1."));
+            return;
         }
         Some(ip) => {
             if !ip.is_loopback() {
-                service.note("ports", format!("ports on {ip} are only open if the node that runs the service has that address"));
+                service.note(
+                    "ports",
+                    format!(
+                        "ports on {ip} are only open if the node that runs \
+                    the service has that address"
+                    ),
+                );
             }
             entry.host_ip = Some(ip.to_string());
         }
@@ -171,7 +199,8 @@ fn publish_on_host(service: &Mapping<'_>, seed: &str, port: &Port, container: &m
         service.note(
             "ports",
             format!(
-                "{number}{at} is not published, because {target} already has a port on its node"
+                "port {number}{at} is not published, because container port {target} already has \
+                 a port on the node"
             ),
         );
     }
@@ -183,7 +212,7 @@ fn parse(mut keys: Mapping<'_>) -> Result<Port> {
     if target == 0 {
         bail!("invalid port 0");
     }
-    // Of a range, Docker takes the first free number.
+    // Docker takes the first free number of a range, so use the start of the range.
     let published = keys.text("published")?;
     let published = published
         .as_deref()

@@ -9,6 +9,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_actions::release::is_current_pod;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_base::retry::Policy;
 use kontiki_client::pod_problems::{self, why_unscheduled};
 use kontiki_client::typed::{
     Decode as _, container_statuses, last_terminated, running, terminated, waiting,
@@ -22,10 +23,11 @@ use crate::service::Condition;
 use crate::workload::{Kind, Workload};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Problems of pods are reported once in this many polls, so that transient ones are not reported.
+/// Problems of pods are only looked for once in this many polls, so that brief ones are not
+/// reported.
 const POLLS_PER_REPORT: usize = 15;
-/// The number of attempts to see a service's endpoints follow its pods, and the pause between them.
-const ENDPOINT_POLLS: usize = 100;
+/// How often, and at which interval, to check that the endpoints of a service match its pods.
+const ENDPOINT_POLLS: u32 = 100;
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until a workload has met a condition, and reports problems of its pods in the meantime.
@@ -41,9 +43,10 @@ pub async fn wait(
         for n_polls in 1.. {
             let (object, pods) = observe(cluster, name, workload).await?;
             if condition != Condition::Started && object.has_failed() {
-                bail!("{name} has failed: see `kontiki compose logs {name}`");
+                bail!("{name} has failed. See `kontiki compose logs {name}`.");
             }
-            // A new pod that has exited stalls a rolling update, so it is noticed before its end.
+            // A new pod that has exited stalls a rolling update. So the pods of a Deployment are
+            // checked before the update is complete.
             let are_new = matches!(object.kind, Kind::Deployment(..))
                 || has_reached(&object, &pods, Condition::Started);
             let is_met = are_new && has_met(name, &pods, condition)?;
@@ -67,7 +70,8 @@ pub async fn wait(
     match tokio::time::timeout(timeout, reached).await {
         Ok(reached) => reached,
         Err(_) => bail!(
-            "{name} is not {} after {} s: see `kubectl describe pods -n {} -l {NAME}={},{PART_OF}={}`",
+            "{name} is not {} after {} s. See `kubectl describe pods -n {} -l \
+             {NAME}={},{PART_OF}={}`.",
             match condition {
                 Condition::Started => "running",
                 Condition::Healthy => "ready",
@@ -81,8 +85,9 @@ pub async fn wait(
     }
 }
 
-/// Whether containers that have started meet a condition; the status of their workload lags behind
-/// a restart. Fails if one does not run and will not meet it.
+/// Whether the started containers meet a condition. This looks at the containers, because the
+/// status of their workload lags behind a restart. Fails if a container is stopped or has exited,
+/// and so will never meet the condition.
 fn has_met(name: &str, pods: &[Pod], condition: Condition) -> Result<bool> {
     if condition == Condition::Started {
         return Ok(true);
@@ -93,20 +98,22 @@ fn has_met(name: &str, pods: &[Pod], condition: Condition) -> Result<bool> {
         match (held_reason(status), last_terminated(status).map(|it| it.exit_code)) {
             (Some(EXITED), Some(0)) if is_awaited => {}
             (Some(EXITED), Some(code)) => {
-                bail!("{name} has exited with code {code}: see `kontiki compose logs {name}`")
+                bail!("{name} has exited with code {code}. See `kontiki compose logs {name}`.")
             }
-            (Some(_), _) => bail!("{name} is stopped: run `kontiki compose start {name}`"),
+            (Some(_), _) => bail!("{name} is stopped. Run `kontiki compose start {name}`."),
             (None, _) => has_met &= terminated(status).is_some() || status.ready && !is_awaited,
         }
     }
     Ok(has_met)
 }
 
-/// Waits until a service's name leads to just those of its pods that run, because a program that
-/// cannot resolve a name may exit for good. The wait is short, and not being able to is no error.
+/// Waits until the name of a service resolves to exactly its running pods. A dependent program that
+/// cannot resolve the name may exit for good. The wait is short, and it is not an error if it times
+/// out or the endpoints cannot be read.
 pub async fn wait_for_endpoints(cluster: &Cluster, workload: &Workload) -> Result<()> {
     let path = cluster.endpoint_slices_path(workload.name());
-    for _ in 0..ENDPOINT_POLLS {
+    let mut polls = Policy::attempts(ENDPOINT_POLLS).with_delay(ENDPOINT_INTERVAL).start();
+    while polls.next().await {
         let Ok(Some(slices)) = cluster.objects.get(&path).await else {
             break;
         };
@@ -127,7 +134,6 @@ pub async fn wait_for_endpoints(cluster: &Cluster, workload: &Workload) -> Resul
         if cluster.pods(workload).await?.iter().all(is_settled) {
             break;
         }
-        tokio::time::sleep(ENDPOINT_INTERVAL).await;
     }
     Ok(())
 }
@@ -146,9 +152,11 @@ pub fn has_run(status: &ContainerStatus) -> bool {
     running(status).is_some() || terminated(status).is_some() || last_terminated(status).is_some()
 }
 
-/// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go
-/// away. Returns warnings: the obstacle, or why a container has failed at once, and how the
-/// container differs from what Compose would run.
+/// Waits until the containers of a workload have started, as Compose does. Stops waiting if
+/// something keeps them from starting. Returns warnings about:
+///
+/// - what keeps a container from starting, or why it failed at once;
+/// - how a container differs from what Compose would run.
 pub async fn start(
     cluster: &Cluster,
     (name, workload): (&str, &Workload),
@@ -177,12 +185,12 @@ pub async fn start(
         }
     };
     let seconds = timeout.as_secs();
-    let late = format!("{name} has not started within {seconds} s; see `kontiki compose ps`");
+    let late = format!("{name} has not started within {seconds} s. See `kontiki compose ps`.");
     tokio::time::timeout(timeout, started).await.unwrap_or_else(|_| Ok([late].into()))
 }
 
-/// A workload as it is now, and those of its pods that are not being deleted. For a Deployment,
-/// these are only the pods of the current template.
+/// Reads a workload and its pods, without the pods that are being deleted. For a Deployment,
+/// returns only the pods of the current template.
 async fn observe(
     cluster: &Cluster,
     name: &str,
@@ -232,7 +240,7 @@ fn problems(pod: &Pod, events: &[Event]) -> Vec<String> {
     // If a container has exited with an error, another line has its code.
     let exited = format!("is waiting: {EXITED}");
     lines.retain(|line| !line.ends_with(pod_problems::NOT_READY) && !line.ends_with(&exited));
-    lines.extend(why_unscheduled(pod).map(|why| format!("no node can run it: {why}")));
+    lines.extend(why_unscheduled(pod).map(|why| format!("no node can run the pod: {why}")));
     lines
 }
 

@@ -1,4 +1,5 @@
-//! A whole project: its services in the order in which they start, and the objects that they share.
+//! Converts a loaded Compose file into a [`Project`]: the services in the order in which they
+//! start, and the objects that they share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +29,8 @@ pub struct Project {
     pub shared: Vec<Value>,
     /// The services, in the order of their dependencies.
     pub(crate) services: Vec<Service>,
-    /// The labels of the services that are in the file, but are left alone because of profiles or
-    /// the command line.
+    /// The labels of the services that are in the file, but are not selected by the active profiles
+    /// or the command line. `up` leaves them alone.
     pub(crate) untouched: BTreeSet<String>,
     /// The kinds and names of objects that have to exist already.
     pub(crate) external: Vec<(&'static str, String)>,
@@ -58,8 +59,8 @@ impl Project {
         Ok(documents.collect::<Result<Vec<_>, _>>()?.join("---\n"))
     }
 
-    /// Gives the named services, or all, new containers. As with Compose, their dependencies keep
-    /// theirs.
+    /// Marks the named services to get new containers, or all services if `names` is empty. As with
+    /// Compose, their dependencies keep their containers.
     pub fn recreate(&mut self, names: &[String]) {
         for service in &mut self.services {
             service.is_recreated = names.is_empty() || names.iter().any(|it| service.runs(it));
@@ -75,8 +76,9 @@ impl Project {
         let mut wanted = names.to_vec();
         for service in std::mem::take(&mut self.services).into_iter().rev() {
             if wanted.iter().any(|name| service.runs(name)) {
-                let after = service.after.iter().filter(|_| with_dependencies);
-                wanted.extend(after.map(|it| it.service.clone()));
+                if with_dependencies {
+                    wanted.extend(service.after.iter().map(|it| it.service.clone()));
+                }
                 self.services.insert(0, service);
             } else {
                 self.untouched.extend(service.record.services.into_keys());
@@ -111,7 +113,7 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
         Converter { names: &names, shared, networks, secrets, awaited: awaited(&services) };
     file.skip(&["name", "version"]);
     file.finish();
-    // The service in whose pod each service runs.
+    // Maps each service to the service whose pod it runs in.
     let mut hosts: BTreeMap<&String, &String> = BTreeMap::new();
     for name in &order {
         mounts::inherit(&mut services, name);
@@ -157,7 +159,7 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
     Ok(project)
 }
 
-/// The top-level `volumes` that are claims, by the names of those.
+/// The top-level `volumes` that become claims, by the name of the claim.
 fn named_volumes(volumes: &Value, shared: &shared::Shared) -> BTreeMap<String, NamedVolume> {
     let named = shared.volumes.iter().filter_map(|(key, source)| {
         let claim = source.persistent_volume_claim.as_ref()?.claim_name.clone();
@@ -186,7 +188,10 @@ fn start_order(services: &mut Value, warnings: &Warnings) -> Result<Vec<String>>
     services.retain(|name, service| {
         let is_provided = !service["provider"].is_null();
         if is_provided {
-            warnings.push(format!("services.{name} is ignored: providers are not run, so the variables that they set are missing"));
+            warnings.push(format!(
+                "services.{name} is ignored: providers are not run, so the \
+                variables that they set are missing"
+            ));
         }
         !is_provided
     });
@@ -205,8 +210,9 @@ fn start_order(services: &mut Value, warnings: &Warnings) -> Result<Vec<String>>
     Ok(order)
 }
 
-/// Sorts converted services, and records their depth. Services that share a pod can depend on
-/// others in ways that no order satisfies.
+/// Sorts converted services by their dependencies, and records the depth of each. Services that
+/// share a pod can form a cycle with other services. A dependency that closes such a cycle is
+/// dropped with a warning.
 fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
     let mut ordered: Vec<Service> = Vec::new();
     while !waiting.is_empty() {
@@ -220,7 +226,10 @@ fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
                 service.after.push(dependency);
             } else if waiting.iter().any(|it| it.runs(other)) {
                 let name = &service.name;
-                warnings.push(format!("services.{name}: its pod does not wait for {other}, which depends on it in turn"));
+                warnings.push(format!(
+                    "services.{name}: its pod does not wait for {other}, which \
+                    depends on it in turn"
+                ));
             }
         }
         set_annotation(&mut service.workload.metadata, RECORD, &json!(service.record).to_string());
@@ -229,9 +238,9 @@ fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
     ordered
 }
 
-/// A claim stays on the node of its first pod. If a service mounts two claims that other services
-/// have put on different nodes, it can run on neither, so the services that share such claims are
-/// kept on one node.
+/// Keeps services on one node if they share claims with a service that mounts several. A claim
+/// stays on the node of its first pod. If other services put two claims on different nodes, a
+/// service that mounts both could run on neither node.
 fn keep_together(services: &mut [Service], shared: &[Value], label: &str) {
     let own: BTreeSet<&str> =
         shared.iter().filter(|it| kind_of(it) == CLAIM).map(name_of).collect();

@@ -95,7 +95,7 @@ fn state(replica: &Replica, now_ms: u64) -> (&'static str, String) {
             (_, false) => " (not healthy)",
         };
         ("running", format!("Up {}{health}", age(run.started_at.as_ref(), now_ms)))
-    } else if let Some(exit) = exit.filter(|_| has_ended) {
+    } else if has_ended && let Some(exit) = exit {
         ("exited", format!("Exited {}", describe(exit)))
     } else if status.is_some_and(is_held) {
         let exited = last_exit.map(|exit| format!("Exited {}", describe(exit)));

@@ -1,5 +1,6 @@
-//! Makes published ports behave as Docker's: a port that another program has is an error, and
-//! services see their clients' addresses. Reports where the ports are open.
+//! Checks and reports the published ports of a project when it starts. As with Docker, a port that
+//! another program uses is an error, and services see the addresses of their clients where
+//! possible.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::{self, Node};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_base::retry::Policy;
 use kontiki_client::typed::{Decode as _, name_of, service_ports, service_type, unix_ms};
 use kontiki_io::output;
 use serde_json::json;
@@ -25,15 +27,15 @@ use crate::workload::Workload;
 use crate::{apply, domains, ps};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// The nodes' proxy listens at these TCP ports and gives them up for a Service, so only a node can
-/// tell whether another program has one.
+/// These TCP ports are not checked. The proxy on the nodes listens on them and gives them up for a
+/// Service, so only a node can tell whether another program uses them.
 const PROXY_PORTS: [u16; 2] = [80, 443];
-/// Nodes close a port shortly after `down` has returned, so a port in use is tried this often.
-const BIND_ATTEMPTS: usize = 10;
+/// How often a port in use is tried. Nodes close a port only shortly after `down` has returned.
+const BIND_ATTEMPTS: u32 = 10;
 const BIND_INTERVAL: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of attempts to read a Service's address, which it gets shortly after its creation.
-const ADDRESS_POLLS: usize = 50;
+const ADDRESS_POLLS: u32 = 50;
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of waiting for the ports of a Service.
@@ -53,8 +55,8 @@ struct Port {
     address: Option<IpAddr>,
 }
 
-/// Checks the domains and ports before anything is changed, and has the Services keep their
-/// clients' addresses where they can.
+/// Checks the domains and ports before anything is changed. Also makes the Services keep the
+/// addresses of their clients where possible.
 pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     domains::prepare(cluster, project).await?;
     let ports = ports_of(project);
@@ -68,11 +70,14 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     }
     let has_udp =
         |it: &&v1::Service| service_ports(it).iter().any(|port| port.protocol.or_empty() == "UDP");
-    for object in exposed(project).filter(has_udp).filter(|_| cluster.is_at_localhost) {
-        eprintln!(
-            "note: unlike under Docker, the UDP ports of {} do not answer at localhost; use the address that `ps` shows",
-            label(&object.metadata, NAME)
-        );
+    if cluster.is_at_localhost {
+        for object in exposed(project).filter(has_udp) {
+            eprintln!(
+                "note: unlike under Docker, the UDP ports of {} do not answer at localhost. Use \
+                 the address that `ps` shows.",
+                label(&object.metadata, NAME)
+            );
+        }
     }
     Ok(())
 }
@@ -88,7 +93,7 @@ pub async fn check_stored(cluster: &Cluster, workloads: &[&Workload]) -> Result<
     check_free(cluster, ports, &visible_nodes(cluster).await?).await
 }
 
-/// There are none for a user who may not list nodes.
+/// The nodes of the cluster; empty if the user may not list them.
 async fn visible_nodes(cluster: &Cluster) -> Result<Vec<Node>> {
     cluster.nodes().await?.map_or(Ok(Vec::new()), Node::decode_items)
 }
@@ -101,8 +106,9 @@ fn exposed(project: &Project) -> impl Iterator<Item = &v1::Service> {
     project.services.iter().flat_map(|it| &it.services).filter(|it| is_exposed(it))
 }
 
-/// The policy `Local` keeps addresses, but closes a port at nodes without the service's pods.
-/// Returns a note if there are such nodes.
+/// Sets the `externalTrafficPolicy` of the Services. The policy `Local` keeps the addresses of
+/// clients, but closes the port on nodes without a pod of the service. So it is only used on a
+/// cluster with one node. On other clusters, returns a note that the addresses are hidden.
 fn keep_client_addresses(project: &mut Project, has_one_node: bool) -> Option<String> {
     let mut hidden = BTreeSet::new();
     for service in &mut project.services {
@@ -114,8 +120,9 @@ fn keep_client_addresses(project: &mut Project, has_one_node: bool) -> Option<St
     }
     (!has_one_node && !hidden.is_empty()).then(|| {
         format!(
-            "as their ports are open at every node, these services see a node's address in place of the client's: {}. To keep the \
-             client's address, publish a port at the address of one node, as in `192.0.2.1:8080:80`",
+            "these services see a node's address in place of the client's: {}. That is because \
+             their ports are open at every node. To keep the client's address, publish a port at \
+             the address of one node, as in `192.0.2.1:8080:80`.",
             Vec::from_iter(hidden).join(", ")
         )
     })
@@ -127,8 +134,8 @@ pub(crate) fn is_this_machine(node: &Node) -> bool {
     info.zip(own.ok()).is_some_and(|(info, own)| info.boot_id == own.trim())
 }
 
-/// Unless the nodes are known to run on this machine, a port in use is only a warning: the API may
-/// be at the end of a tunnel.
+/// Fails if another program on this machine uses one of the ports. This is only a warning unless
+/// the nodes are known to run on this machine, because the API may be at the end of a tunnel.
 async fn check_free(cluster: &Cluster, ports: Vec<(&str, Port)>, nodes: &[Node]) -> Result<()> {
     if !cluster.is_at_localhost || nodes.is_empty() {
         return Ok(());
@@ -139,8 +146,8 @@ async fn check_free(cluster: &Cluster, ports: Vec<(&str, Port)>, nodes: &[Node])
             continue;
         }
         let problem = format!(
-            "{port} is already in use on this machine, so {service} cannot be published there; stop the program or the project that has it, \
-             or choose another port"
+            "{port} is already in use on this machine, so {service} cannot be published there. \
+             Stop the program or the project that uses the port, or choose another port."
         );
         if nodes.iter().any(is_this_machine) {
             bail!(problem);
@@ -150,8 +157,9 @@ async fn check_free(cluster: &Cluster, ports: Vec<(&str, Port)>, nodes: &[Node])
     Ok(())
 }
 
-/// The numbers that the nodes may have opened for the project as it runs now, and whether they are
-/// of UDP. Nodes close those of a Service without endpoints.
+/// The ports that the nodes may have opened for the running project, as pairs of the number and
+/// whether the protocol is UDP. A Service without endpoints does not count, because nodes close its
+/// ports.
 async fn held_ports(cluster: &Cluster) -> Result<BTreeSet<(u16, bool)>> {
     let mut held: Vec<_> = cluster.existing.workloads.iter().flat_map(host_ports).collect();
     for service in &cluster.existing.services {
@@ -202,13 +210,14 @@ async fn published_service(
     match wait_until_open(cluster, object).await? {
         PortStatus::Open(found) => Ok(Some(*found)),
         PortStatus::Refused(reason) => {
-            // Its NodePorts would stay open.
+            // Delete the Service, because its node ports would otherwise stay open.
             apply::delete(cluster, &json!(object)).await?;
             bail!("{name} runs, but its ports ({ports}) are not published: {reason}")
         }
         PortStatus::Pending => {
             output::warn(&format!(
-                "the ports of {name} ({ports}) are not published yet: see `kubectl describe service -n {} {}`",
+                "the ports of {name} ({ports}) are not published yet. See `kubectl describe \
+                 service -n {} {}`.",
                 cluster.namespace,
                 name_of(object)
             ));
@@ -222,7 +231,8 @@ async fn published_service(
 pub async fn wait_until_open(cluster: &Cluster, object: &v1::Service) -> Result<PortStatus> {
     let path = cluster.path(&json!(object))?;
     let mut found = v1::Service::default();
-    for _ in 0..ADDRESS_POLLS {
+    let mut polls = Policy::attempts(ADDRESS_POLLS).with_delay(ADDRESS_INTERVAL).start();
+    while polls.next().await {
         let stored = cluster.objects.get(&path).await?;
         let stored =
             stored.with_context(|| format!("the Service {} was deleted", name_of(object)))?;
@@ -230,7 +240,6 @@ pub async fn wait_until_open(cluster: &Cluster, object: &v1::Service) -> Result<
         if ps::is_open(&found) {
             return Ok(PortStatus::Open(Box::new(found)));
         }
-        tokio::time::sleep(ADDRESS_INTERVAL).await;
     }
     Ok(match cluster.warnings(found.metadata.uid.or_empty()).await.pop() {
         Some(event) => PortStatus::Refused(event.message.unwrap_or_default()),
@@ -238,8 +247,8 @@ pub async fn wait_until_open(cluster: &Cluster, object: &v1::Service) -> Result<
     })
 }
 
-/// The message with which a node has left out a port of a Service. The events of nodes have no uid
-/// of their object.
+/// Returns the message of a node that could not open a port of the Service. Such events are
+/// selected by name, because they lack the UID of the Service.
 async fn conflict_on_a_node(cluster: &Cluster, service: &v1::Service) -> Option<String> {
     let path = format!(
         "/api/v1/namespaces/{}/events?fieldSelector=reason%3DPortInUse,involvedObject.name%3D{}",
@@ -289,17 +298,18 @@ impl Port {
     }
 
     async fn becomes_free(self) -> bool {
-        for _ in 0..BIND_ATTEMPTS {
+        let mut attempts = Policy::attempts(BIND_ATTEMPTS).with_delay(BIND_INTERVAL).start();
+        while attempts.next().await {
             if !self.is_in_use().await {
                 return true;
             }
-            tokio::time::sleep(BIND_INTERVAL).await;
         }
         false
     }
 
-    /// For all addresses, only those of `localhost` count. A resolver at 127.0.0.53 is in nobody's
-    /// way.
+    /// Whether another program listens on the port. A port for all addresses is only tried at the
+    /// addresses of `localhost`. A program at another address, such as a resolver at 127.0.0.53,
+    /// does not conflict with it.
     async fn is_in_use(self) -> bool {
         let localhost = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         for ip in self.address.map_or(localhost, |ip| vec![ip]) {

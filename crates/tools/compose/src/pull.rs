@@ -1,5 +1,5 @@
-//! `kontiki compose pull`: `docker pull` fetches images with the user's credentials, and they are
-//! copied to the nodes.
+//! `kontiki compose pull`: fetches images with `docker pull`, which has the user's credentials, and
+//! copies them to the nodes.
 //!
 //! A workload whose image has changed is annotated with the new id. The next `up` copies that
 //! annotation into the pod template, which replaces the containers.
@@ -32,7 +32,7 @@ const INCOMPLETE_PULL: &str = "kontiki.io/incomplete-pull";
 pub struct PullArgs {
     /// Services whose images to pull [default: all]
     pub services: Vec<String>,
-    /// Also pull the images of the services that they depend on
+    /// Also pull the images of the services that the named ones depend on
     #[arg(long)]
     include_deps: bool,
     /// Skip images that can be built
@@ -65,7 +65,8 @@ pub async fn run(
             continue;
         };
         let before = provider.find(image).await?.map(|it| it.id);
-        // An image that the policy `missing` finds on this machine may be missing on the nodes.
+        // With the policy `missing`, an image that this machine has is not pulled. It is still
+        // copied, because the nodes may lack it.
         let needs_copy = should_pull(service, false, args) && ClusterImage::parse(image).is_none();
         let needs_pull = should_pull(service, before.is_some(), args);
         if !needs_copy || !seen.insert((image, needs_pull)) {
@@ -97,8 +98,8 @@ pub async fn run(
     Ok(())
 }
 
-/// Uploads the image of a service if `up` would, and otherwise copies it to the nodes. Returns its
-/// id after a copy.
+/// Uploads the image of a service if `up` would upload it, and otherwise copies it to the nodes.
+/// Returns the ID of the image if it was copied.
 async fn deliver(
     provider: &Provider<'_>,
     service: &Value,
@@ -115,7 +116,8 @@ async fn deliver(
     }
     ensure!(
         provider.may_copy().await?,
-        "you have no access to nodes, so they cannot get {name}; use `kontiki compose up --pull always`"
+        "cannot copy {name} to the nodes, because you have no access to nodes. Use `kontiki \
+         compose up --pull always`."
     );
     provider.copy(name).await?;
     Ok(Some(image.id))
@@ -141,12 +143,13 @@ pub(crate) fn docker(verb: &str, is_quiet: bool) -> Command {
 
 pub(crate) async fn push_to_registry(image: &str, is_quiet: bool) -> Result<()> {
     let status = docker("push", is_quiet).args(["--", image]).status().await;
-    ensure!(status.context("failed to run docker")?.success(), "docker push {image} has failed");
+    ensure!(status.context("failed to run docker")?.success(), "docker push {image} failed");
     Ok(())
 }
 
-/// Whether a workload has another image than `id`. `before` is the local image before the pull. It
-/// only counts without annotations, because `docker pull` or an earlier `pull` may have updated it.
+/// Whether a workload runs an image other than `id`. The annotations of the workload decide.
+/// Without them, the workload is assumed to run `before`, the local image before the pull. That is
+/// less reliable, because `docker pull` or an earlier `pull` may have updated the local image.
 pub(crate) fn is_outdated(workload: &ObjectMeta, before: Option<&str>, id: &str) -> bool {
     annotation(workload, INCOMPLETE_PULL).is_some()
         || annotation(workload, PULLED_IMAGE).or(before) != Some(id)
@@ -170,7 +173,8 @@ async fn annotate_users(
     Ok(())
 }
 
-/// Makes the pods of workloads change with each image that was pulled for them.
+/// Copies the ID of the last pulled image from each stored workload into the converted workload and
+/// its pod template, so that a newly pulled image replaces the pods.
 pub(crate) fn annotate(project: &mut Project, existing: &Existing) {
     for workload in project.services.iter_mut().map(|it| &mut it.workload) {
         let found = existing.workloads.iter().find(|it| it.name() == workload.name());

@@ -34,10 +34,12 @@ pub struct RmArgs {
     pub volumes: bool,
 }
 
-/// `file` is the one that has given the project its name, if any.
+/// `file` is the Compose file, if the project's name came from it.
 pub async fn run(cluster: &Cluster, file: Option<&Loaded>, mut args: RmArgs) -> Result<()> {
     cluster.check_services(&args.services)?;
-    if let Some(file) = file.filter(|_| args.services.is_empty()) {
+    if args.services.is_empty()
+        && let Some(file) = file
+    {
         args.services = origin::own_services(&cluster.existing, file).await;
         if args.services.is_empty() {
             eprintln!("{NOTHING_TO_REMOVE}");
@@ -53,7 +55,8 @@ pub async fn run(cluster: &Cluster, file: Option<&Loaded>, mut args: RmArgs) -> 
     let (workloads, kept) = select(&cluster.existing, &args.services, &states);
     for service in kept {
         eprintln!(
-            "note: {service} is not removed, because it has containers that run, or shares its pod with a service that stays"
+            "note: {service} is not removed, because it has running containers, or shares its pod \
+             with a service that is not removed"
         );
     }
     if workloads.is_empty() {
@@ -72,7 +75,7 @@ fn confirm() -> Result<bool> {
     println!("Are you sure? [y/N]");
     let mut answer = String::new();
     let length = std::io::stdin().read_line(&mut answer).context("cannot read the answer")?;
-    ensure!(length > 0, "nothing was removed; add --force to remove without being asked");
+    ensure!(length > 0, "nothing was removed. Add --force to remove without being asked.");
     Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
@@ -100,8 +103,9 @@ fn select<'a>(
     (workloads, kept)
 }
 
-/// The workloads with their published ports. Their headless Services stay, because one-off
-/// containers resolve names through them.
+/// The objects to delete: the workloads, the Services of their published ports, and with
+/// `with_volumes` their anonymous volumes. Headless Services stay, because one-off containers
+/// resolve names through them.
 fn objects<'a>(
     existing: &'a Existing,
     removed: &[&Workload],

@@ -46,15 +46,15 @@ pub(crate) struct RunArgs {
     /// Name of the pod
     #[arg(long)]
     name: Option<String>,
-    /// Do not start the services that it depends on
+    /// Do not start the services that this service depends on
     #[arg(long)]
     no_deps: bool,
     #[command(flatten)]
     images: images::ImageArgs,
-    /// Remove services that left the file
+    /// Remove services that are no longer in the file
     #[arg(long)]
     remove_orphans: bool,
-    /// Do not allocate a terminal [default: if input and output are one]
+    /// Do not allocate a terminal [default: allocate one if input and output are terminals]
     #[arg(short = 'T', long, alias = "no-TTY")]
     no_tty: bool,
     /// Accepted for compatibility: a terminal is the default
@@ -180,7 +180,8 @@ async fn prepare(
     published::prepare(cluster, one_off).await?;
     let own = project.services.iter().find(|it| it.runs(name));
     if own.is_some_and(|it| matches!(it.workload.kind, Kind::DaemonSet(..))) {
-        // Each node has a global service's data.
+        // A global service has data on each node, so the one-off container needs no particular
+        // node.
         one_off.check_missing()?;
     } else {
         storage::pins::prepare(cluster, one_off).await?;
@@ -190,13 +191,14 @@ async fn prepare(
     for own in project.services.extract_if(.., |it| args.no_deps || it.name == name) {
         project.untouched.extend(own.record.services.into_keys());
     }
-    // The one-off's policies would open its ports in the service's own pods.
+    // Leave out the NetworkPolicies of the one-off container. They would open its ports in the
+    // regular pods of the service too.
     for object in one_off.shared.drain(..).filter(|it| !is_policy(it)) {
         if !project.shared.iter().any(|it| is_same(it, &object)) {
             project.shared.push(object);
         }
     }
-    // Nodes take the names that a pod can resolve from its service's headless Service.
+    // The headless Service must exist, because nodes read from it which names the pod can resolve.
     for headless in service.services.iter().filter(|it| is_headless(it)) {
         if !cluster.existing.has("Service", name_of(headless)) {
             cluster.objects.apply(&json!(headless), &cluster.namespace).await?;

@@ -27,15 +27,16 @@ impl ScaleArgs {
                 bail!("{failed}: the project has no such service, or its profile is not active");
             };
             if let Some(host) = networks::host_of(service) {
-                bail!("{failed}: it runs in the pods of {host}; scale that service instead");
+                bail!("{failed}: it runs in the pods of {host}. Scale that service instead.");
             }
             ensure!(
                 service["deploy"]["mode"] != "global",
-                "{failed}: it has one container on each node; remove `deploy.mode: global`"
+                "{failed}: it has one container on each node. Remove `deploy.mode: global`."
             );
             ensure!(
                 *count <= 1 || service["container_name"].is_null(),
-                "{failed}: several containers cannot share one name; remove its container_name"
+                "{failed}: several containers cannot share one name. Remove the service's \
+                 container_name."
             );
             service["scale"] = (*count).into();
             service["deploy"]["replicas"] = (*count).into();

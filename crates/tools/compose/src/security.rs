@@ -1,5 +1,5 @@
-//! What a service is allowed to do: its user, capabilities, profiles, limits, devices, and the
-//! namespaces that it shares.
+//! Converts the keys that decide what a service may do: its user, capabilities, profiles, limits
+//! and devices, and the namespaces that it shares with the node.
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{
@@ -94,19 +94,19 @@ fn users(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) ->
     }
     let is_first = pod.spec.containers.is_empty();
     for group in service.strings("group_add")? {
-        match numeric_id(&group).filter(|_| is_first) {
-            Some(id) => {
+        match numeric_id(&group) {
+            Some(id) if is_first => {
                 let context = pod.spec.security_context.get_or_insert_default();
                 push_unique(&mut context.supplemental_groups, id);
             }
-            None => container.options.groups.push(group),
+            _ => container.options.groups.push(group),
         }
     }
     Ok(())
 }
 
-/// Gives a workload's numeric users by the option `user`, like names. With `runAsUser`, agents
-/// refuse `exec --user` for all other users.
+/// Moves the numeric users of a workload from `runAsUser` to the pod option `user`, where user
+/// names go too. With `runAsUser`, agents would refuse `exec --user` for any other user.
 pub fn allow_other_users(workload: &mut Workload) -> Result<()> {
     let mut options = workload.pod_options()?;
     for container in &mut workload.pod_spec_mut().containers {
@@ -147,7 +147,11 @@ fn profiles(service: &mut Mapping<'_>, context: &mut SecurityContext) -> Result<
         match (parts, label) {
             (("no-new-privileges", "false"), _) => {}
             (("no-new-privileges", _), _) if context.privileged == Some(true) => {
-                service.note("security_opt", "no-new-privileges is ignored: the processes of a privileged container can gain privileges");
+                service.note(
+                    "security_opt",
+                    "no-new-privileges is ignored: the processes of a \
+                    privileged container can gain privileges",
+                );
             }
             (("no-new-privileges", _), _) => context.allow_privilege_escalation = Some(false),
             (("seccomp", "unconfined"), _) => {
@@ -218,14 +222,24 @@ fn allow_locking(service: &mut Mapping<'_>, container: &mut Container) {
         return;
     }
     push_unique(&mut capabilities.add, "IPC_LOCK".to_owned());
-    service.note("ulimits", "memlock adds the capability IPC_LOCK, which the Pod Security levels baseline and restricted forbid");
+    service.note(
+        "ulimits",
+        "memlock adds the capability IPC_LOCK, which the Pod Security levels \
+        baseline and restricted forbid",
+    );
 }
 
 fn devices(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) -> Result<()> {
     for mut device in service.mappings("devices")? {
         let source = device.text("source")?.unwrap_or_default();
         if !is_device_path(&source) {
-            service.note("devices", format!("{source} is ignored: the container only gets devices that are named by their path in /dev"));
+            service.note(
+                "devices",
+                format!(
+                    "{source} is ignored: the container only gets devices \
+                that are named by their path in /dev"
+                ),
+            );
             continue;
         }
         let permissions = device.text("permissions")?;

@@ -1,9 +1,9 @@
-//! Translates a service into a workload, and into the Services by which other containers and the
-//! host reach it.
+//! Converts a Compose service into a workload, and into the Service objects by which other
+//! containers and the host reach it.
 //!
-//! As in Compose, other services can connect to its names on any port, healthy or not; a headless
-//! Service provides that. It lists the ports that the file names, so that an Ingress can lead to
-//! them.
+//! As in Compose, other services can connect to any port under the names of the service, whether or
+//! not it is healthy. A headless Service provides that. It also lists the ports that the file
+//! names, so that an Ingress can lead to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,20 +46,20 @@ pub struct Dependency {
 /// A converted service, with the services that use its network.
 #[derive(Debug)]
 pub struct Service {
-    /// Its name in the file.
+    /// The name of the service in the Compose file.
     pub name: String,
     pub record: Record,
-    /// The conditions that must be met before it starts.
+    /// The conditions that must be met before the service starts.
     pub after: Vec<Dependency>,
-    /// Whether another service waits for it to complete.
+    /// Whether another service waits for this one to complete.
     pub is_awaited: bool,
-    /// Whether it gets new containers even if it has not changed.
+    /// Whether the service gets new containers even if it has not changed.
     pub is_recreated: bool,
     pub builds: Vec<Build>,
     pub workload: Workload,
-    /// The headless Service, and those of published ports.
+    /// The headless Service, and the Services of published ports.
     pub services: Vec<v1::Service>,
-    /// Its objects are among the project's shared ones.
+    /// The objects of the domain are in the project's `shared` objects.
     pub domain: Option<Domain>,
 }
 
@@ -75,13 +75,13 @@ pub fn is_headless(service: &v1::Service) -> bool {
 }
 
 impl Service {
-    /// Whether one of its containers is the service with this name in the file.
+    /// Whether this pod has a container for the Compose service `name`.
     pub fn runs(&self, name: &str) -> bool {
         self.record.services.values().any(|it| it == name)
     }
 }
 
-/// What the services of a project have in common.
+/// Converts services. Holds the parts of the project that all services use.
 pub struct Converter<'a> {
     pub names: &'a Names<'a>,
     pub shared: Shared,
@@ -134,16 +134,23 @@ impl Converter<'_> {
             if settings.lifecycle.restart == RestartPolicy::No {
                 note(
                     "restart",
-                    "a container that exits is not restarted, so a crash takes the site down; set `restart: always`",
+                    "a container that exits is not restarted, so a crash takes the site down. To \
+                     avoid that, set `restart: always`.",
                 );
             }
         }
         keys.finish();
         for (guest, mut keys) in guests {
-            keys.note("network_mode", format!(
-                "it is a container in the pod of {name}, so it starts without waiting for that service, and is scaled and replaced with it"
-            ));
-            let reason = format!("it uses the network of {name}; give `x-domain` to that service");
+            keys.note(
+                "network_mode",
+                format!(
+                    "this service runs as a container in the pod of {name}. It starts without \
+                     waiting for {name}, and is scaled and replaced with it."
+                ),
+            );
+            let reason = format!(
+                "this service uses the network of {name}, so give `x-domain` to that service"
+            );
             domains::refuse(&keys, &reason)?;
             keys.skip(&["network_mode", "scale", "expose"]);
             let mut deploy = keys.nested("deploy")?;

@@ -1,4 +1,4 @@
-//! The volumes, configs and secrets of a project, which its services share.
+//! Converts the top-level volumes, configs and secrets of a project, which its services share.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -42,7 +42,7 @@ pub enum File {
     HostPath(String),
 }
 
-/// The copy of a bound file or directory.
+/// A bind-mounted file or directory whose copy reaches the nodes in a Secret.
 pub struct Shipped {
     pub source: Volume,
     pub sub_path: Option<String>,
@@ -54,9 +54,9 @@ pub struct Shared {
     pub objects: Vec<Value>,
     /// The source of each volume, as a pod's volume without a name.
     pub volumes: BTreeMap<String, Volume>,
-    /// By section and key.
+    /// The configs and secrets, by section and key.
     pub files: BTreeMap<(&'static str, String), File>,
-    /// By the path in the project.
+    /// The copies of bind mounts, by their path in the project.
     pub shipped: BTreeMap<String, Shipped>,
     /// The kinds and names of objects that have to exist already.
     pub external: Vec<(&'static str, String)>,
@@ -75,7 +75,7 @@ pub fn claim(metadata: ObjectMeta, size: Option<i64>) -> PersistentVolumeClaim {
     PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
 }
 
-/// The claim of a volume of the file, with the settings of its `x-` keys.
+/// The claim for a top-level volume, with the settings of its `x-` keys.
 fn named_claim(
     entry: &mut Mapping<'_>,
     names: &Names<'_>,
@@ -94,11 +94,13 @@ fn named_claim(
         let present = claim_class_name(&stored);
         ensure!(
             class.as_ref().is_none_or(|class| class == present),
-            "{}: the claim {name} has the class {present:?}, which cannot change; remove this key. \
-             `kontiki volume convert NAMESPACE/{name}` gives it a standby copy",
+            "{}: the claim {name} has the class {present:?}, and the class of a claim cannot \
+             change. Remove this key. To give the claim a standby copy, run `kontiki volume \
+             convert NAMESPACE/{name}`.",
             entry.path("x-storage-class")
         );
-        // Leaving the class out would remove it from a claim that an earlier `up` has given it to.
+        // If an earlier `up` set the class, keep sending it. Server-side apply would otherwise try
+        // to remove it.
         let mut owned =
             stored.metadata.managed_fields.iter().flatten().filter_map(|it| it.fields_v1.as_ref());
         if owned.any(|it| it.0.pointer("/f:spec/f:storageClassName").is_some()) {
@@ -136,7 +138,8 @@ pub fn take(file: &mut Mapping<'_>, names: &Names<'_>) -> Result<Shared> {
             let is_taken = |name: &str| names.existing.is_of_other_project(kind, name);
             let object_name = match explicit {
                 Some(explicit) => name(&explicit),
-                // The volume `b-c` of the project `a` is not the volume `c` of the project `a-b`.
+                // Avoid collisions: the volume `b-c` of project `a` and the volume `c` of project
+                // `a-b` have the same default name.
                 None if is_taken(&defaults[&key])
                     || names.existing.has(kind, &own_name(names, &key)) =>
                 {
@@ -183,9 +186,13 @@ impl Shared {
     ) -> Result<Volume> {
         let is_local = entry.text("driver")?.is_none_or(|driver| driver == "local");
         let options: BTreeMap<_, _> = entry.pairs("driver_opts")?.into_iter().collect();
-        // Earlier versions ignored these options, so the data is in the claim.
+        // Earlier versions ignored `driver_opts` and created a claim. If that claim exists, it has
+        // the data.
         let has_claim = names.existing.has("PersistentVolumeClaim", name);
-        if let Some(source) = mounted_source(&options).filter(|_| is_local && !has_claim) {
+        if is_local
+            && !has_claim
+            && let Some(source) = mounted_source(&options)
+        {
             entry.note(
                 "driver_opts",
                 "the volume is mounted by the node that runs the service, with default options",
@@ -233,11 +240,19 @@ impl Shared {
                     let existing = names.existing;
                     if existing.site == Site::Servers && !existing.mounts_host_path(&path) {
                         self.missing.push(format!(
-                            "{}: {path} cannot be sent to the nodes, because it is not a file of at most 1 MiB; bind a directory with `:ro`, or build it into the image",
+                            "{}: {path} cannot be sent to the nodes, because it is not a file of \
+                             at most 1 MiB. Bind a directory with `:ro`, or build the content \
+                             into the image.",
                             entry.path_in_file
                         ));
                     }
-                    entry.note("file", format!("{path} is not a file of at most 1 MiB, so it is mounted from the node that runs the service"));
+                    entry.note(
+                        "file",
+                        format!(
+                            "{path} is not a file of at most 1 MiB, so it is \
+                        mounted from the node that runs the service"
+                        ),
+                    );
                     return Ok(File::HostPath(path));
                 }
                 found => {
@@ -271,7 +286,8 @@ fn file_object(kind: &str, metadata: ObjectMeta, content: Vec<u8>) -> Value {
     json!(object)
 }
 
-/// The source for the options of Docker's `local` driver, if they name a folder or an NFS export.
+/// The source for the options of Docker's `local` driver, if they name a directory or an NFS
+/// export.
 fn mounted_source(options: &BTreeMap<String, String>) -> Option<Volume> {
     let device = options.get("device")?;
     let flags: Vec<&str> = options.get("o").map_or("", String::as_str).split(',').collect();

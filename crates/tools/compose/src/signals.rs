@@ -1,4 +1,4 @@
-//! The signals that ask a command to stop, for commands that react to each one.
+//! Receives SIGINT and SIGTERM, for commands that react to each signal instead of exiting.
 
 use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -1,4 +1,5 @@
-//! Keeps the files of a project when its containers are replaced, or move to other nodes.
+//! Keeps the files of a project when its containers are replaced or move to other nodes. The
+//! submodules run in this order:
 //!
 //! ```text
 //! convert_for: site ─▶ conversion, with binds and ship ─▶ origin
@@ -75,28 +76,28 @@ impl Request<'_> {
     }
 }
 
-/// What the conversion leaves for [`prepare`].
+/// What the conversion has found out about the project's storage, for use by [`prepare`].
 #[derive(Debug, Default)]
 pub struct Storage {
     /// The labels and annotations of the project's objects.
     pub metadata: ObjectMeta,
     /// The image of each container, as the file names it.
     pub images: BTreeMap<String, String>,
-    /// For each service, the services in its `volumes_from` and in theirs, and whether it may only
-    /// read their volumes.
+    /// For each service, the services whose volumes it gets through `volumes_from`, directly or
+    /// indirectly, each with whether the access is read-only.
     pub volumes_from: BTreeMap<String, BTreeMap<String, bool>>,
     /// The named volumes, by the names of their claims.
     pub named: BTreeMap<String, NamedVolume>,
     pub node_paths: Vec<NodePath>,
-    /// The labels of the services that other folders or files have started.
+    /// The labels of the services that were started from other directories or Compose files.
     pub foreign: BTreeSet<String>,
 }
 
 #[derive(Debug)]
 pub struct NamedVolume {
-    /// Its key in the file.
+    /// The key of the volume in the Compose file.
     pub key: String,
-    /// The name that Docker Compose gives it.
+    /// The name that Docker Compose gives the volume.
     pub docker_name: String,
 }
 

@@ -23,7 +23,7 @@ fn convert_file(file: &Path, namespace: Vec<Value>) -> (Project, Vec<String>) {
     (convert(loaded, &existing, &warnings).unwrap(), warnings.into_vec())
 }
 
-/// Converts a file in a folder of this name, for a namespace with these objects.
+/// Converts a file in a directory of this name, for a namespace with these objects.
 pub fn converted_in(folder: &str, file: &str, namespace: Vec<Value>) -> (Project, Vec<String>) {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join(folder);
@@ -166,7 +166,7 @@ fn ports_are_open_only_where_the_file_says() {
     assert_eq!(ports(1), [80, 8080]);
     assert_eq!(ports(2), [9000]);
     assert_eq!(json!(project.services[0].services[2])["spec"]["type"], "NodePort");
-    assert_eq!(notes, ["services.web.ports: [::1]:5432 is not published; use 127.0.0.1"]);
+    assert_eq!(notes, ["services.web.ports: [::1]:5432 is not published. Use 127.0.0.1."]);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The consequences of keys that a cluster cannot honour.
+//! Tells the user what it means that a key is ignored, for each Compose key that a cluster does not
+//! support.
 
 /// Suffixes of key paths, separated by spaces, and the consequence of ignoring these keys.
 const CONSEQUENCES: [(&str, &str); 30] = [
@@ -6,16 +7,17 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ("cgroup cgroup_parent", "the container is in the cgroup of its pod"),
     (
         "cpu_count cpu_percent cpu_period cpu_quota cpuset",
-        "the container may use all CPUs; limit it with `cpus`",
+        "the container may use all CPUs. Limit it with `cpus`.",
     ),
     ("cpu_rt_period cpu_rt_runtime", "the container gets no real-time scheduling"),
     ("cpu_shares", "busy containers share CPUs according to `deploy.resources.reservations.cpus`"),
     ("credential_spec isolation", "nodes only run Linux containers"),
     ("device_cgroup_rules", "the container can only open the devices in `devices`"),
-    ("domainname", "the host name has no domain; write it into `hostname`"),
+    ("domainname", "the host name has no domain. Add the domain to `hostname`."),
     (
         "gpus reservations.devices generic_resources",
-        "the container gets no GPU or other such device; request it from a device plugin in the converted objects",
+        "the container gets no GPU or other such device. Request the device from a device plugin \
+         in the converted objects.",
     ),
     ("logging", "output goes to the node's rotated log, which `kontiki compose logs` shows"),
     ("mac_address", "the container gets a random MAC address"),
@@ -32,7 +34,7 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ("uts", "the container has a host name of its own"),
     (
         "ipv4_address ipv6_address link_local_ips",
-        "the container gets a new address at each start; refer to it by its name",
+        "the container gets a new address at each start. Refer to the service by its name.",
     ),
     ("interface_name priority gw_priority", "the container has one interface, eth0"),
     (
@@ -41,12 +43,12 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ),
     (
         "rollback_config failure_action max_failure_ratio",
-        "a failed update stops and is not rolled back; use `kontiki undo`",
+        "a failed update stops and is not rolled back. Use `kontiki undo` to go back.",
     ),
     ("update_config.delay", "an update goes on as soon as the new containers are healthy"),
     ("preferences max_replicas_per_node", "the scheduler spreads the containers over the nodes"),
     ("template_driver", "the content is used as it is"),
-    ("entitlements privileged provenance sbom cache_to", "the image is built without it"),
+    ("the image is built without this option", "the image is built without it"),
 ];
 
 /// What it means for the project that the key at this path is ignored.
@@ -57,5 +59,5 @@ pub fn consequence(path: &str) -> &'static str {
         })
     };
     let found = CONSEQUENCES.into_iter().find(|(ends, _)| ends.split(' ').any(ends_with));
-    found.map_or("the project runs as if it were not there", |(_, text)| text)
+    found.map_or("the project runs as if this key were not there", |(_, text)| text)
 }

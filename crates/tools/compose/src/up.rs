@@ -79,7 +79,8 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<C
     let warnings = Warnings::default();
     let (mut cluster, mut project) = plan(target, loaded, &warnings).await?;
     preview::name_cluster(&target.kubeconfig, &cluster).await?;
-    // The notes would describe a refused bind mount as if it were made.
+    // Fail before the notes are printed, because they would describe a refused bind mount as if it
+    // worked.
     project.check_missing()?;
     print_notes(warnings);
     project.select(&args.services, !args.no_deps);

@@ -203,7 +203,8 @@ impl<'a> Watcher<'a> {
         };
         if has_synced && cluster.replicas(&services).await?.iter().any(is_on_containerd) {
             output::warn(&format!(
-                "on containerd, a restart of {service} discards synced files outside of volumes; use the action `rebuild`"
+                "on containerd, a restart of {service} discards synced files outside of volumes. \
+                 Use the action `rebuild` instead."
             ));
         }
         lifecycle::restart(&cluster, None, &RestartArgs { services, ..RestartArgs::default() })
@@ -221,7 +222,10 @@ async fn running_replicas(cluster: &Cluster, service: &str) -> Result<Vec<Replic
     replicas.retain(|it| {
         it.pod.metadata.deletion_timestamp.is_none() && it.status().and_then(running).is_some()
     });
-    ensure!(!replicas.is_empty(), "it has no running container; see `kontiki compose ps --all`");
+    ensure!(
+        !replicas.is_empty(),
+        "the service has no running container. See `kontiki compose ps --all`."
+    );
     Ok(replicas)
 }
 

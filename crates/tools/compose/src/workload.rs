@@ -30,15 +30,15 @@ pub const RECORD: &str = "kontiki.io/compose-workload";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Record {
-    /// The service of each container.
+    /// Maps the name of each container to the name of its service.
     pub services: BTreeMap<String, String>,
-    /// The length of its longest chain of dependencies. Deeper workloads start later and stop
-    /// earlier.
+    /// The length of the workload's longest chain of dependencies. Deeper workloads start later and
+    /// stop earlier.
     pub depth: usize,
-    /// The services whose restart restarts it too.
+    /// When one of these services is restarted, this workload is restarted too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub restarts_with: BTreeSet<String>,
-    /// The conditions that must be met before it starts.
+    /// The conditions that must be met before the workload starts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Dependency>,
 }
@@ -60,7 +60,7 @@ pub struct Workload {
     pub kind: Kind,
 }
 
-/// The spec and the status of a workload. A converted one has an empty status.
+/// The spec and the status of a workload. A workload that was just converted has an empty status.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Kind {
     Deployment(DeploymentSpec, DeploymentStatus),
@@ -160,13 +160,13 @@ impl Workload {
         Ok(serde_json::from_str(text.unwrap_or_default())?)
     }
 
-    /// The `terminationGracePeriodSeconds` of its pods, or 0 if they have none.
+    /// The `terminationGracePeriodSeconds` of the pods, or 0 if it is not set.
     pub fn grace_seconds(&self) -> u64 {
         let seconds = self.pod_spec().and_then(|it| it.termination_grace_period_seconds);
         seconds.and_then(|it| it.try_into().ok()).unwrap_or(0)
     }
 
-    /// The names of the ConfigMaps, Secrets or claims that its volumes refer to.
+    /// The names of the objects of `kind` that the pods mount: ConfigMaps, Secrets, or else claims.
     pub fn mounted(&self, kind: &str) -> BTreeSet<&str> {
         let name_in: fn(&Volume) -> Option<&str> = match kind {
             "ConfigMap" => |it| Some(&it.config_map.as_ref()?.name),
@@ -183,7 +183,8 @@ impl Workload {
         volumes.filter_map(|it| Some(it.host_path.as_ref()?.path.as_str()))
     }
 
-    /// Whether it mounts an object, or the object is a policy that may apply to it.
+    /// Whether the workload mounts `object`, or `object` is a NetworkPolicy, which may apply to its
+    /// pods.
     pub fn may_need(&self, object: &Value) -> bool {
         kind_of(object) == "NetworkPolicy"
             || self.mounted(kind_of(object)).contains(name_of(object))
@@ -228,8 +229,9 @@ impl Workload {
     }
 }
 
-/// Leaves the limited retries of a Job to the agents. The Job's controller would count restarts by
-/// users too, and delete the pod with its log during the last retry.
+/// Lets the agents count the retries of a Job that has a retry limit, instead of the Job
+/// controller. The controller would also count restarts by users, and would delete the pod and its
+/// log during the last retry.
 pub fn retry_in_place(workload: &mut Workload) {
     if let Kind::Job(spec, _) = &mut workload.kind
         && spec.backoff_limit.is_some_and(|limit| limit < i32::MAX)
@@ -240,8 +242,8 @@ pub fn retry_in_place(workload: &mut Workload) {
     }
 }
 
-/// Has a Job without retries replace a pod that is evicted, as by a drain, instead of failing. The
-/// API only allows that policy for pods that Kubernetes does not restart.
+/// Makes a Job without retries replace a pod that is evicted, as by a drain, instead of failing.
+/// The API only allows a pod failure policy if the restart policy is `Never`.
 pub fn ignore_evictions(workload: &mut Workload) {
     if let Kind::Job(spec, _) = &mut workload.kind
         && spec.template.spec.as_ref().is_some_and(|it| it.restart_policy.or_empty() == "Never")

@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroupList, APIResource, 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::json::from_value;
-use kontiki_base::random::SystemRandom;
+use kontiki_base::retry::Policy;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Response;
@@ -28,9 +28,9 @@ const PAGE_SIZE: usize = 500;
 const SMALL_PAGE_SIZE: usize = 40;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 /// Attempts while the server throttles the client: about a minute.
-const MAX_THROTTLED_ATTEMPTS: usize = 18;
+const MAX_THROTTLED_ATTEMPTS: u32 = 18;
 /// Attempts while the server is unavailable: about six seconds, which outlasts an election.
-const MAX_FAILED_ATTEMPTS: usize = 7;
+const MAX_FAILED_ATTEMPTS: u32 = 7;
 const RETRY_DELAY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -62,8 +62,9 @@ impl Api {
     /// merge patch. A repeated `POST` can find the object that its first attempt has created.
     pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
-        let mut delay = RETRY_DELAY;
-        let mut attempts = 0;
+        let mut attempts =
+            Policy::attempts(MAX_THROTTLED_ATTEMPTS).with_backoff(RETRY_DELAY).start();
+        attempts.next().await;
         loop {
             let request = self.client.send_with(method, path, &[], body.clone());
             let result = timeout(REQUEST_TIMEOUT, request)
@@ -74,11 +75,9 @@ impl Api {
                 Ok(502..=504) | Err(_) => MAX_FAILED_ATTEMPTS,
                 Ok(_) => 1,
             };
-            attempts += 1;
-            if attempts >= limit {
+            if attempts.count() >= limit || !attempts.next().await {
                 return result;
             }
-            sleep(delay.next_delay(&SystemRandom)).await;
         }
     }
 
@@ -124,7 +123,7 @@ impl Api {
                 return Ok(objects);
             }
         }
-        bail!("{collection} has more than {MAX_OBJECTS} objects; import fewer namespaces at once")
+        bail!("{collection} has more than {MAX_OBJECTS} objects. Import fewer namespaces at once.")
     }
 
     /// Finds the resources of the API versions that `is_wanted` accepts. It asks for each version

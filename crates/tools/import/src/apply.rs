@@ -1,8 +1,9 @@
 //! Writes a plan to the target, stage by stage.
 //!
-//! Each object is written in two steps. The first stores its content and status. The second adds
-//! its owners and restores its field managers, which a create assigns to its own client. It waits
-//! until all owners have their copies, so the garbage collector never sees a missing owner.
+//! Each object is written in two steps. The first step stores its content and status. The second
+//! step adds its owners, and restores its field managers, because a create makes the import the
+//! manager of all fields. The second step waits until all owners have been copied, so that the
+//! garbage collector never sees a missing owner.
 //!
 //! Most objects have no owner and one field manager. They are created in that manager's name and
 //! need no second step, which nearly halves the requests of an import.
@@ -15,6 +16,7 @@ use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_base::retry::Policy;
 use kontiki_client::https::Response;
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::secrets::{mask_error, mask_text};
@@ -33,7 +35,7 @@ const CONCURRENT_WRITES: usize = 32;
 /// The import stops after this many failures, which then have a common cause.
 const MAX_FAILURES: usize = 100;
 /// Attempts to update an object that controllers keep writing to.
-const MAX_UPDATE_ATTEMPTS: usize = 5;
+const MAX_UPDATE_ATTEMPTS: u32 = 5;
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -209,7 +211,8 @@ async fn store(api: &Api, item: &Item<'_>) -> Result<Stored> {
         let definition = api.poll(&path, CONTROLLER_TIMEOUT, is_established).await?;
         ensure!(
             is_established(&definition),
-            "it is not established; `kubectl describe crd` says why"
+            "the CustomResourceDefinition is not established. See `kubectl describe crd` for the \
+             reason."
         );
     }
     // An interrupted copy may have been edited since, so its content is not recorded as imported.
@@ -221,8 +224,9 @@ async fn store(api: &Api, item: &Item<'_>) -> Result<Stored> {
     Ok(Stored { uid: copy.uid().to_owned(), digest, is_complete, warnings })
 }
 
-/// The status to write. After the first import, it belongs to this cluster's controllers. The
-/// action cannot tell, because a later run resumes or updates both new and old copies.
+/// The status to write, if the copy still needs it. After the first import, the status belongs to
+/// the controllers of this cluster. An annotation decides, because the item's action does not tell
+/// a new copy from an old one.
 pub fn pending_status<'a>(item: &'a Item<'_>, copy: &Object) -> Option<&'a Value> {
     copy.annotation(STATUS_PENDING).and(item.status.as_ref())
 }
@@ -251,7 +255,9 @@ pub fn new_copy(item: &Item<'_>) -> Value {
     if !finalizers.is_empty() {
         body["metadata"]["finalizers"] = finalizers.into();
     }
-    if let Some(status) = item.status.as_ref().filter(|_| source.is_custom()) {
+    if source.is_custom()
+        && let Some(status) = &item.status
+    {
         body["status"] = status.clone();
     }
     if item.status.is_some() {
@@ -273,7 +279,8 @@ async fn create(api: &Api, item: &Item<'_>, warnings: &mut Vec<String>) -> Resul
     let path = source.resource.collection(&source.key.namespace) + query;
     let mut response = api.send("POST", &path, Some(&body)).await?;
     while source.kind() == SERVICE && release_refused_port(&mut body, &response) {
-        warnings.push("a node port was refused, so the copy has another".to_owned());
+        warnings
+            .push("this cluster refused a node port, so the copy has a different one".to_owned());
         response = api.send("POST", &path, Some(&body)).await?;
     }
     warnings.append(&mut response.warnings);
@@ -324,12 +331,13 @@ async fn update(api: &Api, item: &Item<'_>, planned: &Object) -> Result<Object> 
     let mut patch = record::merge_patch(&from, &to);
     patch["metadata"]["annotations"][COPY_DIGEST] = Value::Null;
     patch["metadata"]["resourceVersion"] = planned.meta().resource_version().into();
-    for _ in 0..MAX_UPDATE_ATTEMPTS {
+    let mut attempts = Policy::attempts(MAX_UPDATE_ATTEMPTS).start();
+    while attempts.next().await {
         let response = api.send("PATCH", &format!("{path}{FIELD_MANAGER}"), Some(&patch)).await?;
         if response.code != 409 {
             return to_object(item, response.json()?);
         }
-        let current = api.get(&path).await?.context("it was deleted during the import")?;
+        let current = api.get(&path).await?.context("the copy was deleted during the import")?;
         let current = to_object(item, current)?;
         if current.annotation(SOURCE_UID) == Some(item.source.uid())
             && Action::decide(&item.desired, item.source.uid(), &current, false) == Action::Resume
@@ -337,10 +345,10 @@ async fn update(api: &Api, item: &Item<'_>, planned: &Object) -> Result<Object> 
             // An attempt whose response was lost has succeeded.
             return Ok(current);
         }
-        ensure!(portable(&current) == portable(planned), "it was edited during the import");
+        ensure!(portable(&current) == portable(planned), "the copy was edited during the import");
         patch["metadata"]["resourceVersion"] = current.meta().resource_version().into();
     }
-    bail!("it keeps changing")
+    bail!("the copy kept changing during {MAX_UPDATE_ATTEMPTS} attempts to update it")
 }
 
 /// The second step.
@@ -380,8 +388,8 @@ fn to_object(item: &Item<'_>, json: Value) -> Result<Object> {
     Ok(Object::new(&item.source.resource, json))
 }
 
-/// A copy counts its generations anew. An operator would take a higher `observedGeneration` to mean
-/// that it has seen the next changes already.
+/// Translates `observedGeneration` in a status to the generation of the copy, which starts counting
+/// again. An operator would take a higher value to mean that it has already seen the next changes.
 pub fn with_generation(status: &Value, old: &Value, new: &Value) -> Value {
     let translate = |holder: &mut Value| {
         if let Some(observed) = holder.get_mut("observedGeneration").filter(|it| it.is_number()) {
@@ -395,12 +403,15 @@ pub fn with_generation(status: &Value, old: &Value, new: &Value) -> Value {
     status
 }
 
-/// A webhook that must approve new pods could block its own, so these have to exist first. They
-/// need not be ready: some operators do not start without their webhook configuration.
+/// Waits until the pods of the required pod webhooks exist. Such a webhook could otherwise block
+/// the creation of its own pods. The pods need not be ready, because some operators do not start
+/// without their webhook configuration.
 async fn wait_for_webhook_pods(api: &Api, configuration: &Object) -> Result<()> {
     for webhook in configuration.pod_webhooks() {
-        let is_required = webhook.failure_policy.or_empty() != "Ignore";
-        let Some(reference) = webhook.client_config.service.as_ref().filter(|_| is_required) else {
+        if webhook.failure_policy.or_empty() == "Ignore" {
+            continue;
+        }
+        let Some(reference) = &webhook.client_config.service else {
             continue;
         };
         let namespace = &reference.namespace;
@@ -408,7 +419,10 @@ async fn wait_for_webhook_pods(api: &Api, configuration: &Object) -> Result<()> 
         let root = format!("/api/v1/namespaces/{}", escape(namespace));
         let service = api.get(&format!("{root}/services/{}", escape(name))).await?;
         let service = service.with_context(|| {
-            format!("it would refuse all pods, because its Service {namespace}/{name} is not here")
+            format!(
+                "the webhook would refuse all pods, because its Service {namespace}/{name} does \
+                 not exist in this cluster"
+            )
         })?;
         let labels = Service::decode(&service)?.spec.and_then(|it| it.selector);
         let labels = labels.iter().flatten().map(|(name, value)| format!("{name}={value}"));
@@ -420,7 +434,8 @@ async fn wait_for_webhook_pods(api: &Api, configuration: &Object) -> Result<()> 
         let has_pods = |list: &Value| !items(&list["items"]).is_empty();
         ensure!(
             has_pods(&api.poll(&path, CONTROLLER_TIMEOUT, has_pods).await?),
-            "it would refuse all pods, because its Service {namespace}/{name} has none; see `kontiki explain service/{name} -n {namespace}`"
+            "the webhook would refuse all pods, because its Service {namespace}/{name} has no \
+             pods. See `kontiki explain service/{name} -n {namespace}`."
         );
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Predicts what will not work in the target as it did in the old cluster.
+//! Predicts what worked in the old cluster but will not work in the target, and reports it as
+//! findings.
 
 mod repeated_work;
 
@@ -56,7 +57,8 @@ const UNSUPPORTED_VOLUMES: [&str; 19] = [
     "storageos",
     "vsphereVolume",
 ];
-/// Parts of the images of add-ons that compete with a built-in component, each with its name.
+/// The add-ons that compete with a built-in component. Each entry has a part of the add-on's image
+/// name, and the built-in component.
 const DUPLICATING_IMAGES: [(&str, &str); 5] = [
     ("ingress-nginx/controller", "the proxy for Ingresses"),
     ("traefik:", "the proxy for Ingresses"),
@@ -147,15 +149,18 @@ impl Forecast<'_> {
             (GATEWAY, "Gateway") => {
                 let class = text(&spec["gatewayClassName"]);
                 if self.get((GATEWAY, "GatewayClass"), "", class).is_none() {
-                    let problem = format!("The GatewayClass {class} is not here.");
+                    let problem = format!("The GatewayClass {class} does not exist in this \
+                        cluster.");
                     findings.add(Topic::Ingress, key, &problem, "Set spec.gatewayClassName to kontiki.");
                 }
             }
             (_, "MutatingWebhookConfiguration") if !object.pod_webhooks().is_empty() => findings.add(
                 Topic::Operator,
                 key,
-                "Webhooks are imported last, so the first pods start without their changes, such as sidecars.",
-                "Run `kubectl rollout restart` on those workloads once the webhook's pods are ready.",
+                "Webhooks are imported last, so the first pods start without the changes of this \
+                 webhook, such as sidecars.",
+                "Run `kubectl rollout restart` on those workloads once the webhook's pods are \
+                 ready.",
             ),
             _ if object.is_token_secret() => findings.add(
                 Topic::Access,
@@ -171,7 +176,9 @@ impl Forecast<'_> {
             findings.add(
                 Topic::Operator,
                 key,
-                "The object has an operator's finalizer. If it stands for something outside of the cluster, both operators manage that, and deleting either object can delete it.",
+                "The object has the finalizer of an operator. If the object stands for a resource \
+                 outside of the cluster, the operators of both clusters manage that resource. \
+                 Deleting either object can then delete the resource.",
                 "Stop the operator in the old cluster before you delete anything there.",
             );
         }
@@ -192,7 +199,8 @@ impl Forecast<'_> {
         for problem in ingress::problems(&copy, self) {
             let remedy = match problem.kind {
                 ProblemKind::Closed => {
-                    "Replace the annotation by one of docs/reference/annotations.md, or install its controller."
+                    "Replace the annotation with a supported one, or install the controller that \
+                     it belongs to. See `kontiki help reference/annotations`."
                 }
                 ProblemKind::Ignored => {
                     "Remove the setting if you do not need it, or install its controller."
@@ -200,7 +208,7 @@ impl Forecast<'_> {
                 ProblemKind::NotServed => {
                     "Use the class kontiki, or install the Ingress's controller."
                 }
-                _ => "Correct the Ingress after the import; `kontiki explain` shows its state.",
+                _ => "Correct the Ingress after the import. `kontiki explain` shows its state.",
             };
             let message = match secret {
                 Some(secret) => mask_text(problem.message, secret),
@@ -216,14 +224,12 @@ impl Forecast<'_> {
             return;
         }
         let Some(class) = self.decode::<StorageClass>(STORAGE_CLASS, "", name) else {
-            let problem =
-                format!("The StorageClass {name} is not here, so the claim stays pending.");
-            return findings.add(
-                Topic::Volume,
-                key,
-                &problem,
-                "Create a StorageClass of that name.",
+            let problem = format!(
+                "The StorageClass {name} does not exist in this cluster, so the claim stays \
+                 pending."
             );
+            findings.add(Topic::Volume, key, &problem, "Create a StorageClass of that name.");
+            return;
         };
         let is_shared = spec.access_modes.or_empty().iter().any(|it| it.ends_with("Many"));
         let can_share = self.nodes.iter().any(|it| it.label(MACHINE_LABEL).is_some());
@@ -238,8 +244,12 @@ impl Forecast<'_> {
             (true, false) if is_shared && !can_share => findings.add(
                 Topic::Volume,
                 key,
-                "Nodes here cannot share a local volume, so the claim stays pending.",
-                &format!("Before you import, {driver}. Or give one node the label {MACHINE_LABEL}=ITS_NAME, to run all pods of the claim there."),
+                "The nodes of this cluster cannot share a local volume, so the claim stays \
+                 pending.",
+                &format!(
+                    "Before you import, {driver}. Or give one node the label \
+                    {MACHINE_LABEL}=ITS_NAME, to run all pods of the claim there."
+                ),
             ),
             _ => {}
         }
@@ -261,14 +271,15 @@ impl Forecast<'_> {
                 Topic::Volume,
                 key,
                 "Both clusters use the same storage. The copy gets the reclaim policy Retain.",
-                "Stop its workload in the old cluster before you import, unless both may write to it.",
+                "Stop its workload in the old cluster before you import, unless both may write to \
+                 it.",
             );
         }
         Ok(())
     }
 
-    /// Checks a pod's volume, or the spec of a PersistentVolume. The two types name their sources
-    /// alike, so this reads JSON.
+    /// Checks a volume of a pod, or the spec of a PersistentVolume. Both types use the same field
+    /// names for their sources, so this reads JSON to handle both.
     fn check_volume(&self, key: &Key, volume: &Value, findings: &mut Findings) {
         if let Some(name) = UNSUPPORTED_VOLUMES.iter().find(|name| volume[**name].is_object()) {
             let problem = format!("Nodes cannot mount volumes of the type {name}.");
@@ -286,13 +297,14 @@ impl Forecast<'_> {
                 Topic::Volume,
                 key,
                 &problem,
-                "Provide the path on the nodes here, or use a claim of the class local-path.",
+                "Provide the path on the nodes of this cluster, or use a claim of the class \
+                 local-path.",
             );
         }
         if let Some(driver) = volume["csi"]["driver"].as_str()
             && self.get((STORAGE, "CSIDriver"), "", driver).is_none()
         {
-            let problem = format!("The CSI driver {driver} is not here.");
+            let problem = format!("The CSI driver {driver} is not installed in this cluster.");
             findings.add(Topic::Volume, key, &problem, "Install the driver.");
         }
     }
@@ -318,16 +330,19 @@ impl Forecast<'_> {
         {
             self.check_node_terms(key, required, findings);
         }
-        if let Some(node) = pod.node_name.as_deref().filter(|_| object.kind() != POD)
+        if object.kind() != POD
+            && let Some(node) = pod.node_name.as_deref()
             && !self.nodes.iter().any(|it| it.key.name == node)
         {
-            let problem = format!("The node {node} is not here.");
+            let problem = format!("The node {node} does not exist in this cluster.");
             findings.add(Topic::Scheduling, key, &problem, "Change or remove nodeName.");
         }
         if let Some(class) = pod.runtime_class_name.as_deref()
             && self.get(("node.k8s.io", "RuntimeClass"), "", class).is_none()
         {
-            let problem = format!("The RuntimeClass {class} is not here, so pods are rejected.");
+            let problem = format!(
+                "The RuntimeClass {class} does not exist in this cluster, so pods are rejected."
+            );
             findings.add(
                 Topic::Scheduling,
                 key,
@@ -387,8 +402,9 @@ fn is_met(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     }
 }
 
-/// The images that the old cluster's pods run without having pulled them. The ID of a built or
-/// loaded image names no repository, or one that containerd has made up.
+/// The images that pods of the old cluster run, but that were built or loaded there instead of
+/// pulled. The ID of such an image names no repository, or a repository that containerd has made
+/// up.
 fn local_images(objects: &[Object], findings: &mut Findings) -> BTreeSet<String> {
     let mut images = BTreeSet::new();
     for pod in objects.iter().filter(|it| it.kind() == POD) {
@@ -426,7 +442,8 @@ fn check_images(
                 Topic::Image,
                 key,
                 &format!("The image {image} may exist only in the old cluster."),
-                "Build or load it in your Docker Engine, and run `kontiki image load` for other nodes.",
+                "Build or load it in your Docker Engine, and run `kontiki image load` for other \
+                 nodes.",
             );
         }
         if let Some((_, component)) =
@@ -436,7 +453,8 @@ fn check_images(
                 Topic::AddOn,
                 key,
                 &format!("The add-on competes with a built-in component: {component}."),
-                "Leave it out with --exclude-namespace, or see docs/operate/replace-component.md to replace the built-in one.",
+                "Leave the add-on out with --exclude-namespace. To replace the built-in component \
+                 instead, see `kontiki help operate/replace-component`.",
             );
         }
     }
@@ -450,13 +468,14 @@ fn check_service(service: &Object, findings: &mut Findings) {
         .any(|it| it["fieldsV1"]["f:spec"]["f:clusterIP"].is_object());
     let address = spec.cluster_ip.or_empty();
     if declares_address && !matches!(address, "" | "None") {
-        let problem = format!("The copy gets another cluster IP than {address}.");
-        let remedy = "Remove clusterIP from its manifest or chart, and let clients use its name.";
+        let problem = format!("The copy does not keep the cluster IP {address}.");
+        let remedy = "Remove clusterIP from the manifest or chart, and let clients use the name \
+            of the Service.";
         findings.add(Topic::Service, key, &problem, remedy);
     }
     if !spec.external_ips.or_empty().is_empty() {
-        let remedy =
-            "Allow them as docs/reference/security.md describes, or use a LoadBalancer Service.";
+        let remedy = "Allow externalIPs, or use a LoadBalancer Service. See `kontiki help \
+            reference/security`.";
         findings.add(Topic::Service, key, "externalIPs are rejected by default.", remedy);
     }
     let annotations = service
@@ -482,7 +501,8 @@ fn check_service(service: &Object, findings: &mut Findings) {
 
 /// An object that this version cannot decode is still imported, but the user has to check it.
 fn report_unchecked(key: &Key, error: &anyhow::Error, findings: &mut Findings) {
-    // The error's cause may quote a value, such as a password in a variable.
+    // Show only the outermost error, because its cause may quote a value, such as a password in a
+    // variable.
     let problem = format!("The object could not be checked: {error}.");
     findings.add(Topic::Api, key, &problem, "Check after the import that it works.");
 }
@@ -494,7 +514,8 @@ fn check_unread(inventory: &Inventory, findings: &mut Findings) {
             Topic::Access,
             resource,
             &problem,
-            "Import again with the right to list it and while its API is available, or apply such objects yourself.",
+            "Import again when you may list this resource and its API is available, or apply its \
+             objects yourself.",
         );
     }
     for version in &inventory.aggregated {
@@ -502,7 +523,7 @@ fn check_unread(inventory: &Inventory, findings: &mut Findings) {
             Topic::Api,
             version,
             "The objects of an aggregated API server are not imported.",
-            "Apply them again once that server runs here.",
+            "Apply them again once that server runs in this cluster.",
         );
     }
 }

@@ -16,8 +16,8 @@ const COMPONENT_LABELS: [&str; 4] = [
     "kubernetes.io/bootstrapping",
     "kubernetes.io/minikube-addons",
 ];
-/// The manifests that k3s ships. The objects of a user's files in `server/manifests` have the same
-/// annotations with another name, and are imported.
+/// The manifests that k3s ships. Objects from a user's own files in `server/manifests` have the
+/// same annotations, but with another manifest name, so they are imported.
 const K3S_MANIFESTS: [&str; 15] = [
     "aggregated-metrics-reader",
     "auth-delegator",
@@ -105,7 +105,8 @@ pub fn is_marked(object: &Object) -> bool {
         || object.annotation("apf.kubernetes.io/autoupdate-spec").is_some()
 }
 
-/// Whether a workload in one of the old cluster's namespaces does what Kontiki does by itself.
+/// Whether a workload in a system namespace of the old cluster does a job that is built into
+/// Kontiki.
 pub fn is_built_in(workload: &str) -> bool {
     const PREFIXES: [&str; 20] = [
         "calico-",

@@ -1,5 +1,5 @@
-//! Copies the files of claims: decides where each is read, and streams a tar archive from there to
-//! a helper pod in the target.
+//! Copies the files of claims from the old cluster. [`plan`] decides where each claim can be read.
+//! [`Copier`] then streams a tar archive from there to a helper pod in the target.
 
 pub mod claims;
 pub mod exec;
@@ -29,13 +29,14 @@ use crate::record::{Action, DATA_COPIED, SOURCE_UID};
 use crate::source::Source;
 use crate::view::{View, decode_part};
 
-/// The number of helper pods that run at once. They spread over the nodes, as their volumes must
-/// for replicas that avoid each other.
+/// The maximum number of helper pods that run at once. Pods that run together spread over the
+/// nodes, and so do their volumes. Replicas with anti-affinity need their volumes on different
+/// nodes.
 const MAX_HELPER_PODS: usize = 16;
 const LOST_AND_FOUND: &str = "lost+found";
 const POD_SECURITY_LEVEL: &str = "pod-security.kubernetes.io/enforce";
 
-/// A directory of a running container that shows a claim, or a part of it.
+/// A directory of a running container at which a claim, or a part of it, is mounted.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     pub pod: String,
@@ -76,7 +77,7 @@ pub fn plan<'a>(
             "--skip-data: {name:?} is not the NAMESPACE/NAME of an imported claim"
         );
     }
-    // The copies of these volumes lead to the same storage as their originals.
+    // Network volumes need no copy of their files, because both clusters use the same storage.
     let shared: BTreeSet<&str> = imported
         .iter()
         .map(|it| it.source)
@@ -121,8 +122,9 @@ pub fn plan<'a>(
             }
         } else if item.existing.is_some_and(|it| it.annotation(SOURCE_UID) != Some(claim.uid())) {
             warn(
-                "The files are not copied, because the claim here was not imported.",
-                "Delete it if you do not need its files, and import again.",
+                "The files are not copied, because the claim in this cluster was not created by \
+                 the import.",
+                "If you do not need the files of that claim, delete it, and import again.",
             );
         } else if spec.volume_mode.or_empty() == "Block" {
             warn(
@@ -139,8 +141,10 @@ pub fn plan<'a>(
                 );
             } else if users.iter().any(|it| is_running(it)) {
                 warn(
-                    "The files are copied while a pod may write to them, which can tear a database.",
-                    "Stop the writes first. Or scale it to zero there, add --source-helper-pods, and scale it up here.",
+                    "The files are copied while a pod may write to them, which can corrupt the \
+                     copy of a database.",
+                    "Stop the writes first. Or scale the workload to zero in the old cluster, add \
+                     --source-helper-pods, and scale the workload up in this cluster afterwards.",
                 );
             }
             if let Reader::Mounts(directories) = &reader
@@ -157,9 +161,11 @@ pub fn plan<'a>(
             }
             if restricted.contains(key.namespace.as_str()) {
                 warn(
-                    "The namespace has the Pod Security level restricted, which refuses the pod that writes the files.",
+                    "The namespace has the Pod Security level restricted, which refuses the pod \
+                     that writes the files.",
                     &format!(
-                        "Label it with {POD_SECURITY_LEVEL}=baseline until the files are copied; for --source-helper-pods, in the old cluster too."
+                        "Label the namespace with {POD_SECURITY_LEVEL}=baseline until the files \
+                         are copied. With --source-helper-pods, do that in the old cluster too."
                     ),
                 );
             }
@@ -169,12 +175,13 @@ pub fn plan<'a>(
     Ok(copies)
 }
 
-/// Refuses before anything is written: once a workload has started on an empty claim, the files can
-/// no longer be copied.
+/// Fails if the files of a claim cannot be read. Call this before anything is written: once a
+/// workload has started on an empty claim, the files can no longer be copied.
 pub fn require_readers(copies: &[ClaimCopy<'_>]) -> Result<()> {
     match copies.iter().find(|it| it.reader == Reader::Missing) {
         Some(copy) => bail!(
-            "nothing was imported, because no running pod mounts the {}; add --source-helper-pods, or name the claim in --skip-data",
+            "nothing was imported, because no running pod mounts the {}. Add \
+             --source-helper-pods, or name the claim in --skip-data.",
             copy.claim.key
         ),
         None => Ok(()),
@@ -230,15 +237,20 @@ fn mounted_claims(pod: &PodSpec) -> impl Iterator<Item = &str> {
     claims.map(|it| it.claim_name.as_str())
 }
 
-/// Prefers a mount of the whole volume. Otherwise it takes each `subPath` that some pod mounts.
+/// Decides where to read a claim. A helper pod is used if allowed. Otherwise, a mount of the whole
+/// volume is preferred to the `subPath`s that running pods mount.
 fn choose_reader(claim: &str, users: &[&Object], allows_helpers: bool) -> Result<Reader> {
     if allows_helpers {
         return Ok(Reader::HelperPod);
     }
     let mut found: Vec<Directory> = Vec::new();
     for pod in users.iter().filter(|it| is_running(it)) {
-        let failed =
-            || format!("cannot read the mounts of the {}; add --source-helper-pods", pod.key);
+        let failed = || {
+            format!(
+                "cannot read the mounts of the {} (add --source-helper-pods to avoid this)",
+                pod.key
+            )
+        };
         found.extend(directories(claim, pod).with_context(failed)?);
     }
     found.sort_by(|a, b| a.sub_path.cmp(&b.sub_path));
@@ -327,7 +339,7 @@ impl Copier<'_> {
                     Ok(bytes) => outcome.copied.push((key, bytes)),
                     Err(error) => outcome
                         .failures
-                        .push((key, format!("its files were not copied: {error:#}"))),
+                        .push((key, format!("the claim's files were not copied: {error:#}"))),
                 }
             }
         }
@@ -370,14 +382,15 @@ impl Copier<'_> {
         for pod in pods.iter().filter(|it| can_use_claims(it)) {
             ensure!(
                 !mounted_claims(&decode_part(pod.spec())?).any(is_wanted),
-                "the pod {} already uses it here; delete the workload and the claim here, or name the claim in --skip-data",
+                "the pod {} already uses the claim in this cluster. Delete the workload and the \
+                 claim in this cluster, or name the claim in --skip-data.",
                 pod.key.name
             );
         }
         Ok(())
     }
 
-    /// Returns the size of the archives.
+    /// Copies the files of one claim, and returns the size of the archives.
     async fn copy(
         &self,
         copy: &ClaimCopy<'_>,
@@ -401,7 +414,7 @@ impl Copier<'_> {
                     reader.remove().await;
                     result?
                 }
-                _ => bail!("no running pod mounts it"),
+                _ => bail!("no running pod mounts the claim"),
             };
         }
         writer.commit(index).await?;
@@ -424,7 +437,8 @@ impl Copier<'_> {
         for directory in directories {
             let failed = || {
                 format!(
-                    "cannot read {} in the old cluster's pod {}; if it lacks sh or tar, or cannot read all files, add --source-helper-pods",
+                    "cannot read {} in the old cluster's pod {} (add --source-helper-pods if the \
+                     pod lacks sh or tar, or cannot read all files)",
                     directory.path, directory.pod
                 )
             };

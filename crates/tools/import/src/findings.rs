@@ -1,4 +1,5 @@
-//! What will not work as it did in the old cluster. Objects with the same problem share a finding.
+//! Findings describe what will not work as it did in the old cluster. Objects with the same problem
+//! share one finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

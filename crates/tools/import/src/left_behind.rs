@@ -1,4 +1,6 @@
-//! Reports what users have put into the old cluster's system namespaces, which are not imported.
+//! Reports what users have added to the system namespaces of the old cluster, such as DNS settings
+//! and the keys of sealed-secrets. These namespaces are not imported, so the additions would be
+//! lost silently.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,10 +13,10 @@ use crate::object::{Object, SECRET, members};
 use crate::select::{Selection, Skip};
 use crate::source::Inventory;
 
-/// The label of the keys of sealed-secrets.
+/// The label of the Secrets that hold the keys of sealed-secrets.
 const SEALING_KEY: &str = "sealedsecrets.bitnami.com/sealed-secrets-key";
-/// The first words of the lines in the Corefiles of kubeadm, kind, minikube and k3s, except for
-/// `forward`, `import` and host entries.
+/// The first word of each line in the default Corefiles of kubeadm, kind, minikube and k3s.
+/// [`is_stock_line`] checks `forward`, `import` and host entries separately.
 const STOCK_COREFILE_WORDS: [&str; 20] = [
     ".:53",
     "}",
@@ -37,7 +39,7 @@ const STOCK_COREFILE_WORDS: [&str; 20] = [
     "ttl",
     "{",
 ];
-/// The beginnings of the field managers with which clusters write their own objects.
+/// The prefixes of the field managers that the components of a cluster use.
 const CLUSTER_MANAGERS: [&str; 8] =
     ["deploy@", "helm-controller", "k3s", "kontiki-", "kube-", "kubeadm", "kubelet", "system:"];
 
@@ -50,7 +52,8 @@ pub fn check(inventory: &Inventory, selection: &Selection<'_>, findings: &mut Fi
             Topic::Dns,
             "Namespace kube-system",
             "You have no right to read the old cluster's DNS settings, which are not imported.",
-            "Ask its administrator for custom hosts and servers, which belong in the settings dns-hosts and dns-stub-domains.",
+            "Ask the administrator of the old cluster for custom hosts and servers. Put them into \
+             the settings dns-hosts and dns-stub-domains.",
         );
     }
     let skipped = selection.skipped.iter().filter(|(_, reason)| *reason == Skip::Component);
@@ -65,12 +68,14 @@ pub fn check(inventory: &Inventory, selection: &Selection<'_>, findings: &mut Fi
             findings.add(
                 Topic::AddOn,
                 &object.key,
-                "The object was added to one of the old cluster's own namespaces, and is not imported.",
+                "The object was added to one of the old cluster's own namespaces, and is not \
+                 imported.",
                 "If you need it, apply its manifest here, or copy it with `kubectl get -o yaml`.",
             );
         }
     }
-    // With --namespace, the keys have not been read, but the objects that need them have.
+    // With --namespace, the keys have not been read. Report the SealedSecrets that need them
+    // instead.
     if !selection.objects.iter().any(|it| is_sealing_key(it)) {
         let key = inventory.objects.iter().find(|it| is_sealing_key(it));
         let namespace = key.map_or("kube-system", |it| &it.key.namespace);
@@ -85,7 +90,9 @@ fn report_dns(config: &Object, findings: &mut Findings) {
         Topic::Dns,
         &config.key,
         "The old cluster's DNS has custom hosts, servers or rules, which are not imported.",
-        "Put host entries into the setting dns-hosts, and the servers of domains into dns-stub-domains, with `kontiki config set`. For other rules, run CoreDNS as docs/operate/replace-component.md describes.",
+        "With `kontiki config set`, put host entries into the setting dns-hosts, and the servers \
+         of domains into dns-stub-domains. For other rules, run CoreDNS. See `kontiki help \
+         operate/replace-component`.",
     );
 }
 
@@ -93,8 +100,13 @@ fn report_sealing_keys(object: &Object, namespace: &str, findings: &mut Findings
     findings.add(
         Topic::AddOn,
         &object.key,
-        "The keys of sealed-secrets are not imported. Without them, no SealedSecret can be decrypted here, including those in your repositories.",
-        &format!("Before you delete the old cluster, run `kubectl --context OLD get secret -n {namespace} -l {SEALING_KEY} -o yaml | kubectl create -f -`, and restart the controller here."),
+        "The keys of sealed-secrets are not imported. Without them, no SealedSecret can be \
+         decrypted here, including those in your repositories.",
+        &format!(
+            "Before you delete the old cluster, run `kubectl --context OLD get secret -n \
+            {namespace} -l {SEALING_KEY} -o yaml | kubectl create -f -`, and restart the \
+            controller here."
+        ),
     );
 }
 
@@ -131,8 +143,8 @@ fn is_stock_line(line: &str) -> bool {
     }
 }
 
-/// Whether a user or a user's tool has written an object of a system namespace. Workloads and Helm
-/// releases have findings of their own.
+/// Whether a user, or a user's tool, wrote this object in a system namespace. Workloads and Helm
+/// releases do not count, because they have their own findings.
 fn is_of_user(object: &Object) -> bool {
     let key = &object.key;
     let managers: BTreeSet<&str> = items(&object.json["metadata"]["managedFields"])

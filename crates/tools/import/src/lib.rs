@@ -55,7 +55,7 @@ pub struct Args {
     /// Kubeconfig context of the cluster to copy from
     #[arg(long, value_name = "NAME", required_unless_present = "from_kubeconfig")]
     from_context: Option<String>,
-    /// Kubeconfig file of that cluster [default: as for --kubeconfig]
+    /// Kubeconfig file of the cluster to copy from [default: as for --kubeconfig]
     #[arg(long, value_name = "FILE")]
     from_kubeconfig: Option<PathBuf>,
     #[command(flatten)]
@@ -88,7 +88,7 @@ struct Options {
     /// Do not suspend CronJobs and unfinished Jobs
     #[arg(long)]
     start_jobs: bool,
-    /// Also replace objects that were created or edited in this cluster; never a claim's data
+    /// Also replace objects that were created or edited in this cluster, but never a claim's data
     #[arg(long)]
     overwrite: bool,
     /// Copy the files of claims, by running tar in the pods that mount them
@@ -133,7 +133,8 @@ async fn import(args: Args) -> Result<()> {
         Target::read(&api, discovery, &selection).await.with_context(|| cannot_read(&to_name))?;
     ensure!(
         !target.is_same_cluster(&inventory.objects),
-        "the contexts {from_name:?} and {to_name:?} lead to the same cluster; name the cluster to import into with --context"
+        "the contexts {from_name:?} and {to_name:?} lead to the same cluster. Name the cluster to \
+         import into with --context."
     );
 
     let mut plan = Plan::new(&selection, &target, options);
@@ -161,7 +162,8 @@ async fn import(args: Args) -> Result<()> {
     if asks {
         ensure!(
             stdin().is_terminal() && !args.format.is_document(),
-            "nothing was imported; add --yes to import without being asked, or --dry-run to only see the plan"
+            "nothing was imported. Add --yes to import without being asked, or --dry-run to only \
+             see the plan."
         );
         ensure!(confirm(&to_name)?, "nothing was imported");
     }
@@ -189,11 +191,12 @@ async fn import(args: Args) -> Result<()> {
     }
     ensure!(
         outcome.failures.is_empty(),
-        "the import is incomplete; remove the causes, and run the command again to continue"
+        "the import is incomplete. Fix the failures above, and run the command again to continue."
     );
     ensure!(
         args.dry_run || !plan.is_incomplete,
-        "the import is incomplete, because some resources could not be read; remove the causes that the plan names, and run the command again"
+        "the import is incomplete, because some resources could not be read. Fix the causes that \
+         the plan names, and run the command again."
     );
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Objects of any kind, and the fields that several steps of an import read.
+//! [`Object`] wraps the JSON of an object of any kind, with accessors for the fields that several
+//! steps of an import read.
 
 use std::fmt;
 use std::rc::Rc;
@@ -132,8 +133,8 @@ impl Object {
         Self { key, resource: resource.clone(), json, owners, view }
     }
 
-    /// An object that cannot be decoded counts as one of a kind without rules. It is still
-    /// imported, and the checks report its [`decode_error`](Self::decode_error).
+    /// The typed view of the object. An object that cannot be decoded gives [`View::Other`]. It is
+    /// still imported, and the checks report its [`decode_error`](Self::decode_error).
     pub fn view(&self) -> &View {
         (*self.view).as_ref().unwrap_or(&View::Other)
     }
@@ -179,7 +180,8 @@ impl Object {
         self.key.group.contains('.') && !self.key.group.ends_with(".k8s.io")
     }
 
-    /// The namespace and the name of the Helm release that the object belongs to or records.
+    /// The namespace and the name of the Helm release that the object belongs to, or whose revision
+    /// it stores.
     pub fn helm_release(&self) -> Option<(&str, &str)> {
         if self.is_helm_record() {
             return Some((self.key.namespace.as_str(), self.label("name")?));

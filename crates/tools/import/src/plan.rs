@@ -19,15 +19,16 @@ use crate::record::{Action, Conflict, SOURCE_UID};
 use crate::select::Selection;
 use crate::target::Target;
 
-/// The order of an import. A controller's objects are there before the object that it would
-/// generate them from, so it finds them and creates no others.
+/// The stages of an import, in order. Objects that a controller generates are written before their
+/// owner, so that the controller finds them and creates no others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     Definitions,
     /// Includes the Services that keep their node ports.
     Configuration,
-    /// Claims need their classes, and tokens their accounts. Services that need a new node port
-    /// must not get one that another Service keeps. The claims' files are copied after this stage.
+    /// Objects that need earlier ones: claims need their classes, and tokens their accounts. A
+    /// Service that needs a new node port comes here too, so that it does not take the port that
+    /// another Service keeps. The files of claims are copied after this stage.
     Dependents,
     /// The workloads of operators, and the Jobs of CronJobs.
     OwnedWorkloads,
@@ -113,7 +114,8 @@ impl<'a> Plan<'a> {
                 findings.add(
                     Topic::Operator,
                     &source.key,
-                    "An owner is not imported, so the copy is not deleted with it.",
+                    "An owner of this object is not imported, so the copy is not deleted together \
+                     with its owner.",
                     "Delete the copy yourself when it is no longer needed.",
                 );
             }
@@ -165,7 +167,8 @@ fn importable<'a>(
             let failure = target.unavailable.iter().find(|it| group_of(&it.0) == object.key.group);
             if let Some((failed, error)) = failure {
                 let problem = format!(
-                    "{kind} is not imported, because the discovery of {failed} failed here: {error:#}."
+                    "{kind} is not imported, because the discovery of {failed} failed here: \
+                     {error:#}."
                 );
                 let remedy = "Import again once `kubectl get apiservices` shows it as available.";
                 findings.add(Topic::Api, &object.key, &problem, remedy);
@@ -174,12 +177,16 @@ fn importable<'a>(
             }
             let remedy = match object.key.group.as_str() {
                 "traefik.io" | "traefik.containo.us" => {
-                    "Replace it by an Ingress or an HTTPRoute, or install Traefik here and import again."
+                    "Replace the object with an Ingress or an HTTPRoute, or install Traefik here \
+                     and import again."
                 }
                 "helm.cattle.io" => {
-                    "The chart's release is imported; run `helm upgrade` from now on."
+                    "The chart's release is imported. Run `helm upgrade` from now on."
                 }
-                _ => "Install the add-on that defines it and import again, or use a stable API.",
+                _ => {
+                    "Install the add-on that defines this kind and import again, or use a stable \
+                     API."
+                }
             };
             let problem = format!("{kind} in {version} is not served here, and is not imported.");
             findings.add(Topic::Api, &object.key, &problem, remedy);
@@ -191,7 +198,7 @@ fn importable<'a>(
 }
 
 fn report_conflict(object: &Object, conflict: Conflict, findings: &mut Findings) {
-    const OVERWRITE: &str = "Add --overwrite to replace it by the original.";
+    const OVERWRITE: &str = "Add --overwrite to replace it with the original.";
     let (problem, remedy) = match conflict {
         Conflict::NotImported => {
             ("This cluster has another object of that name, which is kept.", OVERWRITE)

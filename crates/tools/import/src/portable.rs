@@ -1,4 +1,5 @@
-//! Removes from an object what its cluster has filled in, and what is valid only there.
+//! Makes an object portable: removes the fields that its cluster has filled in, and the values that
+//! are only valid there.
 
 use kontiki_client::json::text;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! The annotations in which a copy records its import, and what a later run concludes from them.
+//! Records the import in annotations of each copy, and decides from them what a later run does with
+//! the copy.
 //!
 //! A copy is created with [`SOURCE_UID`] and [`SOURCE_DIGEST`]. It gets [`COPY_DIGEST`] together
 //! with its owners and field managers, so a copy without it belongs to an interrupted import. Such

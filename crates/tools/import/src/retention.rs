@@ -1,7 +1,8 @@
-//! Gives the new volume of a claim the reclaim policy `Retain` if its old volume had it.
+//! Gives the new volume of a claim the reclaim policy `Retain` if the old volume had that policy.
 //!
-//! A provisioner takes the policy from the StorageClass, and a claim cannot ask for another. So the
-//! volume is changed once the claim is bound, which for most classes needs a pod that mounts it.
+//! A provisioner takes the policy from the StorageClass, and a claim cannot ask for another policy.
+//! So the import changes the volume after the claim is bound. With most classes, that only happens
+//! once a pod mounts the claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,20 +26,22 @@ use crate::view::View;
 const RETAIN: &str = "Retain";
 /// How long an import waits for all claims together to be bound.
 const BIND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Leaves time for one request, even if that deadline is close.
+/// The minimum time to poll a claim. It allows one request even if the deadline is close.
 const MIN_POLL_TIME: Duration = Duration::from_secs(5);
 
-/// A claim whose volume here does not have the policy `Retain` yet.
+/// A claim whose volume in the target does not have the policy `Retain` yet.
 pub struct Retention<'a> {
     pub claim: &'a Object,
-    /// Whether the import creates the claim, or it is bound here. Otherwise nothing can be done.
+    /// Whether this import can set the policy: it creates the claim, or the claim is already bound
+    /// in the target.
     pub is_due: bool,
-    /// Whether a pod mounts it in the old cluster, so that a pod is likely to bind it here.
+    /// Whether a pod mounts the claim in the old cluster. A pod is then likely to bind it in the
+    /// target too.
     is_mounted: bool,
 }
 
-/// Finds the claims whose volumes have to be changed, and reports the classes that delete volumes
-/// here but not in the old cluster.
+/// Finds the claims whose volumes need the policy `Retain`. Also reports the classes that retain
+/// volumes in the old cluster, but delete them in the target.
 pub fn plan<'a>(
     source: &'a [Object],
     items: &[Item<'a>],
@@ -56,7 +59,8 @@ pub fn plan<'a>(
     for item in items {
         let (View::Claim(claim), key) = (item.source.view(), &item.source.key) else { continue };
         let Some(spec) = &claim.spec else { continue };
-        // The copy of a volume that the user has created is always retained.
+        // A volume that the user created is imported too, and its copy always has the policy
+        // `Retain`.
         let has_copied_volume = item.desired["spec"]["volumeName"].is_string();
         if has_copied_volume || item.action == Action::Keep(Conflict::NotImported) {
             continue;
@@ -66,8 +70,9 @@ pub fn plan<'a>(
             findings.add(
                 Topic::Volume,
                 &class,
-                "The class has the reclaim policy Retain in the old cluster, but not here, so the volumes of future claims are deleted with them.",
-                "Replace the class here by one with `reclaimPolicy: Retain`.",
+                "The class has the reclaim policy Retain in the old cluster, but not in this \
+                 cluster. Deleting a future claim therefore deletes its volume.",
+                "Replace the class in this cluster with one that has `reclaimPolicy: Retain`.",
             );
         }
         let bound = item.existing.and_then(|it| volume_name(&it.json));
@@ -85,8 +90,10 @@ pub fn plan<'a>(
         findings.add(
             Topic::Volume,
             key,
-            "The claim's volume has the reclaim policy Retain, which its class here does not give. The import sets it on the new volume once the claim is bound.",
-            "If no pod mounts the claim during the import, import again once one has. Until then, deleting the claim deletes its data.",
+            "The claim's volume has the reclaim policy Retain, but its class in this cluster does \
+             not. The import sets the policy on the new volume once the claim is bound.",
+            "If no pod mounts the claim during the import, import again once one has. Until then, \
+             deleting the claim deletes its data.",
         );
     }
     retentions
@@ -119,7 +126,7 @@ fn volume_name(claim: &Value) -> Option<&str> {
     Some(text(&claim["spec"]["volumeName"])).filter(|it| !it.is_empty())
 }
 
-/// Changes the volumes, and adds a warning for each claim that has none yet.
+/// Sets the policy of the volumes, and adds a warning for each claim that has no volume yet.
 pub async fn run(api: &Api, retentions: &[Retention<'_>], outcome: &mut Outcome) {
     // After a failure, the workloads that would bind the claims may be missing.
     let timeout = if outcome.failures.is_empty() { BIND_TIMEOUT } else { Duration::ZERO };
@@ -131,18 +138,20 @@ pub async fn run(api: &Api, retentions: &[Retention<'_>], outcome: &mut Outcome)
         match result {
             Ok(true) => {}
             Ok(false) => {
-                let warning = "the claim has no volume yet that could get the reclaim policy Retain; import again once it is bound";
+                let warning = "the claim has no volume yet, so the reclaim policy Retain could \
+                    not be set. Import again once the claim is bound.";
                 outcome.warnings.entry(warning.to_owned()).or_default().insert(key.to_string());
             }
             Err(error) => {
-                let message = format!("cannot set the reclaim policy of its volume: {error:#}");
+                let message =
+                    format!("cannot set the reclaim policy of the claim's volume: {error:#}");
                 outcome.failures.push((key.clone(), message));
             }
         }
     }
 }
 
-/// Returns whether the claim has a volume.
+/// Sets the policy of a claim's volume. Returns `false` if the claim has no volume yet.
 async fn retain(api: &Api, retention: &Retention<'_>, deadline: Instant) -> Result<bool> {
     let path = retention.claim.path();
     let Some(mut claim) = api.get(&path).await? else { return Ok(false) };

@@ -1,5 +1,5 @@
-//! Chooses the objects to import: those of the chosen namespaces that no controller regenerates,
-//! and the cluster-scoped objects that these need.
+//! Chooses the objects to import. These are the objects in the chosen namespaces that no controller
+//! creates again, and the cluster-scoped objects that they need.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +59,8 @@ impl<'a> Selection<'a> {
             let name = &namespace.key.name;
             ensure!(
                 !(is_deleted(namespace) && options.namespaces.contains(name)),
-                "the namespace {name:?} is being deleted in the old cluster; remove it from --namespace"
+                "the namespace {name:?} is being deleted in the old cluster. Remove it from \
+                 --namespace."
             );
             let is_named = options.namespaces.is_empty() || options.namespaces.contains(name);
             let is_excluded = options.excluded_namespaces.contains(name)
@@ -110,7 +111,9 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// Adds cluster-scoped objects until none is missing. Each round takes at least one candidate.
+    /// Adds the cluster-scoped objects that the chosen objects need, and then the objects that
+    /// those need, until none is missing. The loop ends because each round uses up at least one
+    /// candidate.
     fn add_needed(&mut self, mut candidates: Vec<&'a Object>, takes_all: bool) {
         let mut needs = Needs::default();
         let mut added = self.objects.clone();
@@ -160,7 +163,8 @@ fn is_deleted(object: &Object) -> bool {
     object.meta().is_deleting()
 }
 
-/// The copy of a released volume would be bound by a new claim with the name of its old one.
+/// Whether the object is a released volume, a finished pod, or a helper pod. A released volume is
+/// not imported, because a new claim with the name of its old claim would bind the copy.
 fn has_ended(object: &Object) -> bool {
     if let View::Volume(volume) = object.view() {
         let phase = volume.status.as_ref().map(|it| it.phase.or_empty());
@@ -193,8 +197,9 @@ fn is_regenerated(object: &Object, selecting_services: &BTreeSet<&Key>) -> bool 
             .is_some_and(|it| it.ends_with(".k8s.io")),
         _ => false,
     };
-    // A StatefulSet's retention policy can make a pod the owner of a claim that outlives it, but
-    // only a pod's ephemeral volume is controlled by a pod and named after it.
+    // A claim that a pod owns is only skipped if it is an ephemeral volume, which the pod controls
+    // and which is named after the pod. The retention policy of a StatefulSet can also make a pod
+    // the owner of a claim, but that claim outlives the pod.
     let is_ephemeral = |owner: &OwnerReference| {
         owner.controller == Some(true) && name.starts_with(&format!("{}-", owner.name))
     };
@@ -203,8 +208,8 @@ fn is_regenerated(object: &Object, selecting_services: &BTreeSet<&Key>) -> bool 
     is_regenerated_kind || belongs_to_pod || has_owner(("", "Node"))
 }
 
-/// The namespaces of the Helm release, the Services, the ServiceAccounts and the claim that a
-/// cluster-scoped object refers to.
+/// The namespaces that a cluster-scoped object belongs to: the namespace of its Helm release, and
+/// those of the Services, ServiceAccounts or claim that it refers to.
 fn home_namespaces(object: &Object) -> Vec<&str> {
     let mut homes = Vec::from_iter(object.helm_release().map(|(namespace, _)| namespace));
     match object.view() {
@@ -241,8 +246,9 @@ struct Needs<'a> {
     /// The kinds and names of cluster-scoped objects.
     names: BTreeSet<(&'a str, &'a str)>,
     kinds: BTreeSet<GroupKind<'a>>,
-    /// The API groups in the rules of roles. An operator does not start without their CRDs, and
-    /// Helm does not mark the CRDs of a chart's `crds` folder.
+    /// The API groups in the rules of roles. They reveal the CRDs that an operator needs in order
+    /// to start. Those CRDs cannot be found through their release, because Helm does not mark the
+    /// CRDs in a chart's `crds` directory.
     permitted_groups: BTreeSet<&'a str>,
     defined_kinds: BTreeSet<GroupKind<'a>>,
     aggregation_selectors: Vec<&'a LabelSelector>,
@@ -288,7 +294,7 @@ impl<'a> Needs<'a> {
         }
     }
 
-    /// Whether a chosen object does not work without `object`.
+    /// Whether a chosen object needs `object` in order to work.
     fn refers_to(&self, object: &'a Object) -> bool {
         let is_used = |kind: GroupKind<'a>| {
             self.kinds.contains(&kind) || self.permitted_groups.contains(kind.0)
@@ -304,8 +310,8 @@ impl<'a> Needs<'a> {
             })
     }
 
-    /// Whether `object` is owned by a chosen object, is of a chosen CRD's kind, or extends the
-    /// built-in roles by such a kind.
+    /// Whether `object` belongs with the chosen objects. It does if one of them owns it, if a
+    /// chosen CRD defines its kind, or if it extends the built-in roles by such a kind.
     fn completes(&self, object: &'a Object) -> bool {
         let is_aggregated = object
             .meta()

@@ -1,5 +1,5 @@
-//! The cluster that is copied. [`Source`] hides its client and has no method that writes, so the
-//! rest of the crate cannot change that cluster through it.
+//! Reads the old cluster. [`Source`] hides its client and has no method that writes, so the rest of
+//! the crate cannot change that cluster through it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -19,8 +19,8 @@ use crate::data::Directory;
 use crate::data::exec::Process;
 use crate::object::{CRD, GroupKind, NAMESPACE, Object, Resource, STORAGE, escape};
 
-/// Prints the directory `$1` as an archive. The other arguments are options that exclude paths,
-/// which some builds of BusyBox lack.
+/// A script that prints the directory `$1` as an archive. The other arguments are options that
+/// exclude paths. They are dropped if `tar` rejects them, as some builds of BusyBox do.
 const ARCHIVE: &str = r#"cd "$1" || exit
 shift
 tar -c -f - "$@" /dev/null >/dev/null 2>&1 || set --
@@ -108,7 +108,8 @@ impl Source {
         Process::start(&self.api, namespace, pod, container, &command, false).await
     }
 
-    /// A user who may read only some namespaces cannot list them all.
+    /// Reads the named namespaces one by one, or lists all if none is named. A user who may read
+    /// only some namespaces cannot list them.
     async fn namespaces(
         &self,
         resource: &Rc<Resource>,
@@ -116,13 +117,13 @@ impl Source {
     ) -> Result<Vec<Object>> {
         if names.is_empty() {
             let all = self.api.list(resource, "").await;
-            return all.context("cannot list its namespaces; name them with --namespace");
+            return all.context("cannot list the namespaces (name them with --namespace)");
         }
         let mut found = Vec::new();
         for name in names {
             let json = self.api.get(&format!("/api/v1/namespaces/{}", escape(name))).await?;
             let json = json.filter(|it| !Meta::new(it).uid().is_empty());
-            let json = json.with_context(|| format!("it has no namespace {name:?}"))?;
+            let json = json.with_context(|| format!("the cluster has no namespace {name:?}"))?;
             found.push(Object::new(resource, json));
         }
         Ok(found)
@@ -153,8 +154,9 @@ impl Inventory {
         !self.aggregated.contains(api_version) && !is_metrics_api(api_version)
     }
 
-    /// A resource that the user may not list is reported. Any other error ends the import, because
-    /// workloads must not start without objects that merely could not be read this time.
+    /// Adds the result of a list. A resource that the user may not list is reported as unreadable.
+    /// Any other error ends the import, because workloads must not start without objects that a
+    /// temporary error has hidden.
     fn add(&mut self, resource: &Resource, listed: Result<Vec<Object>>) -> Result<()> {
         match listed {
             Ok(objects) => self.objects.extend(objects),
@@ -165,7 +167,7 @@ impl Inventory {
         }
         ensure!(
             self.objects.len() <= MAX_OBJECTS,
-            "it has more than {MAX_OBJECTS} objects; import fewer namespaces at once"
+            "the cluster has more than {MAX_OBJECTS} objects. Import fewer namespaces at once."
         );
         Ok(())
     }
@@ -179,8 +181,8 @@ fn is_metrics_api(api_version: &str) -> bool {
     )
 }
 
-/// CRDs are read before the rest. The other kinds here describe the old cluster's machines or its
-/// past.
+/// Whether the main pass reads this kind. It skips CRDs, which are read before, and the kinds that
+/// describe the machines or the past of the old cluster.
 fn is_read(kind: GroupKind<'_>) -> bool {
     !matches!(
         kind,
@@ -194,9 +196,9 @@ fn is_read(kind: GroupKind<'_>) -> bool {
     )
 }
 
-/// One version of each resource: one that the target serves, and if possible the version in which
-/// a custom resource is stored. Writing that version needs no conversion webhook, whose pods do not
-/// run yet.
+/// Chooses one version of each resource. It prefers a version that the target serves, and then the
+/// storage version of a custom resource. Writing the storage version needs no conversion webhook,
+/// whose pods do not run yet.
 fn choose_versions(
     available: &[Rc<Resource>],
     definitions: &[Object],

@@ -1,4 +1,4 @@
-//! What the cluster that is imported into already has.
+//! Reads what the target, the cluster that is imported into, already has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

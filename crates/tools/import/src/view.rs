@@ -1,4 +1,4 @@
-//! Typed views of the kinds that an import has rules for.
+//! Typed views of the kinds that an import treats specially.
 //!
 //! A view is only read. Copies are always made from an object's JSON, which also has the fields
 //! that this version does not know.
@@ -22,7 +22,8 @@ use crate::object::{
     STORAGE_CLASS, VOLUME,
 };
 
-/// The large variants are boxed, because an import holds a view for each of its objects.
+/// The decoded form of an object. The large variants are boxed, because an import holds a view for
+/// each of its objects.
 pub enum View {
     /// A pod, or a workload that creates pods.
     Workload {

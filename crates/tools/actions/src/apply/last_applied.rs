@@ -1,5 +1,5 @@
-//! The record of the last applied manifest, in kubectl's annotation. It decides which fields an
-//! apply removes.
+//! Records the last applied manifest of an object in kubectl's annotation. The next apply compares
+//! its manifest with this record to find the fields that it has to remove.
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::schema::{ListKind, Schema};
@@ -14,7 +14,7 @@ pub(crate) const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configur
 /// Room for the annotations that controllers add later.
 const RESERVED_BYTES: usize = 4096;
 
-/// Removes the record from an object, and its annotations if it has no others.
+/// Removes the record from an object. Also removes `annotations` if the record was the only one.
 pub(crate) fn remove(object: &mut Value) {
     let Some(Value::Object(metadata)) = object.get_mut("metadata") else {
         return;
@@ -67,7 +67,7 @@ pub(super) fn annotate(manifest: &Value, current: &Value, schema: Option<&Schema
     manifest
 }
 
-/// JSON as Go writes it, so that kubectl finds nothing to change.
+/// Encodes JSON exactly as Go does, so that kubectl finds nothing to change in the record.
 fn encode(manifest: &Value) -> String {
     let escaped = ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter();
     escaped.fold(format!("{manifest}\n"), |json, c| {
@@ -75,7 +75,7 @@ fn encode(manifest: &Value) -> String {
     })
 }
 
-/// The keys of a value with its strings emptied, which is all that a later apply needs.
+/// The outline of a value: its keys, with all strings emptied. A later apply only needs the keys.
 fn outline(value: &Value, schema: Option<&Schema>) -> Value {
     match value {
         Value::Object(fields) => fields
@@ -101,9 +101,9 @@ fn outline(value: &Value, schema: Option<&Schema>) -> Value {
     }
 }
 
-/// The previously applied fields of an object: those in the last-applied annotation, and the fields
-/// that Kontiki has set by server-side apply, as it did up to version 0.1. Null if there is
-/// neither.
+/// The previously applied fields of an object; null if there are none. They come from the
+/// last-applied annotation, and from the managed fields of Kontiki 0.1, which used server-side
+/// apply.
 pub(super) fn original(current: &Value, schema: Option<&Schema>) -> Value {
     let record = stored(current).and_then(|it| serde_json::from_str(it).ok());
     let mut original: Value = record.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Plain messages for a wrong kind, field or type. The server's own messages mention Go structs,
-//! and may quote the whole object.
+//! Rewrites the server's errors about a wrong kind, field or type in plain words. The original
+//! messages mention Go structs, and may quote the whole object.
 
 use kontiki_apimachinery::messages::{
     CANNOT_BE_HANDLED_AS, CANNOT_UNMARSHAL, INTO_STRUCT_FIELD, INVALID_VALUE, OF_TYPE,
@@ -56,8 +56,8 @@ impl Rejection {
     }
 }
 
-/// The server quotes the patched object, with the values of a Secret, in
-/// `patch: Invalid value: "…": cause`.
+/// Removes the object from a message of the form `patch: Invalid value: "…": cause`. The server
+/// quotes the whole patched object there, including the values of a Secret.
 fn without_quoted_patch(message: &str) -> String {
     let Some((_, quoted)) = message.split_once(&format!("patch: {INVALID_VALUE}: \"")) else {
         return message.to_owned();
@@ -130,9 +130,9 @@ fn wrong_type(cause: &str) -> Option<String> {
         "array" => "a list",
         "object" => "a mapping",
         "string" => "a string",
-        "bool" if expected == "a string" => "a boolean; put words like true, yes and on in quotes",
+        "bool" if expected == "a string" => "a boolean. Put words like true, yes and on in quotes.",
         "bool" => "a boolean",
-        "number" if expected == "a string" => "a number; put it in quotes",
+        "number" if expected == "a string" => "a number. Put the value in quotes.",
         "number" => "a number",
         other => other,
     };
@@ -146,10 +146,11 @@ pub(super) fn unknown_kind(resources: &[Resource], version: &str, kind: &str) ->
     // The kind of an operator that is not installed often resembles a built-in one.
     let found = found.or_else(|| candidates().find(|it| it.kind.eq_ignore_ascii_case(kind)));
     let advice = match found {
-        Some(it) => format!("did you mean {} in {}?", it.kind, it.api_version),
-        None => "check its spelling, or apply its CustomResourceDefinition first".to_owned(),
+        Some(it) => format!("Did you mean {} in {}?", it.kind, it.api_version),
+        None => "Check the spelling, or apply the CustomResourceDefinition of the kind first."
+            .to_owned(),
     };
-    format!("the cluster has no kind {kind} in {version}; {advice}")
+    format!("the cluster has no kind {kind} in {version}. {advice}")
 }
 
 #[cfg(test)]
@@ -186,7 +187,8 @@ mod tests {
             ),
             (
                 "json: cannot unmarshal number into Go struct field EnvVar.spec.containers.env.value of type string",
-                "spec.containers.env.value: expected a string, found a number; put it in quotes",
+                "spec.containers.env.value: expected a string, found a number. Put the value in \
+                 quotes.",
             ),
             (
                 "illegal base64 data at input byte 4",

@@ -1,4 +1,5 @@
-//! The one request that applies a manifest. `apply` sends it, and `plan` sends it as a dry run.
+//! Builds and sends the request that applies one manifest. `plan` sends the same request as a dry
+//! run.
 
 use anyhow::Result;
 use kontiki_apimachinery::json::{merge_patch, remove_nulls};
@@ -44,7 +45,8 @@ impl<'a> Request<'a> {
         let mut warnings = Vec::new();
         if last_applied::stored(&body) == Some("") {
             warnings.push(
-                "it is too large to be recorded, so fields that you remove from its file will stay"
+                "the manifest is too large to be recorded in an annotation. Fields that you \
+                 remove from the file later will stay in the object."
                     .into(),
             );
         }
@@ -64,13 +66,16 @@ impl<'a> Request<'a> {
 
     /// Makes the request fail with a conflict if the object changes before it arrives.
     pub fn require_current_version(&mut self) {
-        if let Some(current) = self.current.filter(|_| !self.is_empty() && !self.is_outdated()) {
+        if !self.is_empty()
+            && !self.is_outdated()
+            && let Some(current) = self.current
+        {
             self.body["metadata"]["resourceVersion"] = Meta::new(current).resource_version().into();
         }
     }
 
-    /// Whether the manifest was exported from another version or incarnation of the object, so that
-    /// every attempt conflicts.
+    /// Whether the manifest has a `resourceVersion` or `uid` that differs from the stored object,
+    /// as an old export does. Every attempt to apply it then conflicts.
     pub fn is_outdated(&self) -> bool {
         let named = Meta::new(self.manifest);
         let differs = |named: &str, current: &str| !named.is_empty() && named != current;
@@ -130,7 +135,7 @@ impl<'a> Request<'a> {
             rejection.message = self.mask(rejection.message);
             if self.is_outdated() {
                 rejection.message +=
-                    "; remove metadata.resourceVersion and metadata.uid from the file";
+                    ". Remove metadata.resourceVersion and metadata.uid from the file.";
             }
             rejection
         });
@@ -149,18 +154,22 @@ fn apply_warnings(original: &Value, manifest: &Value, current: &Value) -> Vec<St
     let mut warnings = Vec::new();
     if original.is_null() {
         warnings.push(
-            "it was not created by an apply, so the fields that the file lacks stay; from now on, those that leave the file are removed".into(),
+            "this object was not created with `apply`, so fields that are missing from your file \
+             are kept this time. Fields that you remove from the file later will be deleted."
+                .into(),
         );
     }
     if Meta::new(current).is_deleting() {
-        warnings.push("it is being deleted".into());
+        warnings.push("the object is being deleted".into());
     }
-    let earlier = original["stringData"].as_object().filter(|_| secrets::is_secret(manifest));
+    let earlier =
+        if secrets::is_secret(manifest) { original["stringData"].as_object() } else { None };
     for key in earlier.into_iter().flat_map(Map::keys) {
         let is_named = manifest["stringData"].get(key).or(manifest["data"].get(key)).is_some();
         if !is_named && current["data"].get(key).is_some() {
             warnings.push(format!(
-                "the key {key:?} has left stringData, but stays in the Secret; to remove it, set it to null under data"
+                "the key {key:?} is no longer in stringData, but stays in the Secret. To remove \
+                 the key, set it to null under data."
             ));
         }
     }
@@ -180,6 +189,6 @@ mod tests {
         current["data"] = json!({"a": "MQ==", "b": "Mg=="});
         let warnings = Request::new(&secret(json!({"a": "1"})), Some(&current)).warnings;
         assert_eq!(warnings.len(), 1, "{warnings:?}");
-        assert!(warnings[0].starts_with("the key \"b\" has left"));
+        assert!(warnings[0].starts_with("the key \"b\" is no longer"));
     }
 }

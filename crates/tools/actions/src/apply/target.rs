@@ -1,5 +1,5 @@
-//! Finds out where each manifest goes: its namespace, and the URL of its kind, which an earlier
-//! manifest may define.
+//! Finds the namespace and the URLs of each manifest. The kind of a manifest may be defined by an
+//! earlier manifest of the same apply.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,8 @@ use serde_json::Value;
 
 use super::messages;
 
-/// The names of roles may contain spaces and question marks.
+/// The characters that are escaped in a URL. The names of roles may contain spaces and question
+/// marks.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b':');
 
 /// One object to apply.
@@ -48,8 +49,9 @@ struct Names {
     is_served: bool,
 }
 
-/// `namespace` is for objects that do not specify one. An object that occurs twice keeps its first
-/// place and its last content, which is what applying both would leave.
+/// Finds the target of each manifest. `namespace` is for objects that do not specify one. An object
+/// that occurs twice keeps its first position and its last content, because applying both manifests
+/// would have that result.
 pub(crate) fn resolve(objects: &ObjectClient, manifests: &[Value], namespace: &str) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     let mut positions = HashMap::new();
@@ -64,7 +66,8 @@ pub(crate) fn resolve(objects: &ObjectClient, manifests: &[Value], namespace: &s
         match first.and_then(|first| targets.get_mut(first)) {
             Some(earlier) if earlier.manifest == target.manifest => {}
             Some(earlier) => {
-                let warning = "it occurs more than once, and only its last manifest counts";
+                let warning =
+                    "the object occurs more than once, so only its last manifest is applied";
                 target.warnings.push(warning.to_owned());
                 *earlier = target;
             }
@@ -96,7 +99,10 @@ fn names(
     let version = text(&manifest["apiVersion"]);
     let kind = text(&manifest["kind"]);
     Err(Malformed(if later.iter().any(|it| defines(it, manifest)) {
-        format!("the CustomResourceDefinition of {kind} comes later; put it before this object")
+        format!(
+            "the CustomResourceDefinition of {kind} comes later in the manifests. Put it before \
+             this object."
+        )
     } else {
         messages::unknown_kind(objects.resources(), version, kind)
     }))
@@ -113,7 +119,7 @@ fn definition_of(definition: &Value, object: &Value) -> Option<Definition> {
         return None;
     }
     let (group, version) = text(&object["apiVersion"]).split_once('/')?;
-    // The server rejects a definition that cannot be decoded, so that one defines nothing.
+    // The server rejects a definition that cannot be decoded, so such a definition defines nothing.
     Definition::of(definition).ok().filter(|spec| {
         spec.group == group
             && object["kind"] == spec.names.kind
@@ -126,7 +132,9 @@ fn locate(manifest: &mut Value, names: &Names, namespace: &str) -> Result<Endpoi
     let metadata = &manifest["metadata"];
     if metadata["name"].is_null() && metadata["generateName"].is_string() {
         return Err(Malformed(
-            "an object with generateName cannot be applied; give it a name, or use `kubectl create`".into(),
+            "an object with generateName cannot be applied. Give it a name, or use `kubectl \
+             create`."
+                .into(),
         ));
     }
     let name = segment("metadata.name", &metadata["name"])?;
@@ -154,7 +162,7 @@ fn locate(manifest: &mut Value, names: &Names, namespace: &str) -> Result<Endpoi
     })
 }
 
-/// A name as part of a URL.
+/// Validates a name, and escapes it for use as a segment of a URL.
 fn segment(field: &str, name: &Value) -> Result<String, Malformed> {
     let problem = match name {
         Value::Null => "is missing",
@@ -162,7 +170,7 @@ fn segment(field: &str, name: &Value) -> Result<String, Malformed> {
         Value::String(name) if name.contains(['/', '%']) => "must not contain / or %",
         Value::String(name) if name == "." || name == ".." => "must not be . or ..",
         Value::String(name) => return Ok(escape(name)),
-        _ => "must be a string; put it in quotes",
+        _ => "must be a string. Put the value in quotes.",
     };
     Err(Malformed(format!("{field} {problem}")))
 }
@@ -172,7 +180,7 @@ pub(crate) fn escape(name: &str) -> String {
 }
 
 impl Endpoint {
-    /// Where the pods of a namespace are created.
+    /// The endpoint for creating `pod` in its namespace.
     pub fn for_pod(pod: &mut Value) -> Result<Self, Malformed> {
         let names = Names { plural: "pods".into(), is_namespaced: true, is_served: true };
         locate(pod, &names, "")
@@ -207,8 +215,8 @@ impl Target {
         format!("{plural}/{}", Meta::new(&self.manifest).name())
     }
 
-    /// The stored object, before anything is applied. It may be stored in another version than that
-    /// of the manifest.
+    /// Reads the stored object before anything is applied. If the API version of the manifest is
+    /// not served yet, the object is read in another version.
     pub async fn read(&self, objects: &ObjectClient) -> Result<Option<Value>> {
         match self.served_path(objects) {
             Some(path) => objects.get(&path).await,

@@ -86,10 +86,11 @@ impl<'a> Versions<'a> {
                 (!below.is_empty()).then(|| below.into())
             }
             (Value::Array(_), Value::Array(current), Some(list)) if !current.is_empty() => {
-                return match list.merge {
+                match list.merge {
                     Some(Merge::Key(key)) => self.patch_items(name, list, key, retains_keys, patch),
                     _ => self.patch_set(name, patch),
-                };
+                }
+                return;
             }
             (modified, current, _) => (modified != current).then(|| modified.clone()),
         };
@@ -128,7 +129,8 @@ impl<'a> Versions<'a> {
         let modified = items(self.modified);
         let current = items(self.current);
         let (Some(wanted), Some(present)) = (by_key(modified, key), by_key(current, key)) else {
-            return add_list(patch, name.to_owned(), self.replace_items(list));
+            add_list(patch, name.to_owned(), self.replace_items(list));
+            return;
         };
         let mut originals: HashMap<&Value, Vec<&Value>> = HashMap::new();
         for item in self.original_items() {
@@ -164,9 +166,9 @@ impl<'a> Versions<'a> {
         add_list(patch, name.to_owned(), changes);
     }
 
-    /// A patch cannot tell items with the same key apart, such as port 53 for TCP and for UDP, and
-    /// kubectl's patch changes the wrong item. So the list is replaced: by the file's items, and
-    /// those that others have added.
+    /// Replaces a list whose items share a merge key, such as port 53 for TCP and for UDP. A patch
+    /// cannot tell such items apart, and kubectl's patch changes the wrong one. The new list has
+    /// the items of the manifest, and the items that other clients have added.
     fn replace_items(&self, list: &List) -> Vec<Value> {
         let modified = items(self.modified);
         let current = items(self.current);

@@ -1,5 +1,5 @@
-//! Why a HorizontalPodAutoscaler does not scale: its target or its metrics are missing, another one
-//! has the same target, or a limit or a stabilization window holds it back.
+//! Explains why a HorizontalPodAutoscaler does not scale: its target or its metrics are missing,
+//! another autoscaler has the same target, or a limit or a stabilization window holds it back.
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::PodSpec;
@@ -42,13 +42,15 @@ pub async fn explain(reader: &Reader<'_>, autoscaler: &HorizontalPodAutoscaler) 
     let is_active = autoscaler::is_active(autoscaler);
     let current = status.and_then(|it| it.current_replicas).unwrap_or(0);
     // Without metrics, the desired number has never been computed, or is out of date.
-    let desired =
-        status.filter(|_| is_active).map(|it| format!(" and wants {}", it.desired_replicas));
-    let desired = desired.unwrap_or_default();
+    let desired = match status {
+        Some(status) if is_active => format!(" and wants {}", status.desired_replicas),
+        _ => String::new(),
+    };
     let min = spec.min_replicas.unwrap_or(1);
     let max = spec.max_replicas;
     let state = format!(
-        "horizontalpodautoscalers/{name} scales {kind} {target_name} from {min} to {max} pods; it has {current}{desired}"
+        "horizontalpodautoscalers/{name} scales {kind} {target_name} from {min} to {max} pods. \
+         The target has {current}{desired}."
     );
     Explanation::of_state(state, causes)
 }

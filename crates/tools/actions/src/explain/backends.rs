@@ -18,9 +18,9 @@ use super::service::{self, Inspected, MAX_TRACES};
 use super::trace::Trace;
 use super::{Explanation, ingress};
 
-/// The way from a rule to a port of a Service.
+/// The step from a rule of an Ingress or a route to a port of a Service.
 pub struct Hop {
-    /// Has the step of the Ingress or the route.
+    /// The trace so far, which has the step of the Ingress or the route.
     pub trace: Trace,
     pub namespace: String,
     pub service: String,
@@ -29,22 +29,23 @@ pub struct Hop {
     pub protocol: Protocol,
 }
 
-/// The first hop to each port, for as many ports as are tried.
+/// Keeps one hop for each port of a Service, and at most [`MAX_TRACES`] hops.
 pub fn select(reader: &Reader<'_>, mut hops: Vec<Hop>) -> Vec<Hop> {
     let mut seen = HashSet::new();
     hops.retain(|it| seen.insert((it.namespace.clone(), it.service.clone(), it.port.clone())));
     if hops.len() > MAX_TRACES {
         let n_hops = hops.len();
         reader.add_note(format!(
-            "only {MAX_TRACES} of {n_hops} backends were tried; name a URL or a Service to try another"
+            "only {MAX_TRACES} of {n_hops} backends were tried. To try another backend, name its \
+             URL or its Service."
         ));
         hops.truncate(MAX_TRACES);
     }
     hops
 }
 
-/// Adds the hops' traces to an explanation, with the causes of the Services that it lacks so far.
-/// `owner` is what the Services are backends of.
+/// Follows each hop, and adds its trace and the causes of its Service to the explanation. `owner`
+/// names the kind of object that has these backends, such as "Ingress".
 pub async fn follow(
     reader: &Reader<'_>,
     hops: Vec<Hop>,
@@ -133,12 +134,15 @@ pub fn service_port<'a>(service: &'a Service, wanted: &Port) -> Option<&'a Servi
     })
 }
 
-/// The built-in proxy as a client. If the IngressClasses cannot be read, it poses as all its pods.
+/// Returns the built-in proxy as a client for the evaluation of NetworkPolicies. The proxy poses as
+/// the pods of the ingress controllers that it replaces. If the IngressClasses cannot be read, it
+/// poses as all of them.
 pub async fn proxy(reader: &Reader<'_>, given: &Client<'_>) -> Client<'static> {
     if let Client::Pod(pod) = given {
         let name = name_of(*pod);
         reader.add_note(format!(
-            "policies were evaluated for the proxy, which sends the requests of pod {name} on"
+            "NetworkPolicies were evaluated for the proxy, because the proxy forwards the \
+             requests of pod {name}"
         ));
     }
     let classes = reader.list::<IngressClass>(ingress::CLASSES, "").await.unwrap_or_default();

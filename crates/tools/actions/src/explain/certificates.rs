@@ -1,4 +1,4 @@
-//! The state of the certificate of each of an Ingress's hosts.
+//! Reports the state of the certificate for each host of an Ingress.
 
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -17,7 +17,8 @@ use super::reader::newest;
 pub struct Report {
     /// One line for each host.
     pub hosts: Vec<String>,
-    /// The causes that are not among the Ingress's problems: dates, and the issuer's failures.
+    /// The causes that `ingress::problems` does not find: the validity period of a certificate, and
+    /// failures of the issuer.
     pub causes: Vec<Cause>,
 }
 
@@ -29,10 +30,10 @@ pub fn report(ingress: &Ingress, resolver: &dyn Resolver, events: &[Event], now_
         let issuer = secret
             .as_ref()
             .and_then(|secret| secret.metadata.annotations.as_ref()?.get(ISSUER_ANNOTATION));
-        // The events are out of date once the user has supplied a certificate that lasts.
+        // The issuer's events are out of date once the user has supplied a valid certificate.
         let is_supplied = issuer.is_none()
             && matches!(&parsed, Some(Ok(it)) if it.validity(now_ms) == Validity::Valid);
-        let event = last_issuer_event(events, name).filter(|_| !is_supplied);
+        let event = if is_supplied { None } else { last_issuer_event(events, name) };
         let source = match (secret.as_deref().map_or(name, name_of), issuer) {
             (name, Some(issuer)) => format!("Secret {name}, issued by {issuer}"),
             (name, None) => format!("Secret {name}"),
@@ -90,7 +91,8 @@ mod tests {
 
     use super::*;
 
-    /// Has the Secret `own`, with a certificate for `a.test` that ends with the year 2029.
+    /// A resolver that has only the Secret `own`. Its certificate for `a.test` expires at the end
+    /// of 2029.
     struct OneSecret;
 
     impl Resolver for OneSecret {

@@ -1,4 +1,4 @@
-//! Why a PersistentVolumeClaim has no volume.
+//! Explains why a PersistentVolumeClaim has no volume.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -21,7 +21,10 @@ pub async fn explain(reader: &Reader<'_>, claim: &PersistentVolumeClaim) -> Expl
     let mut cause = cause(reader, claim).await;
     if cause.is_none() && phase != "Bound" {
         let summary = format!("Claim {name} gets its volume when a pod that uses it is scheduled.");
-        cause = Some(Cause::new(summary).detail("Its class has the mode WaitForFirstConsumer."));
+        cause = Some(
+            Cause::new(summary)
+                .detail("The claim's StorageClass has the binding mode WaitForFirstConsumer."),
+        );
     }
     Explanation::of_state(state, Vec::from_iter(cause))
 }

@@ -1,5 +1,6 @@
-//! Tries a pod's port through the API server and the pod's node, and finds out why it does not
-//! answer. A port gets a request, `HEAD /`, only if it is known to be meant for plain HTTP.
+//! Connects to a port of a pod through the API server and the pod's node, and finds out why the
+//! port does not answer. The request `HEAD /` is only sent if the port is known to be meant for
+//! plain HTTP.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -34,7 +35,8 @@ pub enum Attempt {
     NotMade(String),
 }
 
-/// Makes at most two checks.
+/// Tries a port. If the answer suggests the wrong protocol, makes a second check with the other
+/// one.
 pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protocol) -> Attempt {
     let name = name_of(pod);
     let mode = if protocol == Protocol::Http { HEAD } else { CONNECT };
@@ -68,7 +70,8 @@ pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protoc
             let summary = format!("Pod {name} answers HEAD / on port {port} with {status}.");
             if matches!(status, 500 | 502..=504) {
                 Attempt::Inconclusive(format!(
-                    "{summary} The check names the host localhost, and other hosts and paths may work. {see_log}"
+                    "{summary} The check sends the host name localhost, so requests for other \
+                     hosts and paths may still work. {see_log}"
                 ))
             } else {
                 Attempt::Succeeded(summary)
@@ -77,19 +80,19 @@ pub async fn attempt(reader: &Reader<'_>, pod: &Pod, port: i32, protocol: Protoc
         Outcome::Refused => Attempt::Failed(refusal(name, port, check.listeners.as_deref())),
         Outcome::TimedOut => failed(
             format!("Pod {name} does not answer on port {port} within {} s.", TIMEOUT.as_secs()),
-            "Its program may be stuck or overloaded.",
+            "The program in the pod may be stuck or overloaded.",
         ),
         Outcome::ProtocolError { message } if protocol == Protocol::Tls => {
             // The check names no server and has no client certificate, and a pod may require both.
             not_made(
                 name,
                 port,
-                &format!("it accepts connections, but the handshake failed: {message}"),
+                &format!("the port accepts connections, but the TLS handshake failed: {message}"),
             )
         }
         Outcome::ProtocolError { .. } => failed(
             format!("Pod {name} accepts connections on port {port}, but does not answer HTTP."),
-            "It closes the connection, or speaks another protocol.",
+            "The program closes the connection, or speaks another protocol.",
         ),
         Outcome::Unreachable { message } => not_made(name, port, &message),
     }
@@ -112,12 +115,15 @@ async fn other_protocol(
         Outcome::Connected => (
             "TLS",
             "plain HTTP",
-            "Target a port with plain HTTP, or ask for TLS: an Ingress by the annotation `nginx.ingress.kubernetes.io/backend-protocol: HTTPS`, a route by a BackendTLSPolicy.",
+            "Target a port that speaks plain HTTP, or make the proxy use TLS. For an Ingress, set \
+             the annotation `nginx.ingress.kubernetes.io/backend-protocol: HTTPS`. For a route, \
+             add a BackendTLSPolicy.",
         ),
         Outcome::Answered { status } if status != BAD_REQUEST => (
             "plain HTTP",
             "TLS",
-            "Target the program's TLS port, or remove the `backend-protocol` annotation, BackendTLSPolicy or `appProtocol` that asks for TLS.",
+            "Target the program's TLS port, or remove the `backend-protocol` annotation, \
+             BackendTLSPolicy or `appProtocol` that asks for TLS.",
         ),
         _ => return None,
     };
@@ -130,14 +136,14 @@ async fn other_protocol(
 fn refusal(pod: &str, port: i32, listeners: Option<&[SocketAddr]>) -> Cause {
     let Some(listeners) = listeners else {
         return Cause::new(format!("Pod {pod} refuses connections to port {port}."))
-            .detail("Its program listens on another port, on 127.0.0.1 only, or not at all.")
-            .remedy("Make it listen on 0.0.0.0, and set `targetPort` to its port.");
+            .detail("The program listens on another port, on 127.0.0.1 only, or not at all.")
+            .remedy("Make the program listen on 0.0.0.0, and set `targetPort` to its port.");
     };
     let (same, others): (Vec<SocketAddr>, Vec<SocketAddr>) =
         listeners.iter().copied().partition(|it| i32::from(it.port()) == port);
     if same.iter().any(|it| it.ip().is_unspecified()) {
         return Cause::new(format!("Pod {pod} refuses connections to port {port}."))
-            .detail(format!("It listens on {}.", describe(&same)))
+            .detail(format!("The program listens on {}.", describe(&same)))
             .remedy("Make the program listen on the address family of the pod's address.");
     }
     if !same.is_empty() {
@@ -151,7 +157,8 @@ fn refusal(pod: &str, port: i32, listeners: Option<&[SocketAddr]>) -> Cause {
             "Nothing in pod {pod} listens on port {port}, or on any other."
         ))
         .remedy(
-            "Check that it starts its server; a readiness probe keeps requests away until then.",
+            "Check that the program starts its server. A readiness probe keeps requests away \
+             until the server is up.",
         );
     }
     let reachable = others.iter().filter(|it| !it.ip().is_loopback());

@@ -1,5 +1,5 @@
-//! Why an Ingress does not answer: no controller serves its class, its spec has a problem, or one
-//! of its backends fails.
+//! Explains why an Ingress does not answer: no controller serves its class, its spec has a problem,
+//! or a backend fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use super::{Cause, Explanation, certificates};
 pub const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
 const STAGE: &str = "Ingress";
 
-/// Follows the rule of a URL, or else all rules. `controller` is the client of the pods if another
-/// controller serves the Ingress.
+/// Follows the rule that `url` matches, or all rules without a URL. `controller` is the client that
+/// connects to the pods if the built-in proxy does not serve the Ingress.
 pub async fn explain(
     reader: &Reader<'_>,
     ingress: &Ingress,
@@ -63,8 +63,8 @@ pub async fn explain(
             hosts = report.hosts;
         }
     } else {
-        // The control plane reports the same problems as events, although these outlast their
-        // cause.
+        // Some referenced objects cannot be read, so fall back to the events of the control plane.
+        // They report the same problems, but may outlast their cause.
         let events = reader.events(&ingress.metadata).await;
         let warnings = events.iter().filter(|it| is_warning(it));
         causes.extend(warnings.map(|it| Cause::new(it.message.or_empty())));
@@ -101,17 +101,18 @@ pub fn rules(ingress: &Ingress) -> Vec<Rule> {
     ingress::translate(ingress, claim, &references).routes.effective_rules().to_vec()
 }
 
-/// The way from each rule to its Service, with the step of the Ingress itself.
+/// Returns a hop from each rule to its Service. Each trace starts with the step of the Ingress.
 fn hops(
     ingress: &Ingress,
     references: &References,
     addresses: &str,
     url: Option<&UrlRequest>,
 ) -> Vec<Hop> {
-    let claim = ingress::claim(ingress, references).filter(|_| references.has_classes);
+    let claim = if references.has_classes { ingress::claim(ingress, references) } else { None };
     let routes = ingress::translate(ingress, claim.unwrap_or(Claim::Own), references).routes;
     // Another controller has other annotations, so what it sends to the pods is unknown.
-    let policy = routes.annotated.as_ref().map(|it| &it.policy).filter(|_| claim.is_some());
+    let policy =
+        if claim.is_some() { routes.annotated.as_ref().map(|it| &it.policy) } else { None };
     let protocol = match policy.and_then(|it| it.protocol) {
         None | Some(BackendProtocol::Http) if claim.is_some() => Protocol::Http,
         Some(BackendProtocol::Https | BackendProtocol::Grpcs) => Protocol::Tls,
@@ -145,7 +146,8 @@ fn hops(
             }
             if let Some(UrlRequest { host, .. }) = uncertified {
                 let message = format!(
-                    "Its `tls` has no entry for {host}, so HTTPS fails without a default certificate."
+                    "The Ingress has no `tls` entry for {host}, so HTTPS fails unless there is a \
+                     default certificate."
                 );
                 trace.unknown(STAGE, message);
             }
@@ -171,11 +173,13 @@ fn describe(rule: &Rule) -> String {
     format!("{host}{}", if path.is_empty() { "/" } else { path })
 }
 
-/// `None` if the Ingress has no valid class, which is among its problems.
+/// Explains why an Ingress has no address. Returns `None` if it has no valid class, because
+/// `ingress::problems` already reports that.
 fn no_address(name: &str, ingress: &Ingress, references: &References) -> Option<Cause> {
     if ingress::claim(ingress, references).is_some() {
         return Some(Cause::new(format!("No node serves Ingress {name} yet.")).remedy(format!(
-            "Check that a node is ready, is not excluded by the label {NODE_LABEL}, and has its ports 80 and 443 free."
+            "Check that a node is ready, is not excluded by the label {NODE_LABEL}, and has its \
+             ports 80 and 443 free."
         )));
     }
     let class = references.classes.get(ingress::class_of(ingress)?)?;
@@ -219,7 +223,7 @@ impl References {
         references
     }
 
-    /// Puts the local authority's Secrets in the place of missing ones, as the control plane does.
+    /// Replaces each missing Secret with the one from the local CA, as the control plane does.
     async fn add_stand_ins(&mut self, reader: &Reader<'_>, namespace: &str, ingress: &Ingress) {
         let collection = core(namespace, "secrets");
         for (name, _) in ingress::certificates(ingress) {

@@ -1,5 +1,5 @@
-//! Shows the logs that nodes have kept, where the pod that failed is gone or has lost its
-//! containers.
+//! Adds the logs that nodes keep after a pod has ended to an explanation. They show why a pod
+//! failed when the pod or its containers no longer exist.
 
 use std::time::Duration;
 
@@ -23,12 +23,14 @@ use crate::apply::target::escape;
 
 const WORKLOADS: [&str; 6] =
     ["CronJob", "DaemonSet", "Deployment", "Job", "ReplicaSet", "StatefulSet"];
-/// An older failure says little about a workload that keeps replacing its pods.
+/// Failures older than this are ignored, because they say little about a workload that keeps
+/// replacing its pods.
 const RECENT_MS: u64 = 24 * 3_600_000;
-/// The server gives up on the nodes sooner, unless the server itself does not respond.
+/// The API server has a shorter timeout for the nodes, so this one only expires if the API server
+/// itself does not respond.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Which of the kept pods would explain an object.
+/// Selects the kept pods that could explain an object.
 #[derive(Default)]
 struct Search {
     pod: Option<String>,
@@ -37,7 +39,7 @@ struct Search {
     /// Older pods belong to an earlier run, or to an earlier object of the same name.
     min_created_ms: u64,
     min_ended_ms: u64,
-    /// Whether a pod that was stopped by its deletion will do, as after a Job's deadline.
+    /// Whether to accept a pod that was stopped by its deletion, as happens after a Job's deadline.
     takes_stopped: bool,
 }
 
@@ -123,7 +125,7 @@ pub async fn explain_deleted(
     Some(Explanation { notes: reader.into_notes(), ..explanation })
 }
 
-/// The search for the last run of a CronJob, if that has failed.
+/// Returns the search for the last run of a CronJob, if that run has failed.
 async fn last_run(reader: &Reader<'_>, cron_job: &CronJob) -> Option<Search> {
     let path = format!("/apis/batch/v1/namespaces/{}/jobs", namespace_of(cron_job));
     let jobs = reader.list::<Job>(&path, "").await?;
@@ -145,7 +147,7 @@ async fn last_run(reader: &Reader<'_>, cron_job: &CronJob) -> Option<Search> {
         .then(|| Search::of_workload("CronJob", name_of(cron_job), scheduled_ms))
 }
 
-/// The pod that fits best, with its logs. A failure leaves a note.
+/// Returns the pod that best fits the search, with its logs. A failed read adds a note to `reader`.
 async fn find(
     objects: &ObjectClient,
     reader: &Reader<'_>,
@@ -157,7 +159,8 @@ async fn find(
         let name = search.pod.as_deref().unwrap_or(ANY_POD);
         let list = request(objects, namespace, name, &workload).await?;
         let mut accepted = list.items.iter().filter(|pod| search.accepts(pod));
-        // A workload is explained by its last failed pod, and a name by the last pod that had it.
+        // A search for a workload takes its last failed pod. A search for a pod takes the last pod
+        // with that name.
         let best = match search.pod {
             Some(_) => accepted.max_by_key(|pod| pod.ended_unix_ms),
             None => accepted.next(),
@@ -187,7 +190,7 @@ async fn request(
     let query = Serializer::new(String::new()).extend_pairs(parameters).finish();
     let path = format!("{}/{}/log?kept=true&{query}", core(namespace, "pods"), escape(pod));
     let list = tokio::time::timeout(TIMEOUT, objects.get(&path)).await;
-    // An older replica ignores the parameter, and says that there is no such pod.
+    // A control-plane replica of an older release ignores `kept=true`, and responds with 404.
     match list.context("the API server did not respond")?? {
         Some(list) => Ok(kontiki_base::json::from_value(&list)?),
         None => Ok(KeptLogList::default()),

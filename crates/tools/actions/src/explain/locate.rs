@@ -19,7 +19,7 @@ use url::Url;
 use super::{ingress, route};
 use crate::apply::target::escape;
 
-/// The number of matching rules among which one that is served is sought.
+/// The maximum number of matching rules that are checked for being served.
 const MAX_CANDIDATES: usize = 20;
 /// The maximum number of undecodable objects that are reported.
 const MAX_NOTES: usize = 5;
@@ -33,7 +33,7 @@ pub struct Location {
     pub request: UrlRequest,
 }
 
-/// The request for a URL, as an Ingress or an HTTPRoute gets it.
+/// The request for a URL, and the rule of the Ingress or HTTPRoute that it matches.
 pub struct UrlRequest {
     pub host: String,
     pub is_tls: bool,
@@ -44,7 +44,7 @@ pub struct UrlRequest {
 }
 
 impl UrlRequest {
-    /// The protocol of the listener that it needs.
+    /// The protocol of the listener that this request needs.
     pub fn protocol(&self) -> &'static str {
         if self.is_tls { "HTTPS" } else { "HTTP" }
     }
@@ -69,7 +69,7 @@ pub async fn locate(
     let ingresses = objects.resource_named("ingresses.networking.k8s.io")?;
     let path = ingresses.path(namespace, "");
     let listed = objects.list(&path, |it| search.visit_ingress(&ingresses, it)).await;
-    listed.context("failed to list Ingresses; with -n, only one namespace is searched")?;
+    listed.context("failed to list Ingresses (use -n to search only one namespace)")?;
     if let Ok(routes) = objects.resource_named(&format!("httproutes.{GROUP}")) {
         let path = routes.path(namespace, "");
         let listed = objects.list(&path, |it| search.visit_route(&routes, it)).await;
@@ -86,17 +86,20 @@ pub async fn locate(
     let host = &search.host;
     let path = url.path();
     let message = format!(
-        "no Ingress or HTTPRoute has a rule for the host {host} and the path {path}; see `kubectl get ingress -A`"
+        "no Ingress or HTTPRoute has a rule for the host {host} and the path {path}. See `kubectl \
+         get ingress -A`."
     );
     match best {
         Some(location) => Ok((location, search.notes)),
         None => {
-            Err(with_reason(Reason::NotFound, [vec![message], search.notes].concat().join("; ")))
+            let notes = String::from_iter(search.notes.iter().map(|it| format!(" {it}.")));
+            Err(with_reason(Reason::NotFound, message + &notes))
         }
     }
 }
 
-/// A parent whose listeners cannot be read may well serve the route.
+/// Whether the Ingress has an address, or the route has a listener for the request. A parent whose
+/// listeners cannot be read is assumed to serve the route.
 async fn is_served(objects: &ObjectClient, location: &Location) -> bool {
     let Location { resource, object, request } = location;
     // Candidates have been decoded before, so neither decoding fails.
@@ -127,7 +130,7 @@ async fn is_served(objects: &ObjectClient, location: &Location) -> bool {
     false
 }
 
-/// Whether a listener is among those that a route's `parentRef` names, and takes the request.
+/// Whether a route's `parentRef` selects this listener, and the listener accepts the request.
 fn listens(listener: &GatewayListener, parent: &ParentRef, request: &UrlRequest) -> bool {
     let hostname = listener.hostname.as_str();
     listener.protocol == request.protocol()
@@ -140,7 +143,7 @@ struct Search {
     host: String,
     path: Vec<u8>,
     is_tls: bool,
-    /// The best first. Of two equal rules, the older one wins.
+    /// The matching rules, best first. Of two equal rules, the older one wins.
     candidates: Vec<(Rank, Location)>,
     notes: Vec<String>,
 }
@@ -176,7 +179,8 @@ impl Search {
         }
     }
 
-    /// A match that needs a header, a query parameter or another method than GET is passed over.
+    /// Adds the matching rules of a route. Matches that need a header, a query parameter or a
+    /// method other than GET are skipped.
     fn visit_route(&mut self, resource: &Resource, object: &Value) {
         let Some(route) = self.decode(resource, object, route::decode) else {
             return;
@@ -195,7 +199,8 @@ impl Search {
         }
     }
 
-    /// An empty list of hosts or paths matches everything, with the lowest rank.
+    /// Adds a rule to the candidates if it matches the URL. An empty list of hosts or paths matches
+    /// everything, with the lowest rank.
     fn offer(
         &mut self,
         hosts: &[Host],

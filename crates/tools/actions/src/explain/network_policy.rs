@@ -1,5 +1,6 @@
-//! Evaluates NetworkPolicies for one client and one port of a pod. This step cannot be tried,
-//! because the check of a port comes from the pod's own node, which is always admitted.
+//! Evaluates NetworkPolicies for one client and one port of a pod. A real connection cannot test
+//! the policies, because the check of a port comes from the pod's own node, which is always
+//! admitted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -53,43 +54,54 @@ pub async fn check(
     let port = to.port;
     if let Client::Pod(from) = client {
         if from.metadata.uid == to.pod.metadata.uid {
-            return trace.pass(STAGE, "A pod can always reach itself.");
+            trace.pass(STAGE, "A pod can always reach itself.");
+            return;
         }
         let Some(egress) = Isolation::read(reader, from, Direction::Egress).await else {
-            return trace.unknown(STAGE, "The client's policies cannot be read.");
+            trace.unknown(STAGE, "The client's policies cannot be read.");
+            return;
         };
         let peer = Peer::of_pod(reader, to.pod).await;
         if !egress.allows(&peer, to) {
             if let Some(message) = egress.left_to_plugin(reader, from).await {
-                return trace.unknown(STAGE, message);
+                trace.unknown(STAGE, message);
+                return;
             }
             let client = name_of(*from);
             let namespace = namespace_of(*from);
             let summary = format!(
                 "NetworkPolicies keep pod {client} from reaching port {port} of pod {name}."
             );
-            let remedy = format!("Add an egress rule for it to a policy in namespace {namespace}.");
-            return block(trace, &peer, egress.cause(summary).remedy(remedy));
+            let remedy = format!(
+                "Add an egress rule for this destination to a policy in namespace {namespace}."
+            );
+            block(trace, &peer, egress.cause(summary).remedy(remedy));
+            return;
         }
     }
     let Some(ingress) = Isolation::read(reader, to.pod, Direction::Ingress).await else {
-        return trace.unknown(STAGE, "The policies cannot be read.");
+        trace.unknown(STAGE, "The policies cannot be read.");
+        return;
     };
     if ingress.names.is_empty() {
-        return trace.pass(STAGE, format!("No policy isolates pod {name}."));
+        trace.pass(STAGE, format!("No policy isolates pod {name}."));
+        return;
     }
     if let Some(message) = ingress.left_to_plugin(reader, to.pod).await {
-        return trace.unknown(STAGE, message);
+        trace.unknown(STAGE, message);
+        return;
     }
     let namespace = namespace_of(to.pod);
-    let remedy = format!("Add an ingress rule for it to a policy in namespace {namespace}.");
+    let remedy =
+        format!("Add an ingress rule for this traffic to a policy in namespace {namespace}.");
     match client {
         Client::Pod(from) => {
             let client = name_of(*from);
             let peer = Peer::of_pod(reader, from).await;
             let is_own_node = is_host_network(from) && host_ip(from) == host_ip(to.pod);
             if is_own_node || ingress.allows(&peer, to) {
-                return trace.pass(STAGE, format!("Pod {client} is admitted to port {port}."));
+                trace.pass(STAGE, format!("Pod {client} is admitted to port {port}."));
+                return;
             }
             let summary =
                 format!("No NetworkPolicy admits pod {client} to port {port} of pod {name}.");
@@ -102,7 +114,7 @@ pub async fn check(
         Client::Unknown if ingress.rules_for(to).next().is_some() => trace.unknown(
             STAGE,
             format!(
-                "Only some clients are admitted by {}; name one with `--from pod/NAME`.",
+                "Only some clients are admitted by {}. Name a client with `--from pod/NAME`.",
                 ingress.names.join(", ")
             ),
         ),
@@ -119,7 +131,8 @@ fn block(trace: &mut Trace, peer: &Peer, cause: Cause) {
     if peer.is_partial {
         let namespace = &peer.namespace;
         let message = format!(
-            "Whether it is allowed depends on namespace {namespace}, which cannot be read."
+            "Whether the request is allowed depends on the labels of namespace {namespace}, which \
+             cannot be read."
         );
         trace.unknown(STAGE, message);
     } else {
@@ -146,13 +159,15 @@ async fn check_proxy(
         };
         peer.read_namespace(reader).await;
         if ingress.allows(&peer, to) {
-            return trace.pass(STAGE, admitted);
+            trace.pass(STAGE, admitted);
+            return;
         }
     }
     let Some(nodes) = reader.list::<Node>("/api/v1/nodes", &format!("?limit={MAX_NODES}")).await
     else {
         let message = "No policy names the proxy, so requests through other nodes may be blocked.";
-        return trace.unknown(STAGE, message);
+        trace.unknown(STAGE, message);
+        return;
     };
     let has_proxy = |node: &Node| {
         let label = node.metadata.labels.as_ref().and_then(|it| it.get(NODE_LABEL));
@@ -166,19 +181,25 @@ async fn check_proxy(
     let others = Vec::from_iter(nodes.iter().filter(|node| has_proxy(node) && !is_local(node)));
     match others.iter().find(|node| !ingress.allows(&Peer::of_node(node), to)) {
         Some(node) => {
-            let summary = format!("No NetworkPolicy admits the proxy to port {port} of pod {name}.");
+            let summary =
+                format!("No NetworkPolicy admits the proxy to port {port} of pod {name}.");
             let cause = ingress
                 .cause(summary)
                 .detail(format!(
-                    "Requests that arrive at node {} fail; a pod's own node is always admitted.",
+                    "Requests that arrive at node {} fail. Only the pod's own node is always \
+                     admitted.",
                     name_of(*node)
                 ))
-                .remedy("Add an ingress rule for the pods with `app.kubernetes.io/name: kontiki-proxy` in namespace kube-system.");
+                .remedy(
+                    "Add an ingress rule for the pods with `app.kubernetes.io/name: \
+                    kontiki-proxy` in namespace kube-system.",
+                );
             trace.fail(STAGE, cause);
         }
         None if others.is_empty() => trace.pass(
             STAGE,
-            "The proxy is only admitted because it is on the pod's machine; another machine's would not be.",
+            "The proxy is only admitted because it runs on the pod's machine. The proxy of \
+             another machine would be blocked.",
         ),
         None => trace.pass(STAGE, admitted),
     }
@@ -259,7 +280,8 @@ impl Isolation {
             let name = name_of(pod);
             let policies = self.names.join(", ");
             format!(
-                "Pod {name} is on a stock kubelet, whose network plugin may or may not enforce {policies}."
+                "Pod {name} is on a stock kubelet, whose network plugin may or may not enforce \
+                 {policies}."
             )
         })
     }

@@ -1,4 +1,4 @@
-//! Why a node runs no pods, or takes no new ones.
+//! Explains why a node runs no pods, or takes no new pods.
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::field_path::OrEmpty as _;

@@ -1,4 +1,4 @@
-//! Reads what explains a pod: its node, its events, its claims and the logs of its containers.
+//! Explains a pod from its node, its events, its claims and the logs of its containers.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use kontiki_apimachinery::pod::node_name;

@@ -1,5 +1,5 @@
-//! Reads the objects, events and logs around the object that is explained. A read that is forbidden
-//! becomes a note, so that the rest of the explanation still appears.
+//! Reads the objects, events and logs that relate to the explained object. A failed read, such as a
+//! forbidden one, becomes a note, so that the rest of the explanation still appears.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -25,7 +25,8 @@ const MAX_LOG_BYTES: usize = 256 * 1024;
 const MAX_LOG_LINE_CHARS: usize = 300;
 /// Logs come from the pod's node, which may not respond.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
-/// The server ends the check of a port sooner, unless the server itself does not respond.
+/// The API server has a shorter timeout for the check of a port, so this one only expires if the
+/// API server itself does not respond.
 const PORT_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Reader<'a> {
@@ -77,7 +78,7 @@ impl<'a> Reader<'a> {
         list.inspect_err(|error| self.note(plural_of(collection), error)).ok()
     }
 
-    /// Has the server connect to a port of a pod. This needs the right to get `pods/proxy`.
+    /// Asks the API server to connect to a port of a pod. This needs the right to get `pods/proxy`.
     pub async fn check_port(
         &self,
         pod: &Pod,
@@ -92,7 +93,7 @@ impl<'a> Reader<'a> {
         let response = self.objects.send("GET", &path, None);
         let response = tokio::time::timeout(PORT_CHECK_TIMEOUT, response).await;
         let response = response.context("the API server did not respond")??;
-        ensure!(response.code != 301, "this server cannot check ports; upgrade it");
+        ensure!(response.code != 301, "the API server is too old to check ports. Upgrade it.");
         Ok(json::from_value(&response.json()?)?)
     }
 
@@ -132,8 +133,8 @@ impl<'a> Reader<'a> {
         self.items(&format!("{pods}?labelSelector={selector}")).await
     }
 
-    /// The events of an object. Many users may not read events, and every cause has a plainer form
-    /// without them, so a failure leaves no note.
+    /// Reads the events of an object. A failure adds no note, because many users may not read
+    /// events, and events only add detail to a cause.
     pub async fn events(&self, object: &ObjectMeta) -> Vec<Event> {
         self.events_by_uid(object.namespace.or_empty(), object.uid.or_empty()).await
     }

@@ -1,4 +1,4 @@
-//! Why the rollout of a release has failed, as lines of text.
+//! Explains why the rollout of a release has failed, as lines of text.
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Pod;
@@ -12,7 +12,8 @@ use serde_json::Value;
 use super::reader::{Lookup, Reader};
 use super::{Cause, Explanation, pod};
 
-/// Whether a pod waits for a ConfigMap or Secret. For a volume, only its events say so.
+/// Whether a pod waits for a missing ConfigMap or Secret. This reads the pod's events, because the
+/// status does not show a missing volume source.
 pub(crate) async fn lacks_configuration(objects: &ObjectClient, pod: &Pod) -> bool {
     let now_ms = SystemClock::shared().unix_ms();
     let events = Reader::new(objects, now_ms).events(&pod.metadata).await;
@@ -21,7 +22,8 @@ pub(crate) async fn lacks_configuration(objects: &ObjectClient, pod: &Pod) -> bo
     causes.iter().any(|it| it.reason == Reason::ConfigurationMissing)
 }
 
-/// Explains a workload by its new pod `suspect`, if it has one.
+/// Explains a failed rollout. `suspect` is the new pod that is most likely at fault. Without one,
+/// the workload itself is explained.
 pub(crate) async fn failed_rollout(
     objects: &ObjectClient,
     workload: &Value,
@@ -52,7 +54,8 @@ async fn pod_causes(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     if causes.iter().any(|it| !it.log.is_empty()) {
         return causes;
     }
-    // The run that a cause refers to may have no log yet, or no longer.
+    // The causes have no log: the container run that they refer to may not have logged yet, or its
+    // log is gone. Take the log of the least healthy container instead.
     let started = container_statuses(pod).iter().filter(|it| it.container_id.is_some());
     if let Some(status) = started.max_by_key(|it| (!it.ready, it.restart_count)) {
         let mut log = reader.log(pod, &status.name, false).await;
@@ -71,7 +74,8 @@ async fn pod_causes(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     causes
 }
 
-/// Covers pods that were not created, and those that are gone but have a kept log.
+/// Explains a workload without a suspect pod. Its pods were either never created, or are gone and
+/// may have left a kept log.
 async fn workload_causes(
     objects: &ObjectClient,
     workload: &Value,

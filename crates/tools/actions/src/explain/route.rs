@@ -1,5 +1,5 @@
-//! Why an HTTPRoute or a GRPCRoute does not answer: no Gateway has accepted it, or one of its
-//! backends fails. Its status says what its Gateways' controller has found.
+//! Explains why an HTTPRoute or a GRPCRoute does not answer: no Gateway has accepted the route, or
+//! a backend fails. The findings of the Gateway controller come from the route's status.
 
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::Service;
@@ -23,8 +23,8 @@ pub fn decode(object: &Value) -> Result<RouteWithStatus> {
     kontiki_base::json::from_value(object).context("the server returned an invalid route")
 }
 
-/// Follows the rule of a URL, or else all rules. `controller` is the client of the pods if another
-/// controller serves the route.
+/// Follows the rule that `url` matches, or all rules without a URL. `controller` is the client that
+/// connects to the pods if the built-in proxy does not serve the route.
 pub async fn explain(
     reader: &Reader<'_>,
     resource: &Resource,
@@ -46,8 +46,10 @@ pub async fn explain(
     let no_listener = url.filter(|it| !it.is_served && !accepting.is_empty()).map(|url| {
         let protocol = url.protocol();
         let host = &url.host;
-        Cause::new(format!("The route is attached to no {protocol} listener for {host}."))
-            .remedy("Add one to the Gateway, or correct `sectionName` in the route's `parentRefs`.")
+        Cause::new(format!("The route is attached to no {protocol} listener for {host}.")).remedy(
+            "Add such a listener to the Gateway, or correct `sectionName` in the route's \
+             `parentRefs`.",
+        )
     });
     explanation.causes.extend(no_listener.clone());
     let is_own = accepting.iter().any(|it| it.is_own());
@@ -78,7 +80,8 @@ pub async fn explain(
             let port = backend.port.unwrap_or_default();
             let target = backend.namespace.as_deref().unwrap_or(namespace);
             let mut trace = Trace::new(format!("rule {} to {service}:{port}", idx + 1));
-            // The status names one unresolved reference, which may be another backend's.
+            // The status names only one unresolved reference, which may belong to another backend.
+            // So check the grant of this backend.
             let is_granted = if target != namespace && has_unresolved {
                 has_grant(reader, stage, namespace, target, service).await
             } else {
@@ -89,7 +92,13 @@ pub async fn explain(
             } else if let Some(cause) = &no_listener {
                 trace.stop(stage, cause.summary.as_str());
             } else if is_granted == Some(false) {
-                trace.stop(stage, format!("No ReferenceGrant in namespace {target} allows it."));
+                trace.stop(
+                    stage,
+                    format!(
+                        "No ReferenceGrant in namespace {target} allows the route to use this \
+                         Service."
+                    ),
+                );
             } else if is_granted.is_none() {
                 trace.unknown(stage, format!("The ReferenceGrants of {target} cannot be read."));
             } else {
@@ -128,8 +137,8 @@ pub async fn explain(
     Explanation { causes, ..explanation }
 }
 
-/// Whether the routes of a kind and a namespace may use a Service of the namespace `target`; `None`
-/// if that cannot be read.
+/// Whether a ReferenceGrant lets routes of this kind and namespace use a Service in the namespace
+/// `target`. Returns `None` if the grants cannot be read.
 async fn has_grant(
     reader: &Reader<'_>,
     kind: &str,
@@ -150,7 +159,9 @@ fn status_causes(
 ) -> Vec<Cause> {
     if parents.is_empty() {
         let cause = Cause::new(format!("No Gateway has taken up {kind} {name}."));
-        return vec![cause.remedy("Compare its `parentRefs` with `kubectl get gateways -A`.")];
+        return vec![
+            cause.remedy("Compare the route's `parentRefs` with `kubectl get gateways -A`."),
+        ];
     }
     let mut causes = Vec::new();
     for parent in parents {

@@ -1,4 +1,4 @@
-//! Why a Service does not answer. A request is followed through these steps:
+//! Explains why a Service does not answer. A request is followed through these steps:
 //!
 //! ```text
 //! a port of the Service ─▶ its ready pods ─▶ their NetworkPolicies ─▶ a connection to their port
@@ -27,14 +27,14 @@ use super::reader::{Reader, core, newest};
 use super::trace::Trace;
 use super::{Cause, Explanation, pod, workload};
 
-/// The number of pods among which a near miss of the selector is sought.
+/// The maximum number of pods that are searched for one that nearly matches the selector.
 const MAX_COMPARED_PODS: usize = 500;
 /// The number of ports that one explanation follows. They are tried at the same time.
 pub const MAX_TRACES: usize = 8;
 /// The number of pods that are tried for each port, at the same time.
 const MAX_TRIED_PODS: usize = 3;
 
-/// A Service, with what can be found without a connection.
+/// A Service, with everything that can be found out about it without connecting to its pods.
 pub struct Inspected {
     pub service: Service,
     pub explanation: Explanation,
@@ -187,7 +187,7 @@ impl Inspected {
             n @ ..=MAX_TRIED_PODS => trace.pass(STAGE, format!("{n} pods get the requests.")),
             n => trace.pass(
                 STAGE,
-                format!("{n} pods get the requests; the newest {MAX_TRIED_PODS} are tried."),
+                format!("{n} pods get the requests. The newest {MAX_TRIED_PODS} are tried."),
             ),
         }
         destinations.truncate(MAX_TRIED_PODS);
@@ -241,7 +241,7 @@ async fn without_selector(reader: &Reader<'_>, service: &Service) -> (Explanatio
         .count();
     let cause =
         (n_ready == 0).then(|| Cause::new(service::no_selector(name)).remedy(NO_SELECTOR_REMEDY));
-    let state = format!("services/{name} has no selector; ready endpoints: {n_ready}");
+    let state = format!("services/{name} has no selector (ready endpoints: {n_ready})");
     (Explanation::of_state(state, Vec::from_iter(cause)), Endpoints::Addresses(Some(n_ready)))
 }
 
@@ -298,8 +298,9 @@ fn missing_named_port(service: &str, port: &ServicePort, pods: &[Pod]) -> Option
     Some(Cause::new(summary).detail(detail).remedy(TARGET_PORT_REMEDY))
 }
 
-/// A guess for a port that cannot be tried. A port that is given by number need not be declared, so
-/// it is only suspect if the pod declares others and no probe uses it.
+/// Guesses whether the target port is wrong, for a port that cannot be tried. A pod need not
+/// declare a numeric port, so the port is only suspect if the pod declares other ports and no probe
+/// uses it.
 fn undeclared_target_port(service: &str, port: &ServicePort, pod: &Pod) -> Option<Cause> {
     let spec = pod.spec.as_ref()?;
     let number = port.port;
@@ -316,7 +317,8 @@ fn undeclared_target_port(service: &str, port: &ServicePort, pod: &Pod) -> Optio
     }
     let numbers = Vec::from_iter(numbers.iter().map(i32::to_string)).join(", ");
     let summary = format!(
-        "Port {number} of Service {service} may lead nowhere: it targets port {target}, but the pods declare {numbers}."
+        "Port {number} of Service {service} may lead nowhere: it targets port {target}, but the \
+         pods declare {numbers}."
     );
     Some(Cause::new(summary).remedy(TARGET_PORT_REMEDY))
 }

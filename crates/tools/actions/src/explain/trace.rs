@@ -1,10 +1,10 @@
-//! The steps of a request on its way to a pod.
+//! A [`Trace`] records each step of a request on its way to a pod, and whether the step works.
 
 use serde::Serialize;
 
 use super::Cause;
 
-/// The way of the requests for one port of a Service.
+/// The steps of the requests for one port of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Trace {
     /// Such as `shop.example.com/api to web:80`.

@@ -1,5 +1,5 @@
-//! Why a Deployment, a Job or another kind that selects pods is not healthy: it cannot create pods,
-//! or one of them does not run.
+//! Explains why a Deployment, a Job or another kind that selects pods is unhealthy: it cannot
+//! create pods, or one of its pods does not run.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ pub async fn explain(reader: &Reader<'_>, plural: &str, workload: &Value) -> Res
     let status = Status::of(workload);
     let selector = selector(&spec.selector).with_context(|| {
         format!(
-            "{plural} cannot be explained; name a pod, a workload that selects pods, a cronjob, an autoscaler, a service, an ingress, an httproute, a URL, a claim or a node"
+            "{plural} cannot be explained. Name a pod, a workload that selects pods, a cronjob, \
+             an autoscaler, a service, an ingress, an httproute, a URL, a claim or a node."
         )
     })?;
     let pods = active_pods(reader, meta.namespace(), &selector).await?;
@@ -71,8 +72,8 @@ pub async fn active_pods(
     Ok(pods)
 }
 
-/// The most informative unhealthy pod: one that is still trying before one that has failed, and
-/// then the newest, which has the current template.
+/// Chooses the most informative unhealthy pod. A pod that is still trying is preferred to a failed
+/// pod. Among those, the newest is preferred, because it has the current template.
 pub fn unhealthy_pod(pods: Vec<Pod>, now_ms: u64) -> Option<Pod> {
     let unhealthy = pods.into_iter().filter(|pod| !is_healthy(pod, now_ms));
     unhealthy.max_by_key(|pod| {
@@ -106,11 +107,11 @@ async fn creation_failure(
 
 fn stopped_on_request(spec: &Spec) -> Option<Cause> {
     let (summary, remedy) = if spec.replicas == Some(0) {
-        ("It is scaled to zero.", "Run `kubectl scale`.")
+        ("The workload is scaled to zero.", "Run `kubectl scale`.")
     } else if spec.paused {
-        ("Its rollout is paused.", "Run `kubectl rollout resume`.")
+        ("The rollout is paused.", "Run `kubectl rollout resume`.")
     } else if spec.suspend {
-        ("It is suspended.", "Set `spec.suspend` to false.")
+        ("The workload is suspended.", "Set `spec.suspend` to false.")
     } else {
         return None;
     };

@@ -1,6 +1,6 @@
-//! The admission that a dry run cannot apply, because the namespace, the class or the LimitRange
-//! that decides it is only planned. It runs the server's own hooks and checks on the stored objects
-//! and the planned ones. Webhooks and admission policies are not part of it.
+//! Simulates the admission that a dry run misses because the namespace, class or LimitRange that
+//! decides it is only planned. It runs the server's own hooks and checks on the stored and the
+//! planned objects. Webhooks and admission policies are not simulated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

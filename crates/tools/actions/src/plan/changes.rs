@@ -74,7 +74,7 @@ impl Change {
             Err(error) => return Ok(change.rejected(error.to_string(), true)),
         };
         if !endpoint.is_served && !preceding.defines(manifest) {
-            let reason = "the CustomResourceDefinition of its kind is rejected";
+            let reason = "the CustomResourceDefinition of this kind is rejected";
             return Ok(change.rejected(reason.to_owned(), false));
         }
         let (verdict, warnings) = preceding.dry_run(objects, endpoint, manifest, old).await?;

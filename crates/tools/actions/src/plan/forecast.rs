@@ -76,7 +76,7 @@ pub struct Forecast {
     pub rejected: Vec<String>,
 }
 
-/// Quotas by namespace. Their usage includes the planned objects.
+/// The quotas of each namespace. Their usage includes the planned objects.
 type Quotas = BTreeMap<String, Vec<ResourceQuota>>;
 
 impl Forecast {
@@ -95,8 +95,8 @@ impl Forecast {
         let mut quotas = quotas(objects, notes).await;
         let mut admission = Admission::read(objects, changes).await;
         if admission.is_partial && changes.iter().any(|it| !it.is_checked) {
-            let note =
-                "some classes or LimitRanges cannot be listed, so their defaults are missing";
+            let note = "some classes or LimitRanges cannot be listed, so the forecast lacks their \
+                defaults";
             notes.push(note.to_owned());
         }
         let written = forecast.written(changes, &admission, &mut quotas);
@@ -130,7 +130,7 @@ impl Forecast {
             let n_pods = batch.count.map_or(nodes.len(), |count| count as usize);
             max_pod_bytes = max_pod_bytes
                 .checked_sub(n_pods.saturating_mul(json!(batch.pod).to_string().len()))
-                .context("there are too many new pods to predict here; use `kontiki plan`")?;
+                .context("there are too many new pods to predict here. Use `kontiki plan`.")?;
             for pod in forecast.admitted(&mut quotas, batch, &nodes) {
                 pods.insert(pod.metadata.uid.or_empty().to_owned(), idx);
                 placement::observe(&mut scheduler, PODS, &json!(pod));
@@ -141,7 +141,8 @@ impl Forecast {
         Ok(forecast)
     }
 
-    /// The changes that neither admission nor a quota refuses, each with its admitted object.
+    /// Returns the changes that neither admission nor a quota refuses, each with its admitted
+    /// object. Records the other changes in `rejected`.
     fn written<'a>(
         &mut self,
         changes: &'a [Change],
@@ -293,8 +294,8 @@ async fn quotas(objects: &ObjectClient, notes: &mut Vec<String>) -> Quotas {
     quotas
 }
 
-/// Enforces a quota that the plan creates or changes. The usage of a resource that it did not limit
-/// before starts at zero, as in a new namespace.
+/// Adds a quota that the plan creates or changes. If the quota did not limit a resource before, the
+/// usage of that resource starts at zero, as in a new namespace.
 fn add_quota(quotas: &mut Quotas, quota: &Value) {
     let Ok(mut quota) = from_value::<ResourceQuota>(quota) else {
         return;
@@ -311,8 +312,9 @@ fn add_quota(quotas: &mut Quotas, quota: &Value) {
     others.push(quota);
 }
 
-/// Informs the scheduler of a changed object. A new claim may get a volume, and a Deployment gets a
-/// ReplicaSet, by which its pods are spread.
+/// Informs the scheduler of a changed object, and of what controllers would create for it. A new
+/// claim may get a volume. A Deployment gets a ReplicaSet, which the scheduler needs in order to
+/// spread its pods.
 fn observe(scheduler: &mut Scheduler, admission: &mut Admission, change: &Change, mut new: Value) {
     if change.resource == PERSISTENT_VOLUME_CLAIMS
         && change.old.is_none()

@@ -1,4 +1,4 @@
-//! The pods that the controller of a changed object would create.
+//! Predicts the pods that the controller of a changed object would create.
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{
@@ -33,17 +33,17 @@ const DRAFT_NAME: &str = "kontiki-plan";
 pub struct Batch {
     /// The title of the owning object.
     pub title: String,
-    /// Whether that object is the pod itself.
+    /// Whether the owning object is the pod itself.
     pub is_bare_pod: bool,
     /// One of the pods, as the server would store it.
     pub pod: Pod,
     /// `None` for one pod on each eligible node.
     pub count: Option<u64>,
-    /// For a rollout, the selector of the pods that they replace.
+    /// For a rollout, the selector of the pods that are replaced.
     pub replaces: Option<Value>,
-    /// The reason why the server would reject them.
+    /// Why the server would reject the pods.
     pub rejected: Option<String>,
-    /// The claims that would be created for them, and would get no volume.
+    /// The claims that would be created for the pods, but would get no volume.
     pub pending_claims: Vec<Value>,
 }
 
@@ -71,9 +71,10 @@ fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
 }
 
 impl Batch {
-    /// `None` if the change creates no pods. A controller retries until it succeeds, so its pods
-    /// can rely on every object of `plan`, even on later ones. `new` is the change's object after
-    /// admission.
+    /// Returns `None` if the change creates no pods. `new` is the changed object after admission.
+    ///
+    /// A controller retries until it can create its pods, so the pods can rely on every object of
+    /// `plan`, including the objects that are applied later.
     pub(super) async fn from_change(
         objects: &ObjectClient,
         change: &Change,
@@ -155,7 +156,8 @@ impl Batch {
         Ok(Some(batch))
     }
 
-    /// Gives a new StatefulSet's pod the claim of a template, if no volume can be found for it.
+    /// If the claim for a template of a new StatefulSet would get no volume, adds that claim to the
+    /// pod. The scheduler then reports the pod as unschedulable.
     async fn add_pending_claim(
         &mut self,
         objects: &ObjectClient,
@@ -226,8 +228,8 @@ fn add_claims(pod: &mut Value, claims: &[PersistentVolumeClaimTemplate]) {
     }
 }
 
-/// Whether a rejection would also apply to the real pods, which a controller creates with other
-/// names and with its own permissions.
+/// Whether the rejection of the draft pod would also apply to the real pods. A controller creates
+/// those with other names, and with its own permissions.
 fn is_about_the_pod(rejection: &Rejection) -> bool {
     rejection.code < 500
         && rejection.code != 409

@@ -1,6 +1,6 @@
-//! Dry runs of objects that need an earlier object of the same plan: a namespace, a kind, an
-//! account, a class or a role. The earlier object does not exist yet, so the server rejects a dry
-//! run that it would accept during the apply.
+//! Makes dry runs of objects that need an earlier object of the same plan: a namespace, a
+//! CustomResourceDefinition, a ServiceAccount, a class or a role. The earlier object does not exist
+//! yet, so the server rejects the dry run although the real apply would succeed.
 
 use anyhow::Result;
 use k8s_openapi::api::rbac::v1::RoleRef;
@@ -19,14 +19,14 @@ use crate::apply::messages::Rejection;
 use crate::apply::request::{Answer, Request};
 use crate::apply::target::{self, Endpoint};
 
-/// The fields of a pod's spec that name an object which must exist: its kind, and how admission
-/// says that it is missing.
+/// The references from a pod's spec to objects that must exist. Each entry has the field names, the
+/// kind of the object, and the words with which admission reports it as missing.
 const POD_REFERENCES: [(&[&str], &str, &str); 3] = [
     (&["serviceAccountName", "serviceAccount"], "ServiceAccount", MISSING_SERVICE_ACCOUNT),
     (&["priorityClassName"], "PriorityClass", MISSING_PRIORITY_CLASS),
     (&["runtimeClassName"], "RuntimeClass", MISSING_RUNTIME_CLASS),
 ];
-/// The namespace in which the objects of a new one are validated.
+/// The objects of a namespace that does not exist yet are validated in this namespace.
 const STAND_IN_NAMESPACE: &str = "default";
 
 /// The changes that come before an object.
@@ -93,8 +93,8 @@ impl PrecedingChanges<'_> {
         })
     }
 
-    /// Repeats the dry run of a new object without each reference that fails only because the plan
-    /// has yet to create its target.
+    /// Validates the rest of a new object whose dry run was rejected. Repeats the dry run without
+    /// the references to objects that the plan has yet to create.
     async fn check_the_rest(
         &self,
         objects: &ObjectClient,
@@ -127,8 +127,8 @@ impl PrecedingChanges<'_> {
                 break;
             }
         }
-        // The quotas, policies, rights and objects of another namespace say nothing about the new
-        // one.
+        // The dry run may have used the stand-in namespace. A rejection by its quotas, policies,
+        // rights or objects says nothing about the new namespace.
         let applies_in_any_namespace = rejection.is_malformed
             || rejection.is_invalid()
             || POD_REFERENCES.iter().any(|(.., words)| rejection.message.contains(words));
@@ -139,9 +139,13 @@ impl PrecedingChanges<'_> {
         })
     }
 
-    /// A new namespace has only the account `default`, and those that the plan creates.
+    /// Rejects a pod in a new namespace if its ServiceAccount will not exist. A new namespace has
+    /// only the account `default` and the accounts that the plan creates.
     fn missing_account(&self, pod: &Value) -> Option<Rejection> {
-        let name = pod["spec"].get("serviceAccountName").filter(|_| is_pod(pod))?;
+        if !is_pod(pod) {
+            return None;
+        }
+        let name = pod["spec"].get("serviceAccountName")?;
         let exists = matches!(text(name), "" | "default")
             || self.creates("ServiceAccount", text(name), Meta::new(pod).namespace());
         (!exists).then(|| Rejection {

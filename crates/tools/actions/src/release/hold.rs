@@ -1,8 +1,9 @@
 //! Slows down the rolling update of pods that have no readiness probe. Such a pod is ready as soon
 //! as it starts, so all old pods would be gone before the first new one crashes.
 //!
-//! The workload gets `minReadySeconds` until its rollout has succeeded. That field is not part of
-//! the template, so neither setting nor removing it replaces a pod.
+//! The hold is a temporary `minReadySeconds`, which the workload keeps until its rollout has
+//! succeeded. That field is not part of the pod template, so setting or removing it replaces no
+//! pod.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -14,16 +15,17 @@ use super::watch::MONITOR;
 use crate::undo::marks::HELD;
 use crate::workload::{Spec, is_workload};
 
-/// The time for which pods are monitored, plus the rounding of timestamps and the delay of a
-/// node's report.
+/// The time for which pods are monitored, plus two seconds for the rounding of timestamps and for
+/// the delay of a node's report.
 const HOLD_SECONDS: u64 = MONITOR.as_secs() + 2;
 
-/// Whether an update of this object can be a rolling one.
+/// Whether this object can have a rolling update, and so may need a hold.
 pub(super) fn may_need(before: &Value) -> bool {
     is_workload(before) && before["kind"] != "Job"
 }
 
-/// A `minReadySeconds` of the user's is left as it is.
+/// Whether the update from `before` to `after` needs a hold. It needs none if the user has set
+/// `minReadySeconds`.
 pub(super) fn is_needed(before: &Value, after: &Value) -> bool {
     let spec = Spec::of(after);
     let containers = items(&spec.template["spec"]["containers"]);
@@ -34,7 +36,7 @@ pub(super) fn is_needed(before: &Value, after: &Value) -> bool {
         && containers.iter().all(|it| it["readinessProbe"].is_null())
 }
 
-/// Adds the hold to a patch. `None` if that is not a patch of the spec.
+/// Adds the hold to a patch. Returns `None` if the patch does not change the spec.
 pub(super) fn add(patch: &[u8]) -> Option<Bytes> {
     let mut patch: Value = serde_json::from_slice(patch).ok()?;
     let spec = patch.get_mut("spec")?.as_object_mut()?;

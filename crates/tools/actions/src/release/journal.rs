@@ -1,5 +1,6 @@
-//! A transport that records each object before and after a write. Unlike the cluster's history, the
-//! record exists with every server, and has the writes whose response was lost.
+//! A transport that records each object before and after a write, so that a release can be rolled
+//! back. The cluster's history is not enough for that: not every API server keeps one, and the
+//! journal also knows the writes whose response was lost.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -31,7 +32,8 @@ pub(super) struct Journal {
 struct State {
     changes: Vec<Changed>,
     id: ApplyId,
-    /// The path and the earlier state of an object whose write has an unknown result.
+    /// The write whose result is unknown, if any: the object's path, and its state before the
+    /// write.
     unsettled: Option<(String, Option<Value>)>,
 }
 
@@ -44,7 +46,7 @@ impl Journal {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// In the order of the objects' first writes.
+    /// The changed objects, in the order of their first writes.
     pub fn changes(&self) -> Vec<Changed> {
         self.state().changes.clone()
     }
@@ -67,7 +69,7 @@ impl Journal {
         drop(self.writing.lock().await);
     }
 
-    /// Finds out what has become of a write whose result is unknown.
+    /// If the result of the last write is unknown, reads the object and records the result.
     pub async fn settle(&self) -> Result<()> {
         let unsettled = self.state().unsettled.clone();
         if let Some((path, before)) = unsettled {
@@ -90,7 +92,8 @@ impl Journal {
         let _writing = self.writing.lock().await;
         self.settle().await?;
         let stored = self.get(object_path).await?;
-        // What cannot be read could not be restored, so the write fails with the same status.
+        // An object that cannot be read could not be restored, so fail the write with the status of
+        // the read.
         let Ok(before) = existing(&stored) else {
             return Ok(stored);
         };
@@ -139,14 +142,15 @@ impl Journal {
         Changed::add(&mut state.changes, path, write);
     }
 
-    /// The response to a deletion does not have its revision. `None` if the server keeps no
-    /// history, in which case no other command could finish the rollback anyway.
+    /// Looks up the revision of a deletion in the history, because the response to a deletion lacks
+    /// it. Returns `None` if the server keeps no history. The revision is not needed then, because
+    /// `kontiki undo` cannot finish a rollback without a history.
     async fn deletion_revision(&self, path: &str) -> Option<u64> {
         let (collection, name) = path.rsplit_once('/')?;
         let query = format!("fieldSelector=metadata.name%3D{name}&history=true&limit=1");
         let page = self.get(&format!("{collection}?{query}")).await.ok()?.json().ok()?;
         let change = &page["items"][0]["change"];
-        change["revision"].as_u64().filter(|_| change["change"] == "deleted")
+        if change["change"] == "deleted" { change["revision"].as_u64() } else { None }
     }
 }
 
@@ -175,7 +179,8 @@ fn existing(response: &Response) -> Result<Option<Value>> {
     Ok(Some(response.json()?).filter(|it| !Meta::new(it).is_deleting()))
 }
 
-/// Such a pod is only written to start or stop its containers.
+/// Whether the object is a pod with an owner. A release only writes such a pod to start or stop its
+/// containers, so the write is not recorded.
 fn is_controlled_pod(object: &Value) -> bool {
     object["kind"] == "Pod" && !Meta::new(object).owners().is_empty()
 }

@@ -8,13 +8,15 @@ use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::HeaderName;
+use kontiki_base::retry::Policy;
 use kontiki_client::api::Transport;
 use kontiki_client::https::Response;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// How long a request is repeated.
 pub const MAX_OUTAGE: Duration = Duration::from_secs(120);
-/// A server that has lost its power or its network does not close its connections.
+/// Requests need a timeout, because a server that loses power or its network does not close its
+/// connections.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,12 +33,13 @@ impl Retrying {
         Self { api, outage_ms: Arc::default() }
     }
 
-    /// The time that all requests together have lost to failed attempts.
+    /// The total time that requests have lost to failed attempts.
     pub fn outage(&self) -> Duration {
         Duration::from_millis(self.outage_ms.load(Ordering::Relaxed))
     }
 
-    /// Also returns whether an attempt has failed, which the server may still have carried out.
+    /// Sends a request. Also returns whether it was repeated, in which case the server may have
+    /// carried out an earlier attempt too.
     pub async fn send(
         &self,
         method: &str,
@@ -44,24 +47,23 @@ impl Retrying {
         headers: Headers<'_>,
         body: Bytes,
     ) -> Result<(Response, bool)> {
-        let deadline = Instant::now() + MAX_OUTAGE;
-        let mut is_repeated = false;
+        let mut attempts = Policy::within(MAX_OUTAGE, RETRY_INTERVAL).start();
+        attempts.next().await;
         loop {
             let started = Instant::now();
             let response = self.api.request(method, path, headers, body.clone());
             let response = timeout(REQUEST_TIMEOUT, response)
                 .await
                 .unwrap_or_else(|_| Err(anyhow!("the API server did not respond")));
-            // A write that gets a 500 has usually been refused by a webhook, and would be again.
+            // A 500 for a write is not retried. It usually comes from a webhook, which would refuse
+            // the write again.
             let is_outage = response.as_ref().map_or(true, |it| {
                 matches!(it.code, 429 | 502..=504) || it.code == 500 && method == "GET"
             });
-            // A log comes from a node, whose failure says nothing about the API.
-            if !is_outage || path.contains("/log?") || Instant::now() >= deadline {
-                return Ok((response?, is_repeated));
+            // Logs come from a node, so a failure to read one does not mean that the API is down.
+            if !is_outage || path.contains("/log?") || !attempts.next().await {
+                return Ok((response?, attempts.count() > 1));
             }
-            sleep(RETRY_INTERVAL).await;
-            is_repeated = true;
             self.outage_ms.fetch_add(started.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
     }

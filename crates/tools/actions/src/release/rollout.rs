@@ -23,7 +23,7 @@ pub(super) struct Rollout {
     pub object: Value,
     spec: Spec,
     pub status: Status,
-    /// The pods that are not being deleted. Only a Job has finished ones here.
+    /// The pods that are not being deleted. Finished pods are only included for a Job.
     pub pods: Vec<Pod>,
     pub has_terminating_pods: bool,
     revision: Revision,
@@ -35,7 +35,7 @@ enum Revision {
     Unknown,
     /// The pods have this label and value.
     Label(&'static str, String),
-    /// The template is immutable.
+    /// The workload is a Job. Its template is immutable, so all pods are current.
     Only,
 }
 
@@ -71,7 +71,7 @@ impl Revision {
     }
 }
 
-/// A test for the pods that have a workload's current template.
+/// Returns a predicate that accepts the pods with the current template of a workload.
 pub async fn is_current_pod(
     objects: &ObjectClient,
     workload: &Value,
@@ -80,7 +80,7 @@ pub async fn is_current_pod(
     Ok(move |pod: &Pod| revision.has(pod))
 }
 
-/// The ReplicaSet with a Deployment's template.
+/// Finds the ReplicaSet that has the current template of a Deployment.
 fn new_set<'a>(deployment: &Value, sets: &'a [Value]) -> Option<&'a Value> {
     let uid = Meta::new(deployment).uid();
     let template = Spec::of(deployment).template;
@@ -92,11 +92,12 @@ fn new_set<'a>(deployment: &Value, sets: &'a [Value]) -> Option<&'a Value> {
         }
         own == template
     };
-    // A ReplicaSet that an earlier version has stored may lack a default.
+    // A ReplicaSet that an earlier version stored may lack a default, so that no template is equal.
+    // Fall back to the newest ReplicaSet if the Deployment has updated pods.
     let revision =
         |set: &&Value| Meta::new(set).annotation(DEPLOYMENT_REVISION)?.parse::<u64>().ok();
     let exists = Status::of(deployment).updated_replicas > 0;
-    own.clone().find(has_template).or_else(|| own.max_by_key(revision).filter(|_| exists))
+    own.clone().find(has_template).or_else(|| if exists { own.max_by_key(revision) } else { None })
 }
 
 /// Lists the objects that a workload selects.
@@ -141,7 +142,8 @@ impl Rollout {
         self.pods.iter().filter(move |it| is_known && !self.revision.has(it))
     }
 
-    /// Whether a pod of a StatefulSet keeps its template, even if it is deleted.
+    /// Whether a pod of a StatefulSet is below the update partition. Such a pod gets the old
+    /// template again if it is deleted.
     pub fn is_below_partition(&self, pod: &Pod) -> bool {
         let start = self.spec.ordinals.as_ref().and_then(|it| it.start).unwrap_or(0);
         let end =
@@ -150,7 +152,7 @@ impl Rollout {
         ordinal.is_some_and(|it| it < end)
     }
 
-    /// Why the controller does not roll the workload out.
+    /// Why the controller does not roll the workload out, if it does not.
     pub fn pause(&self) -> Option<&'static str> {
         if self.spec.paused || self.spec.suspend {
             return Some("it is paused or suspended");
@@ -190,10 +192,11 @@ impl Rollout {
     }
 }
 
-/// A selector may also match the pods of other workloads, and pods without one.
+/// Whether the workload owns the pod. Its selector may also match the pods of other workloads, and
+/// pods without an owner.
 fn is_owned(pod: &Pod, workload: &Value) -> bool {
     let meta = Meta::new(workload);
-    // The name of a ReplicaSet is that of its Deployment, cut to fit, and a hash.
+    // A ReplicaSet is named after its Deployment, followed by a hash. A long name is truncated.
     let is_own_set = |name: &str| {
         let (stem, _) = name.rsplit_once('-').unwrap_or_default();
         stem == meta.name() || name.len() == MAX_NAME_BYTES && meta.name().starts_with(stem)

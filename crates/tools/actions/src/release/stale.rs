@@ -1,5 +1,5 @@
-//! Finds the pods that have started with the configuration of a failed release, but whose template
-//! is the previous one, so that no controller replaces them.
+//! Finds stale pods after a rollback: pods that started with a ConfigMap or Secret of the failed
+//! release. They have the previous template, so no controller replaces them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -20,11 +20,11 @@ use crate::undo::Changed;
 use crate::undo::marks::payload;
 use crate::workload::configuration_of;
 
-/// For each restored ConfigMap and Secret, by kind and name, the times between which it had the
-/// release's content.
+/// The period in which each restored ConfigMap or Secret had the content of the failed release. The
+/// key is the kind and the name.
 type Periods<'a> = BTreeMap<(&'a str, &'a str), RangeInclusive<u64>>;
 
-/// The workloads that have such pods. Call this once the configuration has been restored.
+/// Returns the workloads that have stale pods. Call this after the configuration has been restored.
 pub(super) async fn find(objects: &ObjectClient, changes: &[Changed]) -> Result<Vec<Subject>> {
     let mut by_namespace = BTreeMap::<&str, Periods<'_>>::new();
     for change in changes.iter().filter(|it| matches!(it.kind(), "ConfigMap" | "Secret")) {

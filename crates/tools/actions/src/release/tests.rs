@@ -1,4 +1,5 @@
-//! Releases against a server whose workloads behave as the name of their image says.
+//! Tests of releases against a fake server. The name of a workload's image decides how its pod
+//! behaves.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Default)]
 struct Store {
-    /// By path, each with the time of its last write.
+    /// The objects by path, each with the time of its last write.
     objects: BTreeMap<String, (Value, Instant)>,
     revision: u64,
     /// The method and the last segments of the path of each write.
@@ -183,7 +184,8 @@ impl Outcome {
     }
 }
 
-/// Runs a release on top of `earlier`. `apply` gets its client, the server, and its signal.
+/// Runs a release on a server that has the objects `earlier`. `apply` gets the release's client,
+/// the server, and the signal that interrupts the release.
 async fn release(
     earlier: &[Value],
     apply: impl AsyncFnOnce(&ObjectClient, &Server, &Notify) -> Result<()>,
@@ -272,7 +274,7 @@ async fn workload_that_stays_for_its_data_keeps_what_it_needs() {
     let mut new = [config("before", "1"), web("crashing"), config("after", "1")];
     new[1]["spec"]["persistentVolumeClaimRetentionPolicy"] = json!({"whenDeleted": "Delete"});
     let outcome = release(&[], async |objects, _, _| apply_all(objects, &new).await).await;
-    outcome.assert_says("the rollback is incomplete, and lacks statefulsets/web");
+    outcome.assert_says("the rollback is incomplete, and did not restore statefulsets/web");
     assert_eq!(outcome.writes().len(), new.len(), "{}", outcome.text);
 }
 
@@ -314,7 +316,9 @@ async fn changes_by_others_are_not_overwritten() {
         bail!("rejected")
     })
     .await;
-    outcome.assert_says("error: rejected: the rollback is incomplete, and lacks configmaps/web");
+    outcome.assert_says(
+        "error: rejected: the rollback is incomplete, and did not restore configmaps/web",
+    );
     assert_eq!(outcome.stored(CONFIG)["data"]["a"], "theirs");
     let spec = outcome.stored(WEB)["spec"].take();
     assert_eq!(
@@ -343,6 +347,6 @@ async fn signal_in_the_middle_of_an_apply_rolls_back() {
         std::future::pending().await
     })
     .await;
-    outcome.assert_says("error: the release was interrupted; it was rolled back");
+    outcome.assert_says("error: the release was interrupted. The release was rolled back");
     assert_eq!(outcome.stored(CONFIG)["data"]["a"], "old");
 }

@@ -25,20 +25,22 @@ use crate::undo::marks::HELD;
 use crate::undo::title_of;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a new pod has to run before it counts as good, as with Docker Swarm's `monitor`.
+/// How long a new pod must run before it counts as healthy, as with Docker Swarm's `monitor`.
 pub(super) const MONITOR: Duration = Duration::from_secs(5);
-/// A container has failed for good after this many crashes, if they span at least [`MONITOR`].
+/// A container counts as failed after this many crashes, if they span at least [`MONITOR`].
 const MAX_CRASHES: i32 = 3;
-/// For how long crashes are put down to another workload that is still starting, such as a
-/// database.
+/// For this long, crashes are ignored while another workload is still starting. The crashing
+/// program may be waiting for that workload, such as a database.
 const DEPENDENCY_GRACE: Duration = Duration::from_secs(60);
 /// How long a pod may lack its image or configuration. A node tries a pull again after 10 seconds.
 const BLOCKED_GRACE: Duration = Duration::from_secs(20);
-/// How long a container may stay exited. `compose up` starts those that had exited before it.
+/// How long a container may stay exited. A container may have exited before the release, and
+/// `compose up` is about to start it again.
 const EXIT_GRACE: Duration = Duration::from_secs(3);
-/// The most workloads whose failure is explained.
+/// The maximum number of workloads whose failure is explained.
 const MAX_EXPLAINED: usize = 3;
-/// The explanation delays the rollback, and its logs come from nodes that may not respond.
+/// Limits the explanation of a failure, which delays the rollback. It reads logs from nodes, which
+/// may not respond.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -65,10 +67,12 @@ impl Failure {
 pub(super) enum Mode {
     /// The workloads of a new release.
     Release,
-    /// Workloads that the release has not changed. Pods that have never restarted are trusted.
+    /// Workloads that the release has not changed. A pod that has never restarted need not run for
+    /// [`MONITOR`] first.
     Unchanged,
-    /// Restored workloads. Their pods may crash until the rest is back, and those that no
-    /// controller replaces are deleted.
+    /// Workloads that a rollback has restored. Crashes are ignored, because a pod may need another
+    /// workload that is not back yet. Pods of the failed release that no controller replaces are
+    /// deleted.
     Recovery,
 }
 
@@ -77,11 +81,11 @@ pub(super) enum Mode {
 pub(super) struct Subject {
     pub path: String,
     pub title: String,
-    /// Whether it has a [`hold`](super::hold).
+    /// Whether the workload has a [`hold`](super::hold).
     pub is_held: bool,
-    /// Whether it is a Job that is deleted some time after its end.
+    /// Whether the workload is a Job with `ttlSecondsAfterFinished`.
     pub has_ttl: bool,
-    /// The uids of its pods that have the configuration of a failed release.
+    /// The UIDs of the pods that still have the configuration of a failed release.
     pub stale_pods: BTreeSet<String>,
 }
 
@@ -100,19 +104,19 @@ impl Subject {
 /// What the polls so far have shown about a workload.
 #[derive(Default)]
 struct Progress {
-    /// For how long it has not been healthy.
+    /// How long the workload has been unhealthy.
     waited: Duration,
-    /// Whether it has pods that are on their way to being ready, and none in trouble.
+    /// Whether the rollout is incomplete, and no current pod has failed.
     is_starting: bool,
-    /// Whether it needs no further polls.
+    /// Whether the workload needs no further polls.
     is_final: bool,
-    /// Why its health is unknown.
+    /// Why the health of the workload cannot be checked.
     note: Option<&'static str>,
-    /// By uid.
+    /// The progress of each pod, by UID.
     pods: BTreeMap<String, PodProgress>,
 }
 
-/// Times are those of [`Watcher::now`].
+/// What the polls so far have shown about a pod. All times are values of [`Watcher::now`].
 #[derive(Default)]
 struct PodProgress {
     /// The number of crashes at the last poll; `None` before the first.
@@ -120,9 +124,9 @@ struct PodProgress {
     /// The number of crashes that do not count.
     n_excused: i32,
     first_crash: Option<Duration>,
-    /// Since when no container has stopped, if one runs.
+    /// Since when the pod has run without a crash; `None` while no container runs.
     running_since: Option<Duration>,
-    /// Since when it has been unable to start a container.
+    /// Since when the pod has been unable to start a container.
     blocked_since: Option<Duration>,
     /// Since when a container has stayed exited.
     exited_since: Option<Duration>,
@@ -134,7 +138,7 @@ pub(super) struct Watcher<'a> {
     mode: Mode,
     timeout: Duration,
     subjects: Vec<Subject>,
-    /// By path.
+    /// The progress of each workload, by path.
     progress: BTreeMap<String, Progress>,
     /// The time since the start, without outages of the API.
     now: Duration,
@@ -154,7 +158,7 @@ impl<'a> Watcher<'a> {
         self.subjects = subjects;
     }
 
-    /// Names the workloads that have counted as healthy without being checked.
+    /// Returns a note for each workload that counts as healthy only because it cannot be checked.
     pub fn notes(&self) -> Vec<String> {
         let note = |(path, progress): (&String, &Progress)| {
             Some(format!("{} was not checked: {}", title_of(path), progress.note?))
@@ -188,7 +192,8 @@ impl<'a> Watcher<'a> {
                 if !subject.has_ttl {
                     return Err(failure("was deleted during its rollout".to_owned()));
                 }
-                progress.note = Some("its ttlSecondsAfterFinished has deleted it with its result");
+                progress.note =
+                    Some("the Job and its result were deleted because of ttlSecondsAfterFinished");
                 (progress.is_final, progress.is_starting) = (true, false);
                 continue;
             };
@@ -215,7 +220,7 @@ impl<'a> Watcher<'a> {
         Ok(are_healthy)
     }
 
-    /// Says what is wrong with the workload at `culprit`, and with others whose pods have failed.
+    /// Explains the workload at the path `culprit`, and other workloads whose pods have failed.
     pub async fn explain(&self, mut subjects: Vec<Subject>, culprit: Option<&str>) -> Vec<String> {
         let objects = &self.release.objects;
         let mut lines = Vec::new();
@@ -248,7 +253,10 @@ impl<'a> Watcher<'a> {
             }
         };
         if tokio::time::timeout(EXPLAIN_TIMEOUT, explaining).await.is_err() {
-            lines.push("The cluster did not answer in time to say more".to_owned());
+            lines.push(
+                "The explanation is incomplete, because the cluster did not answer in time"
+                    .to_owned(),
+            );
         }
         lines
     }
@@ -263,10 +271,13 @@ struct Poll<'a> {
 }
 
 impl Progress {
-    /// Returns whether the workload is healthy, or the end of a sentence on why it has failed.
+    /// Returns whether the workload is healthy. An error says why it has failed, in words that
+    /// follow the workload's name.
     async fn update(&mut self, poll: &Poll<'_>, rollout: &Rollout) -> Result<bool, String> {
         let status = &rollout.status;
-        if let Some(failed) = status.true_condition("Failed").filter(|_| rollout.kind() == "Job") {
+        if rollout.kind() == "Job"
+            && let Some(failed) = status.true_condition("Failed")
+        {
             return Err(format!("has failed: {}", failed.message.trim_end_matches('.')));
         }
         self.note = rollout.pause();
@@ -323,7 +334,9 @@ impl PodProgress {
             }
             found => found,
         };
-        if let Some(problem) = obstacle.filter(|_| poll.mode != Mode::Recovery) {
+        if poll.mode != Mode::Recovery
+            && let Some(problem) = obstacle
+        {
             if poll.now - *self.blocked_since.get_or_insert(poll.now) >= BLOCKED_GRACE {
                 return Err(problem.to_owned());
             }
@@ -340,7 +353,7 @@ impl PodProgress {
     }
 }
 
-/// How often a container has ended although it should run.
+/// Counts the crashes of a container, including one that has not been followed by a restart yet.
 fn crashes(status: &ContainerStatus) -> i32 {
     let is_down = waiting(status).is_some() && last_terminated(status).is_some()
         || terminated(status).is_some_and(|it| it.exit_code != 0);
@@ -358,8 +371,9 @@ fn obstacle(reason: &str) -> Option<&'static str> {
     }
 }
 
-/// Deletes the pods of a restored workload that its controller does not replace. Those that serve
-/// go one at a time. Returns whether any are left.
+/// Deletes the pods of a restored workload that its controller does not replace. Ready pods are
+/// deleted one at a time, so that the workload keeps serving. Returns whether any stale pods are
+/// left.
 async fn replace_pods(
     objects: &ObjectClient,
     subject: &Subject,
@@ -373,7 +387,7 @@ async fn replace_pods(
     let broken =
         rollout.current_pods().filter(is_stale).chain(stuck).filter(|it| !is_pod_ready(it));
     let may_disrupt = rollout.is_complete() && !rollout.has_terminating_pods;
-    let serving = rollout.pods.iter().find(is_stale).filter(|_| may_disrupt);
+    let serving = if may_disrupt { rollout.pods.iter().find(is_stale) } else { None };
     for pod in broken.chain(serving) {
         let path = format!("/api/v1/namespaces/{}/pods/{}", namespace_of(pod), name_of(pod));
         let options = serde_json::json!({"apiVersion": "v1", "kind": "DeleteOptions",

@@ -1,5 +1,5 @@
-//! Identifies an apply by the revisions that it has written, and by its cluster, because other
-//! clusters have unrelated writes at the same revisions.
+//! The ID of an apply consists of the revisions that it wrote and a fingerprint of its cluster. The
+//! fingerprint is needed because other clusters have unrelated writes at the same revisions.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,8 +17,8 @@ const SYSTEM_NAMESPACE: &str = "/api/v1/namespaces/kube-system";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ApplyId {
     pub(crate) revisions: Revisions,
-    /// A digest of the UID of an object that only this cluster has: the namespace `kube-system`,
-    /// or, for a user who may not read it, the last object that the apply has written.
+    /// A digest of the UID of an object that only this cluster has. That object is the namespace
+    /// `kube-system`. If the user may not read it, it is the last object that the apply wrote.
     fingerprint: String,
 }
 
@@ -40,8 +40,9 @@ impl ApplyId {
         self.fingerprint = fingerprint(object);
     }
 
-    /// Call this after the last write. `kube-system` identifies the cluster better than a written
-    /// object, which the history may lose.
+    /// Takes the fingerprint from `kube-system` if the user may read it. Call this after the last
+    /// write. The namespace identifies the cluster better than a written object, which may drop out
+    /// of the history.
     pub async fn identify_cluster(&mut self, objects: &ObjectClient) {
         if let Ok(Some(namespace)) = objects.get(SYSTEM_NAMESPACE).await {
             self.fingerprint = fingerprint(&namespace);

@@ -1,12 +1,13 @@
-//! Brings back the objects that were deleted with a namespace or a CustomResourceDefinition.
+//! Restores the objects that were deleted together with a namespace or a CustomResourceDefinition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Service;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_base::retry::{Policy, poll_until};
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::Version;
@@ -16,7 +17,6 @@ use kontiki_client::objects::ObjectClient;
 use kontiki_client::typed::Decode as _;
 use serde::Serialize;
 use serde_json::Value;
-use tokio::time::sleep;
 
 use super::recreate::{fresh, is_kind, recreate};
 use super::write;
@@ -34,8 +34,8 @@ const FIRST: [&str; 8] = [
 ];
 /// Restored last: a new quota refuses everything that it limits until its usage has been counted.
 const LAST: [&str; 2] = ["pods", "resourcequotas"];
-/// How often, and at what intervals, a definition is checked for being established.
-const ESTABLISH_CHECKS: usize = 300;
+/// How often, and at which interval, to check whether a CustomResourceDefinition is established.
+const ESTABLISH_CHECKS: u32 = 300;
 const ESTABLISH_PERIOD: Duration = Duration::from_millis(100);
 
 /// The result of restoring one object.
@@ -77,7 +77,7 @@ impl Contents {
         }
         if let n_missing @ 1.. = self.n_missing {
             reasons.push(format!(
-                "{n_missing} did not fit into the history, or may not be read by you"
+                "{n_missing} did not fit into the history, or you may not read them"
             ));
         }
         let reasons = reasons.join(", and ");
@@ -85,9 +85,9 @@ impl Contents {
     }
 }
 
-/// Restores what was deleted with the object at `path`, which exists again. Objects that exist are
-/// left alone. A dry run only lists them, as the server cannot check objects whose namespace or
-/// definition is missing.
+/// Restores the objects that were deleted together with the object at `path`, which must exist
+/// again. Objects that exist are left alone. A dry run only lists the objects, because the server
+/// cannot check them while their namespace or definition is missing.
 pub(super) async fn restore(
     objects: &ObjectClient,
     path: &str,
@@ -126,7 +126,8 @@ pub(super) async fn restore(
                     .for_each(|it| restorer.report(it, RestoreOutcome::Restored, Vec::new()));
             }
             None => {
-                let note = "its kind is not served; restore its CustomResourceDefinition first";
+                let note = "the cluster does not serve this kind. Restore its \
+                    CustomResourceDefinition first.";
                 changes.iter().for_each(|it| {
                     restorer.report(it, RestoreOutcome::Failed, vec![note.to_owned()])
                 });
@@ -142,14 +143,14 @@ fn rank(resource: &str) -> usize {
 }
 
 async fn wait_until_established(objects: &ObjectClient, path: &str) -> Result<()> {
-    for _ in 0..ESTABLISH_CHECKS {
+    let policy = Policy::attempts(ESTABLISH_CHECKS).with_delay(ESTABLISH_PERIOD);
+    let check = || async {
         let definition = objects.get(path).await?.unwrap_or_default();
-        if true_condition(&definition, "Established").is_some() {
-            return Ok(());
-        }
-        sleep(ESTABLISH_PERIOD).await;
-    }
-    bail!("the definition does not become established; its status says why")
+        anyhow::Ok(true_condition(&definition, "Established").map(drop))
+    };
+    poll_until(policy, check).await?.context(
+        "the CustomResourceDefinition did not become established. See its status for the reason.",
+    )
 }
 
 struct Restorer<'a> {
@@ -189,10 +190,12 @@ impl Restorer<'_> {
             _ => {}
         }
         if let Some(reason) = reason_to_skip(deleted) {
-            return self.report(change, RestoreOutcome::Skipped, vec![reason]);
+            self.report(change, RestoreOutcome::Skipped, vec![reason]);
+            return;
         }
         if self.is_dry_run {
-            return self.report(change, RestoreOutcome::Restored, Vec::new());
+            self.report(change, RestoreOutcome::Restored, Vec::new());
+            return;
         }
         let (outcome, notes) = match recreate(self.objects, collection, deleted, false).await {
             Ok(recreated) => (RestoreOutcome::Restored, recreated.notes),
@@ -201,7 +204,9 @@ impl Restorer<'_> {
             }
             Err(_) => match self.replace_default_account(collection, change, deleted).await {
                 Ok(true) => (RestoreOutcome::Restored, Vec::new()),
-                Ok(false) => (RestoreOutcome::Skipped, vec!["it exists already".to_owned()]),
+                Ok(false) => {
+                    (RestoreOutcome::Skipped, vec!["the object already exists".to_owned()])
+                }
                 Err(error) => (RestoreOutcome::Failed, vec![format!("{error:#}")]),
             },
         };
@@ -248,18 +253,18 @@ fn selects_pods(service: &Value) -> bool {
     selector.is_some_and(|it| !it.is_empty())
 }
 
-/// Why an object is only restored if it is asked for by name.
+/// Why an object is skipped, if it is. The user can still restore such an object by name.
 fn reason_to_skip(deleted: &Value) -> Option<String> {
     let owners = Meta::new(deleted).owners();
     if let Some(owner) = owners.iter().find(|it| it["controller"] == true) {
         let kind = text(&owner["kind"]);
         let name = text(&owner["name"]);
-        return Some(format!("it is left to the {kind} {name}, which made it"));
+        return Some(format!("the {kind} {name} created this object, and manages it"));
     }
     let has_ended = if is_kind(deleted, "batch/v1", "Job") {
         ["Complete", "Failed"].iter().any(|it| true_condition(deleted, it).is_some())
     } else {
         is_kind(deleted, "v1", "Pod") && deleted.phase().is_terminal()
     };
-    has_ended.then(|| "it had finished, and would run again".to_owned())
+    has_ended.then(|| "the object had finished, and would run again if it were restored".to_owned())
 }

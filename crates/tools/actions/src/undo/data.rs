@@ -1,4 +1,4 @@
-//! Finds the users' data that taking back a change would delete. The history can bring back an
+//! Checks whether a step of a rollback would delete user data. The history can bring back an
 //! object, but not the files of a volume.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,10 +31,10 @@ const DERIVED_KINDS: [&str; 3] = ["Event", "Endpoints", "PodMetrics"];
 /// The objects that every namespace has.
 const BUILT_IN: [(&str, &str); 2] =
     [("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")];
-/// The most owners of data that are read, for a namespace or for the whole cluster.
+/// The maximum number of owners of data that are read, for a namespace or for the whole cluster.
 const MAX_OWNERS: usize = 10_000;
 
-/// The uids of the direct and indirect owners of data, each with one such object as
+/// Maps the UID of each direct or indirect owner of data to one object with data that it owns, as
 /// `RESOURCE/NAME`.
 type Owners = BTreeMap<String, String>;
 
@@ -47,13 +47,13 @@ pub(super) fn holds_data(object: &Value) -> bool {
     DATA_KINDS.contains(&text(&object["kind"]))
 }
 
-/// Judges the steps of one rollback.
+/// Checks the steps of one rollback for data loss.
 pub(super) struct DataGuard<'a> {
     objects: &'a ObjectClient,
     /// The uids of the objects that have been deleted, or would be.
     deleted: BTreeSet<String>,
-    /// By namespace, which is empty for the whole cluster. A failed read is not repeated, so
-    /// all objects of the namespace share its error.
+    /// The owners of data in each namespace. The empty key stands for the whole cluster. A failed
+    /// read is not repeated, so all objects of the namespace share its error.
     owners: BTreeMap<String, Result<Owners, Arc<anyhow::Error>>>,
 }
 
@@ -66,7 +66,8 @@ impl<'a> DataGuard<'a> {
         self.deleted.insert(uid.to_owned());
     }
 
-    /// Why deleting an object would delete data. What cannot be read counts as data.
+    /// Returns why deleting an object would delete data, if it would. An object whose dependents
+    /// cannot be read is assumed to have data.
     pub async fn lost_by_deletion(&mut self, object: &Value) -> Option<String> {
         let kind = text(&object["kind"]);
         if holds_data(object) {
@@ -84,7 +85,9 @@ impl<'a> DataGuard<'a> {
         }
         match self.dependent(object).await {
             Ok(found) => found.map(|it| format!("deleting it deletes {it}")),
-            Err(error) => Some(format!("what is deleted with it is unknown: {error:#}")),
+            Err(error) => {
+                Some(format!("failed to find out what would be deleted with it: {error:#}"))
+            }
         }
     }
 
@@ -102,7 +105,8 @@ impl<'a> DataGuard<'a> {
         Some(format!("it would be deleted with its former owner, and {lost}"))
     }
 
-    /// One of the objects that a deletion would take along, as `RESOURCE/NAME`.
+    /// Returns one object with data that would be deleted together with `object`, as
+    /// `RESOURCE/NAME`.
     async fn dependent(&mut self, object: &Value) -> Result<Option<String>, Arc<anyhow::Error>> {
         let meta = Meta::new(object);
         if let Some(content) = self.content(object).await? {
@@ -120,7 +124,8 @@ impl<'a> DataGuard<'a> {
         }
     }
 
-    /// One of the objects in a namespace or of a definition that the rollback does not delete.
+    /// For a namespace or a CustomResourceDefinition, returns one object in it that the rollback
+    /// does not delete anyway.
     async fn content(&self, object: &Value) -> Result<Option<String>> {
         if is_kind(object, "v1", "Namespace") {
             return self.namespace_content(Meta::new(object).name()).await;
@@ -132,7 +137,7 @@ impl<'a> DataGuard<'a> {
         let mut resources = self.objects.resources().iter();
         let resource = resources
             .find(|it| it.plural == names.plural && group_of(&it.api_version) == group)
-            .context("its kind is not served")?;
+            .context("the cluster does not serve the kind that it defines")?;
         self.find(resource, "", |_| true).await
     }
 
@@ -161,7 +166,7 @@ impl<'a> DataGuard<'a> {
         Ok(None)
     }
 
-    /// The first object that is wanted, and is not deleted anyway.
+    /// Returns the first object that `is_wanted` accepts, and that is not deleted anyway.
     async fn find(
         &self,
         resource: &Resource,
@@ -209,7 +214,8 @@ fn loses_volume(current: &Value, new: &Value) -> Result<bool> {
     Ok(differs && policy.or_empty() != "Retain")
 }
 
-/// A local cluster issues such a Secret for an Ingress, and issues it again if it is missing.
+/// Whether the object is a Secret that a local cluster issued for an Ingress. The cluster issues it
+/// again if it is missing, so it is not user data.
 fn is_local_certificate(meta: Meta<'_>) -> bool {
     meta.name().ends_with(&stand_in_name("")) && meta.annotation(ISSUER_ANNOTATION).is_some()
 }
@@ -299,7 +305,8 @@ async fn read_owner(
     Ok(objects.get(&path).await?.filter(|it| Meta::new(it).uid() == reference.uid))
 }
 
-/// Like an `emptyDir`, the claim of an ephemeral volume is meant to end with its pod.
+/// Whether `data` is the claim of an ephemeral volume of the pod `owner`. Like an `emptyDir`, such
+/// a claim is meant to be deleted with its pod.
 fn is_ephemeral_volume(data: &str, owner: &Value) -> bool {
     is_kind(owner, "v1", "Pod")
         && Pod::decode(owner).is_ok_and(|pod| {

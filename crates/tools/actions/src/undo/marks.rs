@@ -1,5 +1,5 @@
-//! The annotations by which releases, rollbacks and `kontiki compose` tell later commands what they
-//! have done.
+//! Annotations in which releases, rollbacks and `kontiki compose` record what they did, so that
+//! later commands such as `kontiki undo` can take it into account.
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::{items, text};
@@ -8,32 +8,33 @@ use kontiki_client::secrets;
 use kontiki_cluster_images::ClusterImage;
 use serde_json::{Value, json};
 
-/// On an object that a rollback has restored: the revision that it went back to. The versions
-/// between that one and the rollback belong to a failed release.
+/// Set on an object that a rollback has restored. The value is the restored revision. The versions
+/// between that revision and the rollback belong to a failed release.
 pub const ROLLED_BACK_TO: &str = "kontiki.io/rolled-back-to";
-/// On a restored ConfigMap or Secret of a Compose project: its [`content_version`], and a digest
-/// of the content for which that holds.
+/// Set on a restored ConfigMap or Secret of a Compose project. The value is its [`content_version`]
+/// and a digest of the content. The version only applies while the digest matches.
 pub const RESTORED_VERSION: &str = secrets::RESTORED_VERSION;
-/// On a workload whose `minReadySeconds` is only set until its rollout has succeeded.
+/// Set on a workload that has a temporary `minReadySeconds` until its rollout has succeeded.
 pub const HELD: &str = "kontiki.io/rollout-hold";
-/// On a Job that runs a service, and so is healthy without completing.
+/// Set on a Job that runs a long-lived service. Such a Job is healthy without completing.
 pub const LONG_RUNNING: &str = "kontiki.io/long-running";
-/// On the pods of a Compose service: the [`content_version`] of each of its configs and secrets. A
-/// mounted file never changes, so a new version needs new pods.
+/// Set on the pods of a Compose service. The value lists the [`content_version`] of each config and
+/// secret that they mount. A mounted file never changes, so a new version needs new pods.
 pub const FILE_VERSIONS: &str = "kontiki.io/compose-files";
-/// On the pods of a Compose service: the ids of images that they name by a tag, so that a new
-/// image causes a rollout.
+/// Set on the pods of a Compose service. The value lists the IDs of the images that they name by a
+/// tag, so that a new image causes a rollout.
 pub const BUILT_IMAGE: &str = "kontiki.io/built-image";
-/// On a Compose service's workload and pods: the id of the image that was last pulled for them.
+/// Set on the workload and the pods of a Compose service. The value is the ID of the image that was
+/// last pulled for them.
 pub const PULLED_IMAGE: &str = "kontiki.io/pulled-image";
-/// On a ConfigMap that records the path and the nodes of a Compose service's data.
+/// Set on a ConfigMap that records the path and the nodes of a Compose service's data.
 pub const NODE_PATH: &str = "kontiki.io/compose-node-path";
 
 /// The Compose project that an object belongs to.
 pub(crate) fn project_of(object: &Value) -> Option<&str> {
     let labels = &object["metadata"]["labels"];
     let is_managed = labels["app.kubernetes.io/managed-by"] == "kontiki-compose";
-    labels["app.kubernetes.io/part-of"].as_str().filter(|_| is_managed)
+    if is_managed { labels["app.kubernetes.io/part-of"].as_str() } else { None }
 }
 
 /// What pods get from a ConfigMap or Secret.
@@ -47,8 +48,9 @@ fn digest(object: &Value) -> String {
     digest.text()
 }
 
-/// Identifies the content of a ConfigMap or Secret: its `resourceVersion`, or the one that it had
-/// before it was changed and restored. A digest would let those who can read pods guess a secret.
+/// Identifies the content of a ConfigMap or Secret. This is its `resourceVersion`, or, after a
+/// restore, the `resourceVersion` that the same content had before. It is not a digest, because it
+/// appears in pods, and anybody who can read pods could use a digest to guess a secret.
 pub fn content_version(object: &Value) -> &str {
     let meta = Meta::new(object);
     match meta.annotation(RESTORED_VERSION).and_then(|it| it.split_once(':')) {
@@ -66,8 +68,8 @@ pub(crate) fn keep_content_version(restored: &mut Value, original: &Value) {
     }
 }
 
-/// The image that an earlier version of a workload names by a tag which has since been given to
-/// another image.
+/// Returns an image tag of the `earlier` version of a workload that the `later` version has moved
+/// to another image. Restoring `earlier` would then not bring back the earlier program.
 pub(crate) fn lost_image<'a>(earlier: &'a Value, later: &Value) -> Option<&'a str> {
     let earlier = earlier.pointer("/spec/template")?;
     let later = later.pointer("/spec/template")?;
@@ -75,7 +77,7 @@ pub(crate) fn lost_image<'a>(earlier: &'a Value, later: &Value) -> Option<&'a st
     let is_rebuilt = matches!(ids(BUILT_IMAGE), (Some(id), other) if other != Some(id));
     let is_pulled = matches!(ids(PULLED_IMAGE), (other, Some(id)) if other != Some(id));
     let is_by_content = |image: &str| ClusterImage::parse(image).is_some();
-    // A build still takes the tag, even if the later version names its result by content.
+    // A build moves the tag even if the later version refers to the built image by its content.
     let is_built_by_content =
         is_rebuilt && images_of(later).any(is_by_content) && !images_of(earlier).any(is_by_content);
     let is_taken = |image: &str| {

@@ -48,7 +48,11 @@ pub(super) async fn recreate(
     let is_invalid = matches!(&written, Err(error) if reason_of(error) == Reason::Invalid);
     if is_invalid && is_kind(deleted, "v1", "Service") {
         remove_addresses(&mut object);
-        notes.push("it has a new address and new node ports, as an old one is taken".to_owned());
+        notes.push(
+            "the Service gets a new address and new node ports, because an old address or port is \
+             taken"
+                .to_owned(),
+        );
         written = write(objects, "POST", collection, &object, is_dry_run).await;
     }
     let object = written?;
@@ -57,7 +61,8 @@ pub(super) async fn recreate(
         let name = Meta::new(&volume).name();
         if let Err(error) = write(objects, "PUT", &volume_path(name), &volume, is_dry_run).await {
             notes.push(format!(
-                "it stays unbound until spec.claimRef.uid is removed from the volume {name}: {error:#}"
+                "the claim stays unbound until you remove spec.claimRef.uid from the volume \
+                 {name}. Removing it failed: {error:#}"
             ));
         }
     }
@@ -75,7 +80,7 @@ pub(super) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
     for owner in Meta::new(deleted).owners() {
         let kind = text(&owner["kind"]);
         let name = text(&owner["name"]);
-        notes.push(format!("it no longer belongs to the {kind} {name}"));
+        notes.push(format!("the object no longer belongs to the {kind} {name}"));
     }
     match (text(&deleted["apiVersion"]), text(&deleted["kind"])) {
         ("v1", "Pod") => remove(&mut object, "/spec", &["nodeName", "ephemeralContainers"]),
@@ -86,7 +91,7 @@ pub(super) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
             let uid = "kubernetes.io/service-account.uid";
             remove(&mut object, "/metadata/annotations", &[uid]);
             remove(&mut object, "/data", &["token"]);
-            notes.push("it has a new token; the old one stays invalid".to_owned());
+            notes.push("the Secret has a new token, and the old token stays invalid".to_owned());
         }
         ("batch/v1", "Job") if deleted["spec"]["manualSelector"] != true => {
             remove(&mut object, "/spec", &["selector"]);
@@ -117,7 +122,8 @@ async fn retained_volume(
         Ok(read) => read,
         Err(error) => {
             notes.push(format!(
-                "it only binds if the volume {name} still exists and is free: {error:#}"
+                "the claim only binds if the volume {name} still exists and is free. Reading the \
+                 volume failed: {error:#}"
             ));
             return None;
         }
@@ -128,13 +134,18 @@ async fn retained_volume(
     let was_bound_to_claim = holder == metadata.uid;
     let is_retained = spec.persistent_volume_reclaim_policy.or_empty() == "Retain";
     if !is_gone && (holder.is_none() || was_bound_to_claim && is_retained) {
-        return json.filter(|_| was_bound_to_claim);
+        return if was_bound_to_claim { json } else { None };
     }
     remove(claim, "/spec", &["volumeName"]);
     notes.push(if is_gone || was_bound_to_claim {
-        format!("its data cannot be brought back: the volume {name} was deleted with it")
+        format!(
+            "the claim is restored, but its data cannot be brought back: the volume {name} was \
+             deleted with the claim"
+        )
     } else {
-        format!("it is without its data: the volume {name} now belongs to another claim")
+        format!(
+            "the claim is restored without its data: the volume {name} now belongs to another claim"
+        )
     });
     None
 }

@@ -1,5 +1,5 @@
-//! The revisions that an apply has written. They identify it in the history, so nothing else has to
-//! be stored about it.
+//! Parses and prints the set of revisions that an apply has written. They identify the apply in the
+//! history, so nothing else has to be stored about it.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result, bail};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Preconditions};
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::retry::Policy;
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::persistent::{self, Change};
@@ -28,12 +29,12 @@ use crate::apply::last_applied;
 use crate::apply::target::escape;
 use crate::workload::is_workload;
 
-/// Attempts per object, where concurrent writes cause conflicts.
-const MAX_ATTEMPTS: usize = 10;
+/// The maximum number of attempts per object, if concurrent writes cause conflicts.
+const MAX_ATTEMPTS: u32 = 10;
 /// The number of fields that a message names.
 const MAX_NAMED_FIELDS: usize = 3;
-/// The fields that autoscalers and the server write. Their changes stay, and do not keep the rest
-/// of a failed release in place.
+/// The fields that autoscalers and the server write, each as a path and as a JSON pointer. The
+/// rollback of a release keeps later changes to these fields, and does not treat them as conflicts.
 const INDEPENDENT_FIELDS: [(&str, &str); 2] = [
     ("spec.replicas", "/spec/replicas"),
     (
@@ -53,21 +54,22 @@ pub struct RollbackOptions {
 /// What a rollback does, or would do, with one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RollbackOutcome {
-    /// With the fields that go back.
+    /// The object is reverted. The text names the reverted fields.
     Reverted(String),
-    /// With the data that goes with it.
+    /// The object is deleted. The text, if any, says which data is lost with it.
     Deleted(Option<String>),
     /// Nothing is left to do.
     AlreadyUndone,
-    /// It is left alone, because data would be lost for this reason.
+    /// The object is left alone, because data would be lost. The text gives the reason.
     Kept(String),
-    /// It is left alone, because it has been changed since.
+    /// The object is left alone, because it has been changed since the apply.
     Conflict(String),
     Failed(String),
 }
 
 impl RollbackOutcome {
-    /// If a workload with this outcome stays, the outcome for the new objects that it may need.
+    /// If this outcome leaves a workload in place, returns the outcome for the new objects that the
+    /// workload may need. Those objects must stay too.
     fn for_dependencies(&self, workload: &str) -> Option<Self> {
         match self {
             Self::Reverted(_) | Self::Deleted(_) | Self::AlreadyUndone => None,
@@ -88,8 +90,9 @@ pub struct RollbackStep {
 
 /// The writes of one apply.
 pub struct Rollback {
-    /// Workloads first, because one that stays needs the other objects. Otherwise newest first, so
-    /// that objects come before their namespace and their definition.
+    /// The writes in the order in which they are undone. Workloads come first, because a workload
+    /// that stays still needs the other objects. The rest is newest first, so that objects are
+    /// deleted before their namespace and their CustomResourceDefinition.
     changes: Vec<Change>,
     /// The revisions that the history does not have, or that the user may not see.
     pub missing: Revisions,
@@ -106,7 +109,8 @@ impl Rollback {
             missing.0.remove(&change.revision);
             if !seen.insert((&change.resource, &change.namespace, &change.name)) {
                 bail!(
-                    "these revisions change {} twice, so they are not one apply; undo the later ones first",
+                    "these revisions change {} twice, so they do not belong to one apply. Undo \
+                     the later revisions first.",
                     change.title()
                 );
             }
@@ -136,7 +140,10 @@ impl Rollback {
             };
             let outcome = if is_container && has_failed && !is_dry_run {
                 RollbackOutcome::Failed("it stays until the other objects are undone".to_owned())
-            } else if let Some(held) = held.filter(|_| is_new && !is_container) {
+            } else if is_new
+                && !is_container
+                && let Some(held) = held
+            {
                 held.clone()
             } else {
                 undoer.undo(change).await
@@ -166,13 +173,12 @@ struct Undoer<'a> {
 
 impl Undoer<'_> {
     async fn undo(&mut self, change: &Change) -> RollbackOutcome {
-        let mut n_attempts = 1;
+        let mut attempts = Policy::attempts(MAX_ATTEMPTS).start();
+        attempts.next().await;
         loop {
             match self.attempt(change).await {
                 Ok(outcome) => return outcome,
-                Err(it) if reason_of(&it) == Reason::Conflict && n_attempts < MAX_ATTEMPTS => {
-                    n_attempts += 1;
-                }
+                Err(it) if reason_of(&it) == Reason::Conflict && attempts.next().await => {}
                 Err(error) => return RollbackOutcome::Failed(format!("{error:#}")),
             }
         }
@@ -181,14 +187,18 @@ impl Undoer<'_> {
     async fn attempt(&mut self, change: &Change) -> Result<RollbackOutcome> {
         let is_creation = change.change == ChangeType::Created;
         if !is_creation && change.change != ChangeType::Changed {
-            bail!("an apply deletes nothing; `kontiki undo {}` restores it", change.title());
+            bail!(
+                "this revision is a deletion, which an apply never makes. To restore the object, \
+                 run `kontiki undo {}`.",
+                change.title()
+            );
         }
         let object_ref = match changed_object(self.objects, change) {
             Some(object_ref) => object_ref,
             None if is_creation && change.api_version.is_none() => {
                 return Ok(RollbackOutcome::AlreadyUndone);
             }
-            None => bail!("its kind is not served"),
+            None => bail!("the cluster does not serve this kind"),
         };
         let path = object_ref.resource.path(&change.namespace, &escape(&change.name));
         let history = object_ref.history(self.objects).await?;
@@ -209,17 +219,23 @@ impl Undoer<'_> {
         match (deletion, is_creation) {
             (Some(_), true) => Ok(RollbackOutcome::AlreadyUndone),
             (Some(it), false) => {
-                bail!("it was deleted at revision {}; see `kontiki history`", it.revision)
+                bail!("the object was deleted at revision {}. See `kontiki history`.", it.revision)
             }
             (None, true) => self.delete(&path, since).await,
             (None, false) => {
                 let before = history.versions[..idx].last();
-                self.revert(&path, before.context("its earlier version is unknown")?, since).await
+                self.revert(
+                    &path,
+                    before.context("the history lacks the version before the apply")?,
+                    since,
+                )
+                .await
             }
         }
     }
 
-    /// `since` has the version that the apply has created, and all later ones.
+    /// Deletes an object that the apply created. `since` has the created version and all later
+    /// ones.
     async fn delete(&mut self, path: &str, since: &[Version]) -> Result<RollbackOutcome> {
         let current = &since[since.len() - 1];
         let meta = Meta::new(&current.object);
@@ -227,14 +243,17 @@ impl Undoer<'_> {
             return Ok(RollbackOutcome::AlreadyUndone);
         }
         let lost = self.guard.lost_by_deletion(&current.object).await;
-        if let Some(reason) = lost.clone().filter(|_| !self.options.delete_data) {
+        if !self.options.delete_data
+            && let Some(reason) = lost
+        {
             return Ok(RollbackOutcome::Kept(reason));
         }
         let changed = changed_by_users(since);
         if !changed.is_empty() && !self.options.force {
             return Ok(conflict(&changed, since));
         }
-        // A workload that stays until its pods are gone shows when its volumes are free.
+        // With foreground deletion, the workload exists until its pods are gone. A release uses
+        // this to find out when the volumes of the pods are free.
         let waits_for_pods = self.is_release && is_workload(&current.object);
         let policy = if waits_for_pods { "Foreground" } else { "Background" };
         let options = json!(DeleteOptions {
@@ -256,7 +275,8 @@ impl Undoer<'_> {
         Ok(RollbackOutcome::Deleted(lost))
     }
 
-    /// `since` has the version that the apply has written, and all later ones.
+    /// Reverts the fields that the apply changed. `since` has the version that the apply wrote and
+    /// all later ones.
     async fn revert(
         &mut self,
         path: &str,
@@ -268,8 +288,9 @@ impl Undoer<'_> {
         let mut merge = Merge::default();
         let mut content = without_record(current);
         merge.take_back(&mut content, &without_record(before), &without_record(after), "");
-        for (field, pointer) in INDEPENDENT_FIELDS.into_iter().filter(|_| self.is_release) {
-            if merge.conflicts.iter().any(|it| it == field)
+        for (field, pointer) in INDEPENDENT_FIELDS {
+            if self.is_release
+                && merge.conflicts.iter().any(|it| it == field)
                 && let Some(kept) = current.object.pointer(pointer)
                 && let Some(value) = content.pointer_mut(pointer)
             {
@@ -289,7 +310,7 @@ impl Undoer<'_> {
         {
             return Ok(RollbackOutcome::Kept(reason));
         }
-        // The record of the last applied manifest goes back too, unless a later apply owns it.
+        // Restore the last-applied annotation too, unless a later apply has changed it.
         let is_last = last_applied::stored(&current.object) == last_applied::stored(&after.object);
         let source = if is_last { before } else { current };
         if let Some(record) = last_applied::stored(&source.object) {
@@ -312,18 +333,20 @@ async fn find_changes(objects: &ObjectClient, id: &ApplyId) -> Result<Vec<Change
     changes.retain(|it| id.revisions.0.contains(&it.revision));
     if !is_same_cluster(objects, id, changes.first()).await {
         bail!(
-            "this apply was made in another cluster, or you may not read the object that identifies its cluster, so nothing was undone; select its cluster with --context or --kubeconfig"
+            "nothing was undone. Either this apply was made in another cluster, or you may not \
+             read the object that identifies its cluster. Select the cluster with --context or \
+             --kubeconfig."
         );
     }
     if changes.is_empty() {
         bail!(
-            "the history has no change at these revisions that you may see; see `kontiki history`"
+            "the history has no change at these revisions that you may see. See `kontiki history`."
         );
     }
     Ok(changes)
 }
 
-/// `last` is the newest change at the apply's revisions.
+/// Whether the apply was made in this cluster. `last` is the newest change at its revisions.
 async fn is_same_cluster(objects: &ObjectClient, id: &ApplyId, last: Option<&Change>) -> bool {
     if id.matches_system_namespace(objects).await {
         return true;
@@ -382,7 +405,7 @@ fn conflict(fields: &[String], since: &[Version]) -> RollbackOutcome {
         BTreeSet::from_iter(since[1..].iter().map(|it| it.user().unwrap_or("a controller")));
     let fields = list_fields(fields);
     let users = Vec::from_iter(users).join(", ");
-    RollbackOutcome::Conflict(format!("{fields} changed since; it was written by {users}"))
+    RollbackOutcome::Conflict(format!("{fields} changed since the apply (written by {users})"))
 }
 
 fn list_fields(fields: &[String]) -> String {
@@ -397,7 +420,7 @@ fn list_fields(fields: &[String]) -> String {
 #[derive(Default)]
 struct Merge {
     reverted: Vec<String>,
-    /// The reverted fields that had neither their value from before the change nor from after it.
+    /// The reverted fields that somebody has set to a third value since the change.
     conflicts: Vec<String>,
 }
 
@@ -407,7 +430,10 @@ impl Merge {
             return;
         }
         let is_map = |it: &Value| it.is_object() || it.is_null();
-        if let Some(fields) = current.as_object_mut().filter(|_| is_map(before) && is_map(after)) {
+        if is_map(before)
+            && is_map(after)
+            && let Some(fields) = current.as_object_mut()
+        {
             let maps = [before, after].into_iter().filter_map(Value::as_object);
             for name in BTreeSet::from_iter(maps.flat_map(|it| it.keys())) {
                 if before.get(name) == after.get(name) {

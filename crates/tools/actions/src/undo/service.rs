@@ -1,5 +1,5 @@
-//! Undoes the workload of a Compose service together with its configs and secrets, which change
-//! with it.
+//! Restores the configs and secrets of a Compose service when its workload is undone. `compose up`
+//! changes them together with the workload, so they have to go back together.
 
 use anyhow::{Result, bail};
 use kontiki_apimachinery::meta::Meta;
@@ -19,7 +19,8 @@ pub(super) struct File {
     wanted: Value,
 }
 
-/// The files that have changed since a version of a workload. Fails if one cannot be restored.
+/// Returns the ConfigMaps and Secrets that have changed since this version of a workload. Fails if
+/// one cannot be restored.
 pub(super) async fn changed_files(objects: &ObjectClient, workload: &Version) -> Result<Vec<File>> {
     let project = project_of(&workload.object);
     let template = Spec::of(&workload.object).template;
@@ -32,7 +33,7 @@ pub(super) async fn changed_files(objects: &ObjectClient, workload: &Version) ->
         let namespace = Meta::new(&workload.object).namespace().to_owned();
         let object_ref = ObjectRef { resource: objects.resource_named(kind)?, namespace, name };
         let history = object_ref.history(objects).await?;
-        // An external object is not the project's to change.
+        // An external object does not belong to the project, so it is not restored.
         let Some(last) = history.versions.last().filter(|it| project_of(&it.object) == project)
         else {
             continue;
@@ -45,7 +46,8 @@ pub(super) async fn changed_files(objects: &ObjectClient, workload: &Version) ->
         let Some(wanted) = listed.or_else(|| existing.find(|it| it.revision < workload.revision))
         else {
             bail!(
-                "the history no longer has the {kind} {} of that revision; run `kontiki compose up` with the earlier files",
+                "the history no longer has the {kind} {} of that revision. Run `kontiki compose \
+                 up` with the earlier files.",
                 object_ref.name
             );
         };
@@ -58,7 +60,7 @@ pub(super) async fn changed_files(objects: &ObjectClient, workload: &Version) ->
 }
 
 impl File {
-    /// Returns a note for the user.
+    /// Restores the object, and returns a note for the user.
     pub async fn restore(&self, objects: &ObjectClient, is_dry_run: bool) -> Result<String> {
         let ObjectRef { resource, namespace, name } = &self.object_ref;
         if let Some(current) = &self.current {
@@ -75,6 +77,6 @@ impl File {
             marks::keep_content_version(&mut object, &self.wanted);
             recreate::recreate(objects, &resource.path(namespace, ""), &object, is_dry_run).await?;
         }
-        Ok(format!("{}/{name} goes back with it", resource.plural))
+        Ok(format!("{}/{name} is restored together with the workload", resource.plural))
     }
 }

@@ -1,5 +1,5 @@
-//! Keeps the addresses of a service when its pods are replaced. A node reserves an address for the
-//! service's next pod, so that pod has to go to the same node.
+//! Keeps the IP addresses of a service when its pods are replaced. A node reserves the address of
+//! an old pod for the service's next pod, so the new pod should run on the same node.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use kontiki_apimachinery::pod::node_name;
 use crate::fields::non_empty;
 use crate::workload::{Kind, Workload};
 
-/// A service whose pods are on more nodes than this prefers only some of them.
+/// The maximum number of nodes that the new pods of a service prefer.
 const MAX_PREFERRED_NODES: usize = 32;
 
-/// The terms by which new pods prefer the nodes of these pods; `None` if no pod has a node.
+/// The affinity terms that make new pods prefer the nodes of `pods`; `None` if no pod has a node.
 pub fn node_preferences(pods: &[Pod]) -> Option<Vec<PreferredSchedulingTerm>> {
     let nodes: BTreeSet<&str> = pods.iter().filter_map(node_name).collect();
     let term = |node: &str| {
@@ -30,7 +30,8 @@ pub fn node_preferences(pods: &[Pod]) -> Option<Vec<PreferredSchedulingTerm>> {
     non_empty(nodes.into_iter().take(MAX_PREFERRED_NODES).map(term).collect())
 }
 
-/// Makes a workload's new pods prefer the nodes of its current ones, unless they are to be spread.
+/// Makes the new pods of a workload prefer the nodes of `pods`. Does nothing for a DaemonSet, or if
+/// the pods are spread over the nodes.
 pub fn prefer_nodes(workload: &mut Workload, pods: &[Pod]) {
     if !matches!(workload.kind, Kind::DaemonSet(..))
         && workload.pod_spec().is_none_or(|it| it.topology_spread_constraints.is_none())
@@ -40,7 +41,8 @@ pub fn prefer_nodes(workload: &mut Workload, pods: &[Pod]) {
     }
 }
 
-/// Copies the preferences of the stored workload, because other ones would replace its pods.
+/// Copies the node preferences of the stored workload. They are part of the pod template, so
+/// changing them would replace the pods.
 pub fn keep_preferred_nodes(workload: &mut Workload, stored: &Workload) {
     let affinity = stored.pod_spec().and_then(|it| it.affinity.as_ref()?.node_affinity.as_ref());
     if let Some(affinity) = affinity
@@ -56,16 +58,16 @@ fn set_preferences(workload: &mut Workload, terms: Vec<PreferredSchedulingTerm>)
     affinity.preferred_during_scheduling_ignored_during_execution = Some(terms);
 }
 
-/// A warning if a service has given up an address for a new one.
+/// Returns a warning if a service has moved to another IP address.
 pub fn describe_change(service: &str, before: &[Pod], after: &[Pod]) -> Option<String> {
     let before = addresses(before);
     let after = addresses(after);
     let old = before.difference(&after).next()?;
     let new = after.difference(&before).next()?;
     Some(format!(
-        "unlike under Compose, {service} has moved from {old} to {new}: an address only stays on the \
-         same node, with the built-in pod network, and if the old container stops first. Restart \
-         programs that resolve its name only once, such as nginx"
+        "unlike under Compose, {service} has moved from {old} to {new}. A service only keeps its \
+         address if it stays on the same node, uses the built-in pod network, and stops its old \
+         container first. Restart programs that resolve its name only once, such as nginx."
     ))
 }
 

@@ -1,5 +1,5 @@
-//! Checks that the nodes know the annotations of Compose projects. Older agents, and kubelets,
-//! would ignore them.
+//! Checks that the nodes support the annotations with which Compose projects pass options to them.
+//! Older agents and stock kubelets would ignore those annotations.
 
 use std::collections::BTreeSet;
 
@@ -18,20 +18,22 @@ use crate::names::NAME;
 use crate::project::Project;
 use crate::service::Service;
 
-/// Agents that report at least this minor version of Kubernetes support the annotations. Unlike a
-/// label, the version is reverted by a rollback.
+/// An agent supports the annotations if it reports at least this minor version of Kubernetes. The
+/// check uses the version and not a label, because a label would stay when the agent is rolled
+/// back.
 const FIRST_MINOR: u32 = 37;
 
 /// What `up` has found out about the nodes.
 pub struct Nodes {
     pub exist: bool,
-    /// Whether all schedulable nodes follow the lifecycles of containers.
+    /// Whether all schedulable nodes support [`LIFECYCLE_FEATURE`], which stops, starts and
+    /// restarts single containers.
     pub have_lifecycle: bool,
     /// Whether all nodes are current agents on one machine with Docker, as in a local cluster.
     pub are_one_docker_host: bool,
 }
 
-/// The names of the nodes that are known to ignore the lifecycles of containers.
+/// The names of the nodes that lack [`LIFECYCLE_FEATURE`]. Empty if the user may not list nodes.
 pub async fn without_lifecycle(cluster: &Cluster) -> Result<BTreeSet<String>> {
     let nodes = cluster.nodes().await?.map(Node::decode_items).transpose()?;
     Ok(names_without_lifecycle(nodes.or_empty()))
@@ -62,8 +64,9 @@ impl Nodes {
     }
 }
 
-/// Whether all nodes can hold the cluster's images, which only agents with all features of Compose
-/// projects can. The rights of a namespace are enough to ask that.
+/// Whether all nodes have a current agent, for a user who may not list nodes. This asks the
+/// cluster's image store, which only needs rights in the namespace. An agent that can store images
+/// also has all features that Compose projects need.
 async fn are_all_current(cluster: &Cluster) -> Result<bool> {
     let path = format!("{}/{}", api::PATH, cluster.namespace);
     let response = cluster.objects.send("GET", &path, None).await?;
@@ -76,7 +79,8 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<Nodes> {
     let Some(list) = cluster.nodes().await? else {
         if !are_all_current(cluster).await? {
             eprintln!(
-                "note: you may not list nodes, so it was not checked that they are new enough for this project"
+                "note: you may not list nodes, so `up` cannot check that they are new enough for \
+                 this project"
             );
         }
         return Nodes::read(cluster).await;
@@ -91,14 +95,16 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<Nodes> {
     if !older.is_empty() {
         let names: Vec<&str> = older.iter().map(|it| typed::name_of(*it)).collect();
         output::warn(&format!(
-            "some nodes have an older agent or a kubelet ({}). There, a service without `restart` is \
-             restarted when it exits, a restart gives it a new container and address, and `stop` is refused",
+            "some nodes have an older agent or a kubelet ({}). On those nodes, a service without \
+             `restart` is restarted when it exits, a restart creates a new container with a new \
+             address, and `stop` is refused.",
             names.join(", ")
         ));
     }
     if current.iter().any(|it| has_containerd(it)) {
         eprintln!(
-            "note: unlike under Compose, a container that starts again on containerd is a new one, without its earlier log and its files outside of volumes"
+            "note: unlike under Compose, a restart on containerd creates a new container. It has \
+             neither the earlier log nor the files that were written outside of volumes."
         );
     }
     Nodes::read(cluster).await
@@ -119,12 +125,13 @@ fn check_options(nodes: &[Node], project: &Project) -> Result<()> {
     };
     for service in &project.services {
         if let Some(harm) = harm(service) {
-            bail!("some nodes have {problem}, on which {} {harm}; {advice}", service.name);
+            bail!("some nodes have {problem}, on which {} {harm}. {advice}", service.name);
         }
     }
     output::warn(&format!(
-        "some nodes have {problem}. There, services only resolve by the names of their Services, new volumes stay \
-         empty, and host-gateway, init, ulimits, devices, stop_signal and an image's HEALTHCHECK have no effect; {advice}"
+        "some nodes have {problem}. On those nodes, a service only resolves by the name of its \
+         Service, and new volumes stay empty. These settings have no effect there: host-gateway, \
+         init, ulimits, devices, stop_signal and an image's HEALTHCHECK. {advice}"
     ));
     Ok(())
 }
@@ -143,12 +150,12 @@ fn describe_unsupported(nodes: &[Node]) -> Option<(String, &'static str)> {
     Some(match (names(false).as_str(), names(true).as_str()) {
         ("", "") => return None,
         (older, "") => {
-            (format!("an older agent ({older})"), "run `kontiki upgrade`, or cordon them")
+            (format!("an older agent ({older})"), "Run `kontiki upgrade`, or cordon those nodes.")
         }
-        ("", kubelets) => (format!("a kubelet ({kubelets})"), "cordon them"),
+        ("", kubelets) => (format!("a kubelet ({kubelets})"), "Cordon those nodes."),
         (older, kubelets) => (
             format!("an older agent ({older}) or a kubelet ({kubelets})"),
-            "run `kontiki upgrade` for the agents, and cordon the kubelets' nodes",
+            "Run `kontiki upgrade` for the agents, and cordon the nodes that have a kubelet.",
         ),
     })
 }

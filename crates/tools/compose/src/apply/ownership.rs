@@ -1,10 +1,14 @@
-//! Makes `up` the manager of fields that `kontiki undo` or a rollback has written. Server-side
-//! apply only removes the fields that it manages alone, so a restored variable would otherwise stay
-//! for ever. Fields that other programs have added stay theirs.
+//! Moves the fields that `kontiki undo` or a rollback has written back to the field manager of
+//! `up`.
+//!
+//! Server-side apply only removes a field that has no other manager. Without this step, a restored
+//! environment variable would stay forever, even if the Compose file no longer has it. Fields that
+//! other programs have added keep their managers.
 
 use anyhow::Result;
 use kontiki_actions::undo::marks::{RESTORED_VERSION, ROLLED_BACK_TO};
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::retry::Policy;
 use kontiki_client::json::items;
 use kontiki_client::objects::MANAGER;
 use serde_json::{Value, json};
@@ -13,28 +17,30 @@ use super::RESTARTED;
 use crate::cluster::Cluster;
 use crate::names::{is_workload, kind_of};
 
-/// Attempts per object, where updates of its status cause conflicts.
-const MAX_ATTEMPTS: usize = 10;
-/// Annotations that are in no file. Removing them would replace pods, or mislead `undo`.
+/// The maximum number of attempts per object, if updates of its status cause conflicts.
+const MAX_ATTEMPTS: u32 = 10;
+/// The annotations that `up` does not take over. No Compose file has them, so the next apply would
+/// remove them, which would replace pods or mislead `undo`.
 const KEPT: [&str; 4] =
     [RESTARTED, "kubectl.kubernetes.io/restartedAt", RESTORED_VERSION, ROLLED_BACK_TO];
 
-/// Lets the next apply of a stored object remove the fields that the file does not have.
+/// Takes over the restored fields of a stored object, so that the next apply removes those that the
+/// Compose file lacks.
 pub(super) async fn take_back(cluster: &Cluster, mut stored: Value) -> Result<()> {
     // A Job is replaced if it changes, and a claim is never restored.
     if matches!(kind_of(&stored), "Job" | "PersistentVolumeClaim") {
         return Ok(());
     }
     let path = cluster.path(&stored)?;
-    let mut n_attempts = 1;
+    let mut attempts = Policy::attempts(MAX_ATTEMPTS).start();
+    attempts.next().await;
     while let Some(entries) = reassigned(&stored) {
         let version = Meta::new(&stored).resource_version();
         let patch = json!({"metadata": {"resourceVersion": version, "managedFields": entries}});
         let response = cluster.objects.send("PATCH", &path, Some(&patch)).await?;
-        if response.code != 409 || n_attempts == MAX_ATTEMPTS {
+        if response.code != 409 || !attempts.next().await {
             return response.check();
         }
-        n_attempts += 1;
         stored = cluster.objects.get(&path).await?.unwrap_or_default();
     }
     Ok(())
@@ -71,7 +77,7 @@ fn reassigned(object: &Value) -> Option<Vec<Value>> {
 
 fn is_taken(path: &[String], is_workload: bool) -> bool {
     let name = path.last().and_then(|it| it.strip_prefix("f:")).unwrap_or_default();
-    // `pull` records its results in annotations of workloads.
+    // The metadata of a workload is not taken over, because `pull` records its results there.
     let is_workload_metadata = is_workload && path.first().is_some_and(|it| it == "f:metadata");
     !KEPT.contains(&name) && !is_workload_metadata
 }

@@ -1,6 +1,7 @@
-//! What [`up`](super::up) would change, from dry runs of its requests.
+//! Predicts what [`up`](super::up) would change, from dry runs of its requests.
 //!
-//! `kontiki plan` cannot stand in for this, because it predicts client-side applies.
+//! `kontiki plan` cannot do this job, because it predicts client-side applies, and `up` uses
+//! server-side apply.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ use crate::workload::{Kind, RECORD, Workload};
 
 /// Stands for the version that a changed config or secret will get.
 const NEXT_VERSION: &str = "(next)";
-/// Compose files pass passwords in these fields, and a plan ends up in the logs of pipelines.
+/// The fields whose values a plan hides. Compose files pass passwords in them, and plans end up in
+/// the logs of CI pipelines.
 const HIDDEN_FIELDS: [&str; 3] = ["args", "command", "env"];
 
 #[derive(Debug, PartialEq)]
@@ -39,15 +41,15 @@ pub enum Action {
     Rejected(String),
 }
 
-/// What happens to one object. It has no content of a secret or config, no value of an
-/// environment variable, and no command.
+/// What would happen to one object. A change never shows the content of a secret or config, the
+/// value of an environment variable, or a command.
 #[derive(Debug)]
 pub struct Change {
     /// Such as `Deployment web`.
     pub title: String,
     pub action: Action,
     pub differences: Vec<Difference>,
-    /// What happens to its containers, if anything does.
+    /// What would happen to the containers of a workload, if anything.
     pub effect: Option<&'static str>,
 }
 
@@ -58,7 +60,8 @@ impl Change {
     }
 }
 
-/// Fails for the same reasons for which `up` fails before it changes anything.
+/// Returns the changes that `up` would make. Runs the same initial checks as `up`, and fails if
+/// they do.
 pub async fn plan(
     cluster: &Cluster,
     project: &mut Project,
@@ -92,7 +95,8 @@ pub async fn has_changed(cluster: &Cluster, project: &Project, service: &Service
     Ok(stored.is_none_or(|it| it.annotation(SPEC_HASH) != Some(hash.as_str())))
 }
 
-/// Also returns the version that each object will have, by kind and name.
+/// Plans objects that are not workloads. Also returns the content version that each object will
+/// have, by kind and name.
 async fn plan_objects<'a>(
     cluster: &Cluster,
     objects: impl Iterator<Item = &'a Value>,
@@ -102,8 +106,10 @@ async fn plan_objects<'a>(
     for object in objects {
         let stored = get_own(cluster, object).await?;
         let change = dry_run(cluster, object, stored.as_ref()).await?;
-        let kept = stored.as_ref().filter(|_| change.action == Action::Unchanged);
-        let version = kept.map_or(NEXT_VERSION, |it| content_version(it));
+        let version = match &stored {
+            Some(stored) if change.action == Action::Unchanged => content_version(stored),
+            _ => NEXT_VERSION,
+        };
         versions.insert((kind_of(object), name_of(object)), version.to_owned());
         changes.push(change);
     }
@@ -121,12 +127,13 @@ async fn plan_workload(
         return dry_run(cluster, &workload.to_json(), None).await;
     };
     let stored = Workload::decode(&object)?;
-    // A Job is deleted first, which a dry run cannot predict.
+    // `up` deletes such a Job and creates it again, which a dry run cannot predict.
     if workload.is_job() && (recreate || must_run_again(&stored, &workload)) {
         return Ok(Change { effect: Some("runs again"), ..Change::new(&object, Action::Update) });
     }
     addresses::keep_preferred_nodes(&mut workload, &stored);
-    // The change to this strategy takes a request of its own.
+    // `up` switches to `Recreate` with a separate request. Leave that switch out of the dry run,
+    // and add it to the differences afterwards.
     let stops_rolling =
         workload.strategy() == Some("Recreate") && stored.strategy() != Some("Recreate");
     if let (true, Kind::Deployment(spec, _), Kind::Deployment(current, _)) =

@@ -1,4 +1,4 @@
-//! Removes a project, or the parts of it that have left the file.
+//! Removes a whole project, or the objects that are no longer in the Compose file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,8 +17,8 @@ use crate::storage::anonymous::is_anonymous;
 use crate::storage::{CLAIM, pins};
 use crate::workload::{Record, Workload};
 
-/// How long after their grace period pods may take to be gone. Those of a node that is down never
-/// are.
+/// How long to wait for pods to disappear after their grace period. The wait needs a limit, because
+/// the pods of a node that is down never disappear.
 pub const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Deletes a project's objects, and waits until its containers have stopped. Returns how many
@@ -55,8 +55,8 @@ pub fn claim_names(key: &str, volume: &Value, label: &str) -> [String; 3] {
     [name(given), name(&format!("{label}-{key}")), unique_name(&format!("{label}/{key}"))]
 }
 
-/// Deletes the objects that the file no longer defines, except for volumes, and the services of
-/// other files.
+/// Deletes the objects that the Compose file no longer defines. Volumes stay, and so do services
+/// that came from other Compose files.
 pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) -> Result<()> {
     if !keep_orphans {
         origin::report(&cluster.existing, &project.storage.foreign);
@@ -69,7 +69,8 @@ pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) 
         let name = name_of(claim);
         let namespace = &cluster.namespace;
         eprintln!(
-            "note: no service uses the volume {name}; `kubectl delete pvc -n {namespace} {name}` deletes it with its data"
+            "note: no service uses the volume {name}. To delete it with its data, run `kubectl \
+             delete pvc -n {namespace} {name}`."
         );
     }
     delete_all(cluster, &others).await
@@ -104,7 +105,7 @@ pub fn find_outdated<'a>(
     existing.own.iter().filter(is_outdated).collect()
 }
 
-/// Stops workloads before those that they depend on, and then deletes the other objects.
+/// Deletes workloads in the reverse order of their dependencies, and then the other objects.
 pub async fn delete_all(cluster: &Cluster, objects: &[&Value]) -> Result<()> {
     let mut rounds: BTreeMap<Option<usize>, Vec<&Value>> = BTreeMap::new();
     for object in objects {
@@ -122,7 +123,7 @@ pub async fn delete_all(cluster: &Cluster, objects: &[&Value]) -> Result<()> {
             let timeout = Duration::from_secs(workload.grace_seconds()) + STOP_MARGIN;
             if !is_gone_within(cluster, object, timeout).await? {
                 output::warn(&format!(
-                    "the pods of {} have not stopped yet; their node may be down",
+                    "the pods of {} have not stopped yet. Their node may be down.",
                     workload.name()
                 ));
             }

@@ -1,5 +1,6 @@
-//! Builds without the `docker` command, which the image of a cluster in Docker lacks: packs the
-//! context, and sends it to the engine's classic builder.
+//! Builds an image without the `docker` command: packs the build context, and sends it to the
+//! engine's classic builder. This is needed when Kontiki itself runs in a container, whose image
+//! has no `docker` command.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Seek as _, Write};
@@ -18,15 +19,16 @@ use crate::watch::patterns::Patterns;
 const IGNORE_FILE: &str = ".dockerignore";
 /// The name in the archive of a Dockerfile that is inline, or outside of the context.
 const ADDED_DOCKERFILE: &str = ".kontiki.Dockerfile";
-const REMEDY: &str = "build the image with `docker build` instead";
+const REMEDY: &str = "Build the image with `docker build` instead.";
 
 pub(super) async fn run(build: &Build, flags: &[Flag]) -> Result<()> {
     let spec = to_spec(flags)?;
     let context = PathBuf::from(&build.context);
     let dockerfile = build.dockerfile.clone();
-    ensure!(context.is_absolute(), "a remote context needs the `docker` command; {REMEDY}");
+    ensure!(context.is_absolute(), "a remote context needs the `docker` command. {REMEDY}");
     let engine = images::engine().await?;
-    // A file, because the engine would take a stream that ends early for a smaller context.
+    // The context is packed into a file first. If it were streamed and packing failed halfway, the
+    // engine would build from the incomplete context.
     let pack_into_file = move || -> Result<(File, String)> {
         let mut file = tempfile::tempfile().context("failed to create a temporary file")?;
         let name = pack(&context, &dockerfile, BufWriter::new(&mut file))?;
@@ -42,8 +44,8 @@ pub(super) async fn run(build: &Build, flags: &[Flag]) -> Result<()> {
     };
     let archive = images::stream_open_file(file.into());
     engine.build(BuildSpec { dockerfile, ..spec }, archive, print).await.context(
-        "there is no `docker` command, so the engine's classic builder was used, which has neither \
-         BuildKit's features nor your registry logins",
+        "the engine's classic builder failed (it was used because there is no `docker` command, \
+         and has neither BuildKit's features nor your registry logins)",
     )
 }
 
@@ -66,7 +68,7 @@ fn to_spec(flags: &[Flag]) -> Result<BuildSpec> {
             "shm-size" if units::bytes(value)? <= i32::MAX.into() => {
                 spec.shm_size_bytes = Some(units::bytes(value)?.try_into()?);
             }
-            _ => bail!("--{flag}={value} needs the `docker` command; {REMEDY}"),
+            _ => bail!("--{flag}={value} needs the `docker` command. {REMEDY}"),
         }
     }
     Ok(spec)
@@ -74,8 +76,13 @@ fn to_spec(flags: &[Flag]) -> Result<BuildSpec> {
 
 /// Writes a context as a tar archive, and returns the path of the Dockerfile in it.
 fn pack(context: &Path, dockerfile: &Dockerfile, out: impl Write) -> Result<String> {
-    // This is the container's own root if a file from standard input has the context `.`.
-    ensure!(context.parent().is_some(), "the context is /; name the folder that has the sources");
+    // A Compose file from standard input with the context `.` resolves to the root directory of
+    // Kontiki's own container. Refuse to send that.
+    ensure!(
+        context.parent().is_some(),
+        "the context is /, the root directory. Set `build.context` to the directory that has the \
+         sources."
+    );
     let read =
         |path: &Path| fs::read(path).with_context(|| format!("failed to read {}", path.display()));
     let (name, text, ignored) = match dockerfile {
@@ -100,7 +107,8 @@ fn pack(context: &Path, dockerfile: &Dockerfile, out: impl Write) -> Result<Stri
             .with_context(|| format!("failed to pack {}", path.display()))?;
     }
     if name.is_none() {
-        // The engine hides the Dockerfile and the ignore file from `COPY` if the latter names them.
+        // Add an ignore file that names the added Dockerfile, so that the engine hides it from
+        // `COPY`. The ignore file also names itself, unless it is part of the user's context.
         let is_visible = is_listed(IGNORE_FILE);
         let own = if is_visible { read(&context.join(IGNORE_FILE))? } else { IGNORE_FILE.into() };
         let patterns = [&own, b"\n".as_slice(), ADDED_DOCKERFILE.as_bytes()].concat();
@@ -117,7 +125,8 @@ fn list(context: &Path, ignored: &Patterns) -> Result<Vec<PathBuf>> {
     let mut directories = vec![context.to_owned()];
     while let Some(directory) = directories.pop() {
         let entries = match fs::read_dir(&directory) {
-            // An ignored directory is only searched for exceptions, and may be a database's.
+            // An ignored directory is only searched for exceptions to the ignore rules. It may
+            // belong to another user, as the data directory of a database does.
             Err(error)
                 if error.kind() == ErrorKind::PermissionDenied && ignored.matches(&directory) =>
             {

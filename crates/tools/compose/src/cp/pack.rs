@@ -1,4 +1,4 @@
-//! Packs a local file or directory.
+//! Packs a local file or directory into a tar archive, for `cp` into a container.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read as _, Write};
@@ -10,10 +10,11 @@ use tar::{Builder, Header};
 
 use crate::exec::INPUT_BYTES;
 
-/// Writes an archive in which `root` is called `name`. With an empty name, it has the contents of
-/// the directory. Links are not followed.
+/// Writes an archive in which `root` is called `name`. If `name` is empty, the archive has only the
+/// contents of the directory. Links are not followed.
 pub fn write(writer: impl Write, root: &Path, name: &Path) -> Result<()> {
-    // A builder that is dropped ends the archive, which would hide a failure from its reader.
+    // Dropping a builder writes the end of the archive, so a failed copy would look complete to the
+    // reader. After a failure, the gate is closed to prevent that.
     let mut writer = Gate { inner: BufWriter::with_capacity(INPUT_BYTES, writer), is_open: true };
     let mut archive = Builder::new(&mut writer);
     let mut pending = vec![(root.to_owned(), name.to_owned())];
@@ -26,7 +27,7 @@ pub fn write(writer: impl Write, root: &Path, name: &Path) -> Result<()> {
     Ok(archive.into_inner()?.flush()?)
 }
 
-/// Returns the names in a directory.
+/// Adds one entry to the archive. For a directory, returns the names of its children.
 fn add(
     archive: &mut Builder<impl Write>,
     path: &Path,
@@ -38,7 +39,7 @@ fn add(
     if found.is_file() {
         let mut content = File::open(path)?.take(found.len());
         archive.append_data(&mut header, name, &mut content)?;
-        ensure!(content.limit() == 0, "the file has shrunk while it was read");
+        ensure!(content.limit() == 0, "the file shrank while it was being read");
         return Ok(Vec::new());
     }
     header.set_size(0);

@@ -1,4 +1,4 @@
-//! The rules by which `docker cp` decides what is copied, and under which name.
+//! Implements the rules by which `docker cp` decides what is copied, and under which name.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,12 @@ impl<'a> Operand<'a> {
     /// A local path with a colon has to start with `/` or `.`.
     pub fn parse(text: &'a str) -> Result<Self> {
         ensure!(!text.is_empty(), "the source and the destination cannot be empty");
-        Ok(match text.split_once(':').filter(|_| !text.starts_with(['/', '.'])) {
+        Ok(match text.split_once(':') {
             // Paths in a container start at its root, not at its working directory.
-            Some((service, path)) => {
+            Some((service, path)) if !text.starts_with(['/', '.']) => {
                 Self::Service(service, format!("/{}", path.trim_start_matches('/')))
             }
-            None => Self::Local(text),
+            _ => Self::Local(text),
         })
     }
 }
@@ -94,7 +94,11 @@ impl Source {
         ensure!(is_link || found.kind != Kind::Special, "{text} is not a file or a directory");
         ensure!(is_directory || !requires_directory(text), "{text} is not a directory");
         let is_contents = text.trim_end_matches('/').rsplit('/').next() == Some(".");
-        let name = found.path.file_name().filter(|_| !is_contents).unwrap_or_default().into();
+        let name = if is_contents {
+            PathBuf::new()
+        } else {
+            found.path.file_name().unwrap_or_default().into()
+        };
         let path = if is_link { &found.path } else { found.resolved() }.to_owned();
         Ok(Self { path, is_directory, name })
     }
@@ -110,8 +114,11 @@ impl Source {
     }
 }
 
-/// The directory that receives a copy, and the copy's name there, which is empty for a directory's
-/// contents. Without a source, an archive is unpacked. `found` is what exists at `text`.
+/// Returns the directory that receives a copy, and the name of the copy in it. The name is empty if
+/// only the contents of a directory are copied.
+///
+/// `text` is the destination as the user typed it, and `found` is what exists there. Without a
+/// `source`, the input is an archive to unpack.
 pub fn place(source: Option<&Source>, text: &str, found: &Found) -> Result<(PathBuf, PathBuf)> {
     let path = found.resolved();
     if found.kind == Kind::Directory {

@@ -1,4 +1,5 @@
-//! Unpacks an archive from a container, which may be hostile.
+//! Unpacks a tar archive from a container. The container may be hostile, so the archive is not
+//! trusted.
 //!
 //! Nothing is written outside of the destination: names must lie within the member that was asked
 //! for, and no symbolic link below the destination is followed.
@@ -46,7 +47,7 @@ struct Destination<'a> {
     member: &'a Path,
     directory: &'a Path,
     name: &'a Path,
-    /// The directories that get their modes at the end, because these would prevent writes.
+    /// The directories whose modes would prevent writes. They get these modes at the end.
     restricted: Vec<(PathBuf, u32)>,
 }
 
@@ -64,7 +65,10 @@ impl Destination<'_> {
         }
         // As with Docker, a directory neither replaces another type of file nor is replaced by one.
         if existing.as_ref().is_some_and(|it| it.is_dir() != type_.is_dir()) {
-            bail!("{} exists, and only one of the two is a directory", target.display());
+            bail!(
+                "cannot replace {}: a directory and a file cannot replace each other",
+                target.display()
+            );
         }
         match type_ {
             EntryType::Directory => {

@@ -1,5 +1,5 @@
-//! How a service's pods are replaced: `deploy.update_config`, and the defaults of a service with a
-//! domain.
+//! Decides how an update replaces the pods of a service. This follows `deploy.update_config`. A
+//! service with a domain gets a rolling update by default.
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Volume;
@@ -11,8 +11,9 @@ use crate::mapping::Mapping;
 use crate::pod::Pod;
 
 pub const KEY: &str = "deploy.update_config";
-/// How many new pods of a domain start at once without an `update_config`. No old pod stops before
-/// a new one is ready, so this costs no capacity, and the usual pair of replicas takes one round.
+/// How many new pods start at once for a service that has a domain but no `update_config`. With
+/// two, the usual pair of replicas is replaced in one round. No capacity is lost, because an old
+/// pod only stops after a new one is ready.
 const DEFAULT_SURGE: i32 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,8 +57,8 @@ impl Config {
 }
 
 impl Rolling {
-    /// `None` if all pods stop before new ones start. That is Compose's default, with which a new
-    /// container gets the address of the old one.
+    /// Returns `None` if all old pods stop before new ones start. That is Compose's default, and
+    /// lets a new container get the address of the old one.
     pub fn choose(
         config: Option<&Config>,
         has_domain: bool,
@@ -73,21 +74,25 @@ impl Rolling {
             _ if holds_host_ports(pod) => {
                 note(
                     KEY,
-                    "an update stops a container before it starts the next, because both need the same ports of their node",
+                    "an update stops the old container before it starts the new one, because both \
+                     need the same ports of their node",
                 );
                 Order::StopFirst
             }
             None if writes_lasting_files(pod) => {
-                let effect = if pod.is_single { ", and requests fail meanwhile" } else { "" };
+                let effect = if pod.is_single { ". Requests fail during the update" } else { "" };
                 let text = format!(
-                    "an update stops a container before it starts the next, because both would write to its volumes{effect}; if they can do that at once, set `order: start-first`"
+                    "an update stops the old container before it starts the new one, because both \
+                     would write to the same volumes{effect}. If both can safely write at once, \
+                     set `order: start-first`."
                 );
                 note(KEY, &text);
                 Order::StopFirst
             }
             _ => Order::StartFirst,
         };
-        // A rolling update does not wait until the old pod has ended.
+        // A rolling update does not wait until the old pod has ended, so it cannot be used for a
+        // pod that must not overlap with its successor.
         if order == Order::StopFirst && pod.is_single && pod.is_exclusive {
             return None;
         }
@@ -112,7 +117,7 @@ fn holds_host_ports(pod: &Pod) -> bool {
     pod.is_on_host_network() || ports.any(|it| it.host_port.is_some())
 }
 
-/// Whether a container can write to a volume that its successor mounts too.
+/// Whether a container can write to a volume that the next pod mounts too.
 fn writes_lasting_files(pod: &Pod) -> bool {
     let is_lasting = |it: &&Volume| {
         it.persistent_volume_claim.is_some() || it.host_path.is_some() || it.nfs.is_some()

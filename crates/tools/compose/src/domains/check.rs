@@ -16,12 +16,13 @@ use k8s_openapi::api::core::v1::{Event, Node, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::annotation;
+use kontiki_base::retry::Policy;
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output::Progress;
 use kontiki_outbound::Trust;
 use kontiki_routes::{HTTPS_PORT, NODE_CONDITION, issuance};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::network::{Network, Reply, System};
 use super::objects::secret_name;
@@ -33,9 +34,10 @@ use crate::service::Condition;
 use crate::workload::Kind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// An obstacle is shown once it has lasted this long, so that passing ones are not.
+/// An obstacle is only shown after it has lasted this long, so that brief ones are not shown.
 const NOTE_DELAY: Duration = Duration::from_secs(3);
-/// The bodies by which the proxy's own 308 and 404 differ from those of other servers and of pods.
+/// The bodies of the proxy's own 308 and 404 responses. They tell the proxy from other servers and
+/// from pods.
 const PROXY_REDIRECT: &str = "redirecting to the URL in the Location header";
 const PROXY_NOT_FOUND: &str = "no Ingress or route matches this host and path";
 
@@ -54,17 +56,18 @@ pub(super) enum Stage {
     Dns,
     /// The issuer has yet to store the certificate.
     Issuing,
-    /// The issuer has failed, or refuses.
+    /// The issuer has failed, or refuses to issue the certificate.
     NotIssued,
     /// The request fails.
     Request,
 }
 
 impl Stage {
-    /// How long the obstacle may last while nothing is wrong.
+    /// How long an obstacle at this stage may last before the check fails.
     fn timeout(self) -> Duration {
         match self {
-            // An event of the issuer may be that of an earlier attempt.
+            // A failure of the issuer gets some time too, because its event may be from an earlier
+            // attempt.
             Self::Dns | Self::NotIssued => Duration::from_secs(10),
             Self::NotServed | Self::Request => Duration::from_secs(60),
             Self::Issuing => Duration::MAX,
@@ -81,7 +84,7 @@ impl Stage {
 pub(super) struct Status {
     /// The addresses of the Ingress.
     pub addresses: Vec<IpAddr>,
-    /// The authorities of the certificate; `None` while there is none.
+    /// The CAs that verify the certificate; `None` while there is no certificate.
     pub trust: Option<Trust>,
     /// The issuer's newest event about the certificate.
     pub order: Option<Obstacle>,
@@ -89,8 +92,8 @@ pub(super) struct Status {
     pub listener: Option<Result<SocketAddr, String>>,
 }
 
-/// Waits for the services with a domain, and prints each of their URLs that has answered. `timeout`
-/// limits each wait. An error says nothing about the release, which is in place.
+/// Waits for the services that have a domain, and prints each URL that answers. `timeout` limits
+/// each wait. The project has already been applied, and stays applied if this fails.
 pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> Result<()> {
     let mut progress = Progress::default();
     let mut lines = Vec::new();
@@ -99,10 +102,14 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
     for service in &project.services {
         let is_scaled_to_zero =
             matches!(&service.workload.kind, Kind::Deployment(spec, _) if spec.replicas == Some(0));
-        let Some(domain) = service.domain.as_ref().filter(|_| !is_scaled_to_zero) else { continue };
+        if is_scaled_to_zero {
+            continue;
+        }
+        let Some(domain) = &service.domain else { continue };
         let name = service.name.as_str();
         progress.begin(name);
-        // Until then, the containers of the previous release would answer.
+        // Wait for the new pods first, because the containers of the previous release would answer
+        // too.
         let own = (name, &service.workload);
         progress::wait(cluster, &mut progress, own, Condition::Healthy, timeout).await?;
         let results = {
@@ -131,9 +138,12 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
                     is_local_authority |= trust != Trust::System;
                     lines.push(format!("{name} answers at {url}"));
                 }
-                Err(Obstacle { stage: Stage::Dns, text }) => failures.push(text),
+                Err(Obstacle { stage: Stage::Dns, text }) => {
+                    failures.push(text.trim_end_matches('.').to_owned());
+                }
                 Err(Obstacle { text, .. }) => failures.push(format!(
-                    "{text} (see `kontiki explain -n {} ingress/{}`)",
+                    "{}. See `kontiki explain -n {} ingress/{}`",
+                    text.trim_end_matches('.'),
                     cluster.namespace,
                     domain.name()
                 )),
@@ -142,15 +152,16 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
     }
     if is_local_authority {
         eprintln!(
-            "note: the certificates are from the cluster's own authority, so browsers warn until you import it; \
-             `kubectl -n kube-system get configmap kontiki-local-ca -o jsonpath='{{.data.ca\\.crt}}'` prints it"
+            "note: the certificates are from the cluster's own CA, so browsers warn until you \
+             import that CA. To print it, run `kubectl -n kube-system get configmap \
+             kontiki-local-ca -o jsonpath='{{.data.ca\\.crt}}'`."
         );
     }
     for line in lines {
         println!("{line}");
     }
     failures.dedup();
-    ensure!(failures.is_empty(), "the services are up, but {}", failures.join("; and "));
+    ensure!(failures.is_empty(), "the services are up, but {}.", failures.join(". Also, "));
     Ok(())
 }
 
@@ -160,7 +171,8 @@ pub(super) async fn wait<T>(
     timeout: Duration,
     note: &impl Fn(&str),
 ) -> Result<T, Obstacle> {
-    let started = Instant::now();
+    let mut attempts = Policy::within(timeout, POLL_INTERVAL).start();
+    attempts.next().await;
     let mut current = None;
     loop {
         let obstacle = match attempt().await {
@@ -172,18 +184,18 @@ pub(super) async fn wait<T>(
         if since.elapsed() >= obstacle.stage.timeout() {
             return Err(obstacle);
         }
-        if started.elapsed() >= timeout {
+        if attempts.is_last() {
             let text = format!("after {} s, {}", timeout.as_secs(), obstacle.text);
             return Err(obstacle.stage.with(text));
         }
         if since.elapsed() >= NOTE_DELAY {
             note(&obstacle.text);
         }
-        sleep(POLL_INTERVAL).await;
+        attempts.next().await;
     }
 }
 
-/// The URL of a route if it answers now, and the authorities with which it was verified.
+/// Checks a route once. Returns its URL and the CAs that verified its certificate.
 async fn observe(
     cluster: &Cluster,
     domain: &Domain,
@@ -199,7 +211,7 @@ async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Resul
     let objects = &cluster.objects;
     let namespace = &cluster.namespace;
     let ingress = objects.get(&cluster.path(&json!(domain.ingress()))?).await?;
-    let ingress = Ingress::decode(&ingress.context("its Ingress was deleted")?)?;
+    let ingress = Ingress::decode(&ingress.context("the Ingress was deleted")?)?;
     let balancer = ingress.status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default();
     let mut status = Status {
         addresses: balancer.iter().filter_map(|it| it.ip.as_ref()?.parse().ok()).collect(),
@@ -213,7 +225,8 @@ async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Resul
             break;
         }
     }
-    // By name and not by uid, because the issuer's pause outlasts `down`.
+    // Select events by name and not by UID. The issuer's pause after a failure outlasts `down`, so
+    // the event may belong to an earlier Ingress of the same name.
     let path = format!(
         "/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.kind%3DIngress,involvedObject.name%3D{}",
         domain.name()
@@ -223,7 +236,7 @@ async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Resul
         status.order = newest_order(&Event::decode_items(&events.json()?)?, &route.name);
     }
     if domain.site == Some(Site::Local) {
-        let ip = status.addresses.first().filter(|_| !cluster.is_at_localhost);
+        let ip = if cluster.is_at_localhost { None } else { status.addresses.first() };
         let ip = ip.copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
         let nodes = objects.send("GET", "/api/v1/nodes", None).await?;
         let port = match nodes.code {
@@ -235,12 +248,13 @@ async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Resul
     Ok(status)
 }
 
-/// The cluster's own authority if it has signed the certificate, and otherwise the machine's.
+/// The CAs to trust: the cluster's own CA if it signed the certificate, and otherwise the CAs of
+/// this machine.
 fn authorities(secret: &Secret) -> Result<Trust> {
     let is_local = annotation(&secret.metadata, issuance::ISSUER_ANNOTATION) == Some("local");
-    match secret.data.as_ref().and_then(|data| data.get("ca.crt")).filter(|_| is_local) {
-        Some(pem) => Ok(Trust::from_pem(&String::from_utf8_lossy(&pem.0))?),
-        None => Ok(Trust::System),
+    match secret.data.as_ref().and_then(|data| data.get("ca.crt")) {
+        Some(pem) if is_local => Ok(Trust::from_pem(&String::from_utf8_lossy(&pem.0))?),
+        _ => Ok(Trust::System),
     }
 }
 
@@ -255,8 +269,9 @@ pub(super) fn newest_order(events: &[Event], host: &str) -> Option<Obstacle> {
     Some(stage.with(text(event)?))
 }
 
-/// The port at which the nodes' proxy serves HTTPS. If it has been moved, a condition's message
-/// ends with `Ingresses use port 8080 for HTTP and 8443 for HTTPS`.
+/// The port at which the proxy on the nodes serves HTTPS. If that is not the default port, the
+/// message of the node's condition ends with words such as `Ingresses use port 8080 for HTTP and
+/// 8443 for HTTPS`.
 pub(super) fn https_port(nodes: &[Node]) -> Result<u16, String> {
     let conditions = nodes.iter().filter_map(|it| typed::node_condition(it, NODE_CONDITION));
     let Some(condition) = conditions.max_by_key(|it| it.status == "True") else {
@@ -312,9 +327,9 @@ pub(super) async fn try_route(
     Err(Stage::Request.with(format!("{url} {cause}{refusal}")))
 }
 
-/// A name leads to the cluster if it has one of the cluster's addresses, or if the proxy answers
-/// there, as it does behind NAT or a load balancer. A valid certificate alone could be that of the
-/// server from which the site is moving.
+/// Checks that a name leads to the cluster. It does if it resolves to an address of the cluster, or
+/// if the proxy answers under it, as it does behind NAT or a load balancer. A valid certificate is
+/// no proof, because it could come from the server that the site is moving away from.
 async fn check_dns(
     network: &impl Network,
     Route { name, path, .. }: &Route,
@@ -339,7 +354,8 @@ async fn check_dns(
         format!("resolves to {}, which does not lead to this cluster", list(&resolved))
     };
     Err(Stage::Dns.with(format!(
-        "{name} {problem}; point it at {}, or at a public address that forwards the ports 80 and 443 there",
+        "{name} {problem}. Point the name at {}, or at a public address that forwards the ports \
+         80 and 443 there",
         list(addresses)
     )))
 }

@@ -1,4 +1,5 @@
-//! The lookups and requests with which a URL is checked from this machine.
+//! The DNS lookups and HTTP requests that check a URL from this machine. [`Network`] is a trait so
+//! that tests can replace them.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -20,9 +21,10 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use url::{Position, Url};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than the 5 s after which the proxy reports a pod that it cannot reach.
+/// The proxy reports an unreachable pod after 5 s. The timeout is longer, so that the user sees
+/// that report.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The proxy's own responses have one short line.
+/// Only short bodies are read. The proxy's own responses have one short line.
 const MAX_TEXT_BYTES: usize = 256;
 
 pub struct Reply {
@@ -35,12 +37,13 @@ pub trait Network {
     /// The addresses of a name; none if the lookup fails.
     async fn resolve(&self, name: &str) -> Vec<IpAddr>;
 
-    /// Sends a GET, and follows no redirect. With `at`, it connects there instead of resolving the
-    /// host of an HTTPS URL, because only browsers and curl know the names below `localhost`.
+    /// Sends a GET, and follows no redirect. With `at`, connects to that address instead of
+    /// resolving the host of an HTTPS URL. That is needed for names below `localhost`, which only
+    /// browsers and curl resolve.
     async fn get(&self, url: &str, at: Option<SocketAddr>, trust: &Trust) -> Result<Reply>;
 }
 
-/// This machine's resolver and HTTP proxies.
+/// Uses the resolver and the HTTP proxy settings of this machine.
 pub struct System;
 
 impl Network for System {

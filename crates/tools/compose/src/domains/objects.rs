@@ -1,5 +1,5 @@
-//! The objects of a domain, and the settings with which its pods are replaced without a failed
-//! request.
+//! Builds the Service, the Ingress and the PodDisruptionBudget of a domain. Also has the pod
+//! settings that let an update replace pods without a failed request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,17 +23,18 @@ use crate::ports::tcp_ports;
 
 /// The kinds that [`Domain::objects`] returns. No other shared object of a project has them.
 pub const KINDS: [&str; 3] = ["Service", "Ingress", "PodDisruptionBudget"];
-/// How long a pod keeps serving after its deletion, until every proxy has heard of it.
+/// How long a pod keeps serving after its deletion, so that every proxy has time to stop sending it
+/// requests.
 pub const STOP_DELAY_SECONDS: i64 = 5;
-/// The first annotation redirects HTTP to HTTPS. It also makes the proxy behave as nginx, so the
-/// second keeps uploads streaming.
+/// The annotations of the Ingress. The first redirects HTTP to HTTPS. It also makes the proxy
+/// behave like nginx, which buffers uploads, so the second turns that buffering off.
 const ANNOTATIONS: [(&str, &str); 2] = [
     ("nginx.ingress.kubernetes.io/ssl-redirect", "true"),
     ("nginx.ingress.kubernetes.io/proxy-request-buffering", "off"),
 ];
 
-/// The TLS Secret of a host. Services that share the host share its certificate, and a host that
-/// fails validation does not hold up others.
+/// The name of the TLS Secret for a host. With one Secret per host, services that share a host
+/// share its certificate, and a host that fails validation does not hold up other hosts.
 pub fn secret_name(host: &str) -> String {
     format!("tls-{host}")
 }
@@ -46,7 +47,7 @@ impl Domain {
         objects
     }
 
-    /// The name of its objects.
+    /// The name of the domain's objects.
     pub(super) fn name(&self) -> &str {
         self.metadata.name.or_empty()
     }
@@ -115,9 +116,11 @@ pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Keeps the pod unready until a port accepts connections. This is a startup probe, because a
-/// readiness probe would replace the image's `HEALTHCHECK`, which only the node knows. It never
-/// gives up, as Compose restarts no container for being unhealthy.
+/// Keeps the pod unready until a port accepts connections.
+///
+/// This uses a startup probe, because a readiness probe would replace the image's `HEALTHCHECK`,
+/// which only the node knows. The probe never gives up, because Compose does not restart a
+/// container for being unhealthy.
 pub fn wait_for_port(pod: &mut PodSpec, port: u16) {
     let action = TCPSocketAction { port: IntOrString::Int(port.into()), host: None };
     if let Some(container) = pod.containers.first_mut() {
@@ -142,8 +145,9 @@ pub fn spread(pod: &mut PodSpec, labels: &Labels) {
     }]);
 }
 
-/// Sets the pause before the containers get their stop signal, unless they have a hook of their
-/// own. The grace period includes the pause, and so grows with it.
+/// Adds a pause before the containers get their stop signal. Containers with their own `pre_stop`
+/// hook get none. The pause counts towards the grace period, so the grace period is extended by the
+/// same time.
 pub fn delay_stop(pod: &mut PodSpec, seconds: i64) {
     let mut added_seconds = 0;
     for container in &mut pod.containers {

@@ -11,13 +11,15 @@ use url::Host;
 use crate::mapping::{Mapping, scalar};
 
 pub const KEY: &str = "x-domain";
-/// The port of a service that names none.
+/// The port that is used if the service names none.
 const DEFAULT_PORT: u16 = 80;
-/// Each name has a certificate of its own, and Let's Encrypt issues 50 a week for a domain.
+/// The maximum number of routes per service. Each name needs its own certificate, and Let's Encrypt
+/// issues only 50 a week for a domain.
 pub(super) const MAX_ROUTES: usize = 32;
-/// Leaves room for what the names of a local host and of its TLS Secret add, within 253 bytes.
+/// A DNS name has at most 253 bytes. This leaves room for the suffix `.localhost`, and for what the
+/// name of the TLS Secret adds.
 const MAX_NAME_BYTES: usize = 220;
-/// Limits a name before its conversion to ASCII, and a path.
+/// The limit for a path, and for a name before its conversion to ASCII.
 const MAX_TEXT_BYTES: usize = 1024;
 
 /// The requests that go to one port of a service.
@@ -40,12 +42,12 @@ impl Route {
 /// Consumes `x-domain`. `ports` are the container's TCP ports that the file names.
 pub fn take(service: &mut Mapping<'_>, ports: &BTreeSet<u16>) -> Result<Vec<Route>> {
     let items = service.list(KEY);
-    refuse(service, "unknown key; write `x-domain`, which also takes a list")?;
+    refuse(service, "unknown key. Instead, write `x-domain`, which also takes a list.")?;
     parse_all(items, ports).with_context(|| service.path(KEY))
 }
 
-/// Fails with `reason` if the keys have `x-domain` or another spelling of it. Compose ignores
-/// unknown extensions, but such a mistake would take the site down.
+/// Fails with `reason` if the keys contain `x-domain` or a misspelling of it. Compose ignores
+/// unknown extensions, but a misplaced or misspelled `x-domain` would take the site down.
 pub fn refuse(keys: &Mapping<'_>, reason: &str) -> Result<()> {
     let is_domain = |key: &&str| {
         let letters: String = key.chars().filter(char::is_ascii_alphanumeric).collect();
@@ -72,7 +74,7 @@ fn parse_all(items: Vec<Value>, ports: &BTreeSet<u16>) -> Result<Vec<Route>> {
     Ok(routes)
 }
 
-/// `None` for an empty name, which is what an unset variable leaves.
+/// Parses one entry. Returns `None` for an empty name, which results from an unset variable.
 fn parse(item: Value, ports: &BTreeSet<u16>) -> Result<Option<Route>> {
     let fields = match item {
         Value::Object(fields) => fields,
@@ -104,11 +106,12 @@ fn parse_name(text: &str) -> Result<String> {
     let expected = "expected a DNS name such as shop.example.com";
     if text.contains(['/', ':']) {
         return Err(invalid(
-            "write the host alone, as in shop.example.com; the long form has `port` and `path`",
+            "write the host alone, as in shop.example.com. For a port or a path, use the long \
+             form with `name`, `port` and `path`.",
         ));
     }
     if text.contains('*') {
-        return Err(invalid("a wildcard gets no certificate; list the names"));
+        return Err(invalid("a wildcard gets no certificate. List each name instead."));
     }
     if text.contains([',', ' ']) {
         return Err(invalid("write several names as a list"));
@@ -152,7 +155,8 @@ fn choose_port(text: &str, ports: &BTreeSet<u16>) -> Result<u16> {
         [] => Ok(DEFAULT_PORT),
         [only] => Ok(*only),
         [first, second, ..] => bail!(
-            "the service has several ports, such as {first} and {second}; choose one, as in `x-domain: {{name: NAME, port: {first}}}`"
+            "the service has several ports, such as {first} and {second}. Choose one, as in \
+             `x-domain: {{name: NAME, port: {first}}}`."
         ),
     }
 }

@@ -1,8 +1,9 @@
-//! Adapts the domains of a project to a cluster, and refuses those that it would not serve, before
-//! anything is changed.
+//! Adapts the domains of a project to the cluster, and refuses domains that the cluster would not
+//! serve. This happens before anything is changed.
 //!
-//! A user with the rights of one namespace can read neither the settings nor the Ingresses of
-//! others. The warnings of a dry run tell that user about both.
+//! A user who has rights in only one namespace can read neither the cluster settings nor the
+//! Ingresses of other namespaces. The checks therefore use the warnings of a dry run, which reveal
+//! both.
 
 use std::collections::BTreeSet;
 
@@ -25,15 +26,15 @@ use crate::service::Service;
 /// The label of the nodes that `kontiki start` runs.
 const LOCAL_CLUSTER: &str = "kontiki.io/local-cluster";
 /// How long the only pod of a service keeps serving after its deletion. Proxies use a terminating
-/// pod while there is no other, so this is the time that its successor has to become ready.
+/// pod while there is no other, so the next pod has this long to become ready.
 const OVERLAP_SECONDS: i64 = 20;
-/// Parts of the server's warnings about an Ingress, which are only text.
+/// Phrases that identify the server's warnings about an Ingress. Warnings have no code to match.
 const RESERVED: &str = "is reserved for other namespaces";
 const SHARED: &str = "is also used by";
 const NO_SECRET: &str = "does not exist; until it does";
 
-/// Whether the cluster is one of `kontiki start`. A loopback address alone may be the end of a
-/// tunnel, so it only decides if the user sees no nodes.
+/// Whether `kontiki start` created the cluster. The label of the nodes decides. A loopback address
+/// of the API may be the end of a tunnel, so the address only decides if the user sees no nodes.
 pub async fn is_local_cluster(cluster: &Cluster) -> Result<bool> {
     let nodes = cluster.nodes().await?.map(Node::decode_items).transpose()?;
     Ok(match nodes.filter(|nodes| !nodes.is_empty()) {
@@ -42,8 +43,8 @@ pub async fn is_local_cluster(cluster: &Cluster) -> Result<bool> {
     })
 }
 
-/// Replaces the objects of the project's domains by those that its selected services need in this
-/// cluster. A second call does nothing.
+/// Replaces the domain objects in `project.shared` with the objects that the selected services need
+/// in this cluster. A second call does nothing.
 pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     let first = project.services.iter().find_map(|it| it.domain.as_ref());
     if first.is_some_and(|it| it.site.is_some()) {
@@ -52,7 +53,7 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     project.shared.retain(|it| !KINDS.contains(&kind_of(it)));
     let Some(first) = first else { return Ok(()) };
     let is_local = is_local_cluster(cluster).await?;
-    // Whoever sets an ACME issuer for a local cluster has made its machine a server.
+    // A local cluster with an ACME issuer is used as a public server.
     let site = if is_local && !has_acme_issuer(cluster, first).await? {
         Site::Local
     } else {
@@ -81,8 +82,10 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     Ok(())
 }
 
-/// Returns a note if a drain can fail the service's requests. `is_drained` means that the cluster
-/// has other machines to which a drain moves pods; without them, a budget would block it for ever.
+/// Adapts the domain of a service to the cluster. Returns a note if a drain can make requests fail.
+///
+/// `is_drained` means that the cluster has other machines to which a drain can move pods. Without
+/// them, a PodDisruptionBudget would block a drain forever.
 pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Result<Option<String>> {
     let Some(domain) = &mut service.domain else { return Ok(None) };
     domain.site = Some(site);
@@ -94,7 +97,7 @@ pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Resu
             }
         }
     } else if let Some(route) = domain.routes.iter().find(|it| it.is_local()) {
-        bail!("{} only works on a local cluster; give the service its public name", route.name);
+        bail!("{} only works on a local cluster. Give the service its public name.", route.name);
     }
     Ok(match domain.drain {
         _ if !is_drained => {
@@ -104,11 +107,13 @@ pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Resu
         Drain::Overlap => {
             objects::delay_stop(service.workload.pod_spec_mut(), OVERLAP_SECONDS);
             Some(format!(
-                "with one replica, a drain of its node fails requests unless the next container is ready within {OVERLAP_SECONDS} s; set `deploy.replicas: 2`"
+                "with one replica, a drain of its node fails requests unless the next container \
+                 is ready within {OVERLAP_SECONDS} s. To avoid that, set `deploy.replicas: 2`."
             ))
         }
         Drain::Interrupted => Some(
-            "a drain of its node fails requests, because its containers are tied to a node or must not overlap"
+            "requests fail while the service's node is drained, because its containers are tied \
+             to a node or must not overlap"
                 .to_owned(),
         ),
         Drain::OneAtATime | Drain::Unaffected => None,
@@ -122,7 +127,8 @@ async fn has_acme_issuer(cluster: &Cluster, domain: &Domain) -> Result<bool> {
     let response = cluster.objects.send("GET", &path, None).await?;
     match response.code {
         404 => Ok(false),
-        // The server warns of a missing Secret unless the settings name an issuer.
+        // The user may not read the settings, so try an Ingress with a missing Secret. The server
+        // warns about that unless the settings name an issuer.
         403 => {
             let mut ingress = domain.ingress();
             for tls in ingress.spec.iter_mut().flat_map(|it| it.tls.iter_mut().flatten()) {
@@ -143,15 +149,17 @@ async fn dry_run(cluster: &Cluster, ingress: &Ingress) -> Result<Vec<String>> {
     let object = json!(ingress);
     let response =
         cluster.objects.apply_at(&cluster.path(&object)?, &object, "&dryRun=All").await?;
-    response.check().context("the cluster refuses its Ingress")?;
+    response.check().context("the cluster refuses the Ingress for this domain")?;
     Ok(response.warnings)
 }
 
-/// Fails if a domain would not be served, or would take a host from somebody else. `others` are the
-/// namespace's Ingresses that are not the project's, and `warnings` those of the dry run.
+/// Fails if a domain would not be served, or would take a host from another Ingress. `others` are
+/// the Ingresses in the namespace that do not belong to the project, and `warnings` come from the
+/// dry run.
 ///
-/// Returns the conflicts over hosts that the project has `served` so far. These are no errors,
-/// because anybody could otherwise block its updates.
+/// Returns the conflicts over hosts that the project already serves, which are listed in `served`.
+/// These conflicts are not errors, because anybody could otherwise block updates of the project by
+/// claiming its host.
 pub(super) fn check(
     domain: &Domain,
     others: &[&Ingress],
@@ -161,7 +169,8 @@ pub(super) fn check(
     let name = domain.name();
     ensure!(
         others.iter().all(|it| typed::name_of(*it) != name),
-        "the Ingress {name} already exists and does not belong to this project; delete it, or choose another --namespace"
+        "the Ingress {name} already exists and does not belong to this project. Delete it, or \
+         choose another --namespace."
     );
     if let Some(warning) = warnings.iter().find(|it| it.contains(RESERVED)) {
         bail!("{warning}");
@@ -171,7 +180,10 @@ pub(super) fn check(
         let rivals = others.iter().filter(|it| objects::paths(it).any(|(other, _)| other == host));
         let in_namespace = rivals.map(|it| {
             let rival = typed::name_of(*it);
-            format!("the Ingress {rival} already serves {host}; delete it, or choose another name")
+            format!(
+                "the Ingress {rival} already serves {host}. Delete that Ingress, or choose \
+                 another name."
+            )
         });
         let shared = format!("host {host} {SHARED}");
         let elsewhere = warnings.iter().filter(|it| it.contains(&shared)).cloned();
@@ -183,9 +195,10 @@ pub(super) fn check(
         let missing = format!("Secret {secret} {NO_SECRET}");
         ensure!(
             domain.site == Some(Site::Local) || !warnings.iter().any(|it| it.contains(&missing)),
-            "{host} would get no certificate, because the cluster has no issuer; have an administrator run \
-             `kontiki config set certificate-issuer=letsencrypt acme-email=ADDRESS`, or store your own with \
-             `kubectl create secret tls {secret} --cert=FILE --key=FILE`"
+            "{host} would get no certificate, because the cluster has no issuer. Ask an \
+             administrator to run `kontiki config set certificate-issuer=letsencrypt \
+             acme-email=ADDRESS`, or store your own certificate with `kubectl create secret tls \
+             {secret} --cert=FILE --key=FILE`."
         );
     }
     Ok(conflicts)

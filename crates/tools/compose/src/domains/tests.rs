@@ -286,7 +286,8 @@ fn hosts_that_would_not_be_served_are_refused() {
 const CLUSTER: [u8; 4] = [192, 0, 2, 1];
 const REDIRECT: (u16, &str) = (308, "redirecting to the URL in the Location header");
 
-/// The address of every name, and the responses over HTTP and HTTPS. The status 0 is a failure.
+/// A fake network. Its fields are the address that every name resolves to, the response over HTTP,
+/// and the response over HTTPS. The status 0 stands for a failed request.
 struct FakeNetwork(Option<[u8; 4]>, (u16, &'static str), (u16, &'static str));
 
 impl Network for FakeNetwork {
@@ -324,7 +325,10 @@ async fn only_a_pod_of_this_cluster_counts_as_an_answer() {
             FakeNetwork(here, REDIRECT, (0, "expired")),
             "Request: https://a.io/ does not answer: exp",
         ),
-        (FakeNetwork(None, refused, refused), "Dns: a.io does not resolve; point it at 192.0.2.1"),
+        (
+            FakeNetwork(None, refused, refused),
+            "Dns: a.io does not resolve; Point the name at 192.0.2.1",
+        ),
         (FakeNetwork(elsewhere, (308, ""), (200, "")), "Dns: a.io resolves to 192.0.2.9, which"),
     ] {
         let result = try_route(&network, &route("a.io"), &status).await;

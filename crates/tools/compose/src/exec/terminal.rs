@@ -13,7 +13,7 @@ pub struct RawTerminal {
 
 impl RawTerminal {
     pub fn enter() -> Result<Self> {
-        let failed = "failed to set up the terminal; use -T to run without one";
+        let failed = "failed to set up the terminal (use -T to run without one)";
         let saved = tcgetattr(stdin()).context(failed)?;
         let mut raw = saved.clone();
         raw.make_raw();

@@ -1,5 +1,5 @@
-//! Copies an image to every node under its own name. That is how pulled images reach the nodes, and
-//! all images if the cluster cannot keep them.
+//! Copies an image to every node under its original name. Pulled images reach the nodes this way.
+//! So do built images, if the cluster cannot store uploaded images.
 
 use anyhow::{Result, ensure};
 use futures::StreamExt as _;
@@ -25,6 +25,7 @@ pub(super) async fn to_nodes(client: &ApiClient, nodes: &[String], image: &str) 
     Ok(())
 }
 
+/// Fails if a copy to a node that needs it has failed, and prints a note for other failed copies.
 /// `results` are in the order of `names`.
 fn check_copies(names: &[String], results: Vec<Result<String>>, nodes: &[Node]) -> Result<()> {
     let mut causes = Vec::new();
@@ -32,7 +33,8 @@ fn check_copies(names: &[String], results: Vec<Result<String>>, nodes: &[Node]) 
         let Err(error) = result else { continue };
         let is_needed =
             nodes.iter().any(|it| typed::name_of(it) == name.as_str() && needs_copy(it));
-        // A user who may not load images relies on a registry, or on nodes that share the engine.
+        // A forbidden copy is not an error. A user who may not load images relies on a registry, or
+        // on nodes that share the local engine.
         if is_needed && reason_of(&error) != Reason::Forbidden {
             causes.push(format!("{error:#}"));
         } else {

@@ -1,4 +1,5 @@
-//! How a pod template names uploaded images, and remembers their names in the file.
+//! Reads and writes the references to uploaded images in a pod template. A container refers to such
+//! an image by its content, so an annotation remembers the name that the Compose file uses.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,12 @@ use crate::cluster::Existing;
 use crate::fields::set_annotation;
 use crate::workload::Workload;
 
-/// Annotation of pods with the file's name for the image of each container whose image was
-/// uploaded, as JSON.
+/// A pod annotation with a JSON object. For each container with an uploaded image, it has the name
+/// of that image in the Compose file.
 const IMAGE_NAMES: &str = "kontiki.io/compose-images";
 const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 
-/// The cluster's version of a converted workload.
+/// Finds the stored workload that corresponds to a converted one.
 pub(super) fn workload<'a>(existing: &'a Existing, converted: &Workload) -> Option<&'a Workload> {
     existing.workloads.iter().find(|it| it.name() == converted.name())
 }
@@ -29,7 +30,8 @@ pub(super) fn image<'a>(workload: &'a Workload, container: &str) -> Option<&'a s
     workload.containers().iter().find(|it| it.name == container)?.image.as_deref()
 }
 
-/// A damaged annotation counts as an empty one, because the next upload rewrites it.
+/// Reads [`IMAGE_NAMES`]. A damaged annotation counts as empty, because the next upload rewrites
+/// it.
 fn names(pod: &ObjectMeta) -> BTreeMap<String, String> {
     annotation(pod, IMAGE_NAMES).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
 }
@@ -41,7 +43,7 @@ pub(crate) fn name_in_file(pod: &ObjectMeta, container: &Container) -> String {
     name.unwrap_or_else(|| image.to_owned())
 }
 
-/// Whether a container runs an image that was uploaded for `name`.
+/// Whether a container of the stored workload runs an image that was uploaded for `name`.
 pub(super) fn is_uploaded(stored: &Workload, container: &str, name: &str) -> bool {
     let recorded = stored.template().metadata.as_ref().and_then(|it| names(it).remove(container));
     recorded.as_deref() == Some(name)
@@ -62,7 +64,7 @@ pub(super) fn set(
         own.image_pull_policy = Some("IfNotPresent".to_owned());
     }
     set_annotation(workload.pod_metadata_mut(), IMAGE_NAMES, &json!(names).to_string());
-    // This also holds if all nodes have that architecture, because others may join.
+    // Require the architecture even if all nodes have it, because other nodes may join later.
     architecture.map_or(Ok(()), |it| require_architecture(workload, it))
 }
 
@@ -82,14 +84,16 @@ pub(super) fn require_architecture(workload: &mut Workload, architecture: &str) 
     let required = required.or_insert_with(|| architecture.to_owned()).clone();
     ensure!(
         required == architecture,
-        "the containers of {} share a pod, but have images for {required} and {architecture}; give them the same `platform`",
+        "the containers of {} share a pod, but have images for {required} and {architecture}. \
+         Give them the same `platform`.",
         workload.name()
     );
     Ok(())
 }
 
-/// Records the images that were copied. Without any, containers whose images have not changed keep
-/// their record, so that a computer that lacks the images does not replace them.
+/// Records the IDs of the copied images in the pod template. If nothing was copied and the image
+/// names are unchanged, the earlier record stays. Otherwise `up` on a machine that lacks the images
+/// would replace the containers.
 pub(super) fn set_copied_ids(workload: &mut Workload, stored: Option<&Workload>, ids: &[&str]) {
     let is_unchanged = |stored: &&Workload| {
         workload.containers().iter().all(|it| image(stored, &it.name) == it.image.as_deref())

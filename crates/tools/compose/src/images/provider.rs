@@ -1,4 +1,5 @@
-//! The two ends between which a command passes images: the local Docker Engine, and the cluster.
+//! Moves images from the local Docker Engine to the cluster, for the duration of one command. Each
+//! image is uploaded or copied only once.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,13 +42,14 @@ pub(crate) struct Provider<'a> {
 }
 
 struct Nodes {
-    /// Empty if they are not known.
+    /// The architectures of the nodes; empty if they are unknown.
     architectures: Vec<String>,
-    /// Why the cluster cannot keep images, if it cannot.
+    /// Why the cluster cannot store uploaded images, if it cannot.
     obstacle: Option<String>,
 }
 
-/// Whether the local engine may have an image of this name, as opposed to one of the cluster's.
+/// Whether `name` can refer to an image in the local engine, as opposed to an image that was
+/// uploaded to the cluster.
 pub(super) fn is_local_name(name: &str) -> bool {
     Reference::parse(name).is_some() && ClusterImage::parse(name).is_none()
 }
@@ -139,24 +141,27 @@ impl<'a> Provider<'a> {
         match command.args(["--", name]).status().await {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 engine.pull(name, None).await.with_context(|| {
-                    format!("failed to pull {name} without the `docker` command and its logins")
+                    format!(
+                        "failed to pull {name} (there is no `docker` command, so your registry \
+                         logins were not used)"
+                    )
                 })?;
             }
             status => ensure!(
                 status.context("failed to run docker")?.success(),
-                "docker pull {name} has failed"
+                "docker pull {name} failed"
             ),
         }
         Ok(())
     }
 
-    /// Gives the cluster an image. Returns `None` if it cannot keep images.
+    /// Uploads an image to the cluster. Returns `None` if the cluster cannot store images.
     pub async fn upload(&self, name: &str, image: &NamedImage) -> Result<Option<ClusterImage>> {
         if let Some(obstacle) = &self.nodes().await?.obstacle {
             if self.has_noted_fallback.set(()).is_ok() {
                 eprintln!(
-                    "note: {obstacle}, so images are copied to each node by name; `undo` cannot \
-                     bring back an earlier build, and a new node needs another `up`"
+                    "note: {obstacle}, so images are copied to each node by name. As a result, \
+                     `undo` cannot bring back an earlier build, and a new node needs another `up`."
                 );
             }
             return Ok(None);
@@ -190,14 +195,17 @@ impl<'a> Provider<'a> {
             return Ok(());
         }
         let Some(nodes) = self.node_objects().await? else {
-            eprintln!("note: you have no access to nodes, so they have to have {name}, or pull it");
+            eprintln!(
+                "note: {name} is not copied, because you have no access to nodes. The nodes must \
+                 already have the image, or be able to pull it."
+            );
             return Ok(());
         };
         let nodes: Vec<String> = nodes.iter().map(|it| typed::name_of(it).to_owned()).collect();
         copy::to_nodes(self.api, &nodes, name).await
     }
 
-    /// Whether a container runs in the local engine, with another image than `id`.
+    /// Whether a container of `stored` runs in the local engine with an image other than `id`.
     pub(super) async fn runs_other_image(
         &self,
         stored: &Workload,

@@ -2,9 +2,10 @@
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// The container keeps the name from the file. Nodes have that image, or pull it.
+    /// The container keeps the image name from the Compose file. The nodes have that image, or pull
+    /// it.
     Name,
-    /// The cluster gets the image of the local engine.
+    /// The image of the local engine is uploaded to the cluster.
     Upload,
     /// The container keeps the image that was uploaded for it earlier.
     Deployed,
@@ -15,7 +16,7 @@ pub(super) enum Source {
 pub(super) struct Local {
     /// False for every image that the project builds, even if it was pushed to a registry.
     pub is_from_registry: bool,
-    /// Whether a node has its architecture.
+    /// Whether any node has the architecture of the image.
     pub can_run: bool,
 }
 
@@ -34,8 +35,9 @@ pub(super) fn choose(facts: Facts) -> Source {
     match facts.local {
         _ if facts.is_pulled_by_nodes => Source::Name,
         Some(Local { is_from_registry: false, .. }) => Source::Upload,
-        // Going back to the name would replace the containers after a mere `docker push`, and nodes
-        // may have an older image under it.
+        // Keep uploading an image that was uploaded before. Switching back to its name would
+        // replace the containers after a mere `docker push`, and the nodes may have an older image
+        // under that name.
         Some(Local { can_run: true, .. }) if facts.is_uploaded || facts.needs_upload => {
             Source::Upload
         }

@@ -1,5 +1,5 @@
-//! Refuses keys that contradict each other and references to what is not defined, and drops what
-//! nothing refers to.
+//! Checks the consistency of a project. Refuses keys that contradict each other and references to
+//! undefined entries, and drops the top-level entries that no service uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -172,7 +172,7 @@ fn check_references(
             None => bail!("depends_on: there is no service {other:?}"),
             Some(_) if dependency["required"] == false => {}
             Some(found) => bail!(
-                "depends_on: the service {other} is not enabled; add --profile {}",
+                "depends_on: the service {other} is not enabled. Add --profile {}.",
                 found["profiles"][0]
             ),
         }

@@ -1,4 +1,4 @@
-//! Finds a project's files, variables, folder and name from the flags, the `COMPOSE_*` variables
+//! Finds a project's files, variables, directory and name from the flags, the `COMPOSE_*` variables
 //! and the usual names.
 
 use std::path::{Path, PathBuf};
@@ -21,8 +21,8 @@ const OVERRIDE_FILES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-/// The Compose files and the project's folder. Adds the variables of `.env`, or of the files that
-/// replace it.
+/// The Compose files and the project's directory. Adds the variables of `.env`, or of the files
+/// that replace it.
 pub fn files(
     options: &Options,
     variables: &mut Variables,
@@ -64,7 +64,7 @@ pub fn files(
     if files.is_empty() {
         files = match variables.get("COMPOSE_FILE") {
             Some(list) if list.is_empty() => {
-                bail!("COMPOSE_FILE is empty; name a file in it, or unset it")
+                bail!("COMPOSE_FILE is empty. Name a file in it, or unset it.")
             }
             Some(list) => {
                 let separator = variables.get("COMPOSE_PATH_SEPARATOR").filter(|it| !it.is_empty());
@@ -74,8 +74,8 @@ pub fn files(
             None => default_files(&start, reader)?,
         };
     }
-    // The first `.env` can lead to a project in another folder, whose own `.env` then adds what is
-    // still unset.
+    // The first `.env` can lead to a project in another directory, whose own `.env` then adds what
+    // is still unset.
     let folder = folder_of(&files);
     if uses_default && folder != start {
         add_variables(default_env_file(&folder), variables, reader)?;
@@ -83,8 +83,8 @@ pub fn files(
     Ok((files, folder))
 }
 
-/// The current directory as the shell names it, since a project in a linked folder is named after
-/// the link.
+/// The current directory as the shell names it, since a project in a linked directory is named
+/// after the link.
 fn current_dir(variables: &Variables) -> Result<PathBuf> {
     let real = std::env::current_dir().context("cannot find the current directory")?;
     let logical = variables.get("PWD").map(|it| paths::clean(Path::new(it)));
@@ -101,7 +101,8 @@ fn is_default_env_disabled(variables: &Variables) -> Result<bool> {
     }
 }
 
-/// The `.env` of a folder. A folder of that name is usually a Python environment.
+/// The `.env` file of a directory. A directory with that name is skipped: it is usually a Python
+/// environment.
 pub fn default_env_file(folder: &Path) -> Option<PathBuf> {
     Some(folder.join(".env")).filter(|path| path.exists() && !path.is_dir())
 }
@@ -122,7 +123,7 @@ pub fn add_variables(
     Ok(())
 }
 
-/// The default file of the nearest folder that has one, and its override.
+/// The default file of the nearest directory that has one, and its override.
 fn default_files(start: &Path, reader: &Reader<'_>) -> Result<Vec<PathBuf>> {
     let preferred = |folder: &Path, names: [&str; 4]| {
         let mut found = names.into_iter().filter(|name| folder.join(name).exists());
@@ -160,10 +161,11 @@ pub fn names(
     let name = normalize(explicit.unwrap_or(&written));
     if let Some(explicit) = explicit.filter(|it| **it != name) {
         bail!(
-            "invalid project name {explicit:?}: use lowercase letters, digits, - and _, and start with a letter or digit"
+            "invalid project name {explicit:?}: use lowercase letters, digits, - and _, and start \
+             with a letter or digit"
         );
     }
-    ensure!(!name.is_empty(), "the project has no name; specify one with --project-name");
+    ensure!(!name.is_empty(), "the project has no name. Specify one with --project-name.");
     Ok((name, written))
 }
 

@@ -49,7 +49,10 @@ pub fn read(
         };
         if value.contains(char::REPLACEMENT_CHARACTER) {
             let path = show(path);
-            reader.warn(format!("{path}: {name:?} has bytes that are not UTF-8, which are replaced; save the file as UTF-8"));
+            reader.warn(format!(
+                "{path}: {name:?} has bytes that are not UTF-8, which are replaced. Save the file \
+                 as UTF-8."
+            ));
         }
         reader.spend(1, value.len())?;
         into.insert(name.to_owned(), value);

@@ -120,7 +120,7 @@ fn read_env_files(
         let format = match tree::text(&file["format"]) {
             "" | ".env" => Format::Compose,
             "raw" => Format::Raw,
-            other => bail!("unknown format {other:?}; write raw, or leave it out"),
+            other => bail!("unknown format {other:?}. Write raw, or leave out `format`."),
         };
         dotenv::read(path, format, &[variables, &own], &mut found, reader)?;
     }

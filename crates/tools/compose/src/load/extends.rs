@@ -94,7 +94,9 @@ impl Resolver<'_> {
     }
 
     fn source(&mut self, origin: &Origin) -> Result<&mut Source> {
-        if let Some(path) = origin.as_ref().filter(|_| !self.sources.contains_key(origin)) {
+        if !self.sources.contains_key(origin)
+            && let Some(path) = origin
+        {
             self.sources.insert(origin.clone(), read(path, self.scope)?);
         }
         self.sources.get_mut(origin).context("the file is not loaded")

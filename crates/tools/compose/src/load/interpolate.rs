@@ -85,16 +85,17 @@ impl Expansion<'_> {
                 self.reader.spend(0, value.len())?;
                 self.out.push_str(value);
             }
-            None => {
-                self.reader.warn(format!("the variable {name} is not set; using an empty string"))
-            }
+            None => self
+                .reader
+                .warn(format!("the variable {name} is not set, so an empty string is used")),
         }
         Ok(())
     }
 
     /// Expands what follows `${`, and returns the text after its closing brace.
     fn braced<'t>(&mut self, text: &'t str, depth: usize) -> Result<&'t str> {
-        const INVALID: &str = "expected ${NAME} or a form such as ${NAME:-default}; write a literal dollar sign as $$";
+        const INVALID: &str = "expected ${NAME} or a form such as ${NAME:-default}. Write a \
+            literal dollar sign as $$.";
         let (name, rule) = split_name(text);
         if name.is_empty() {
             bail!(INVALID);

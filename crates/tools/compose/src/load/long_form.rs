@@ -139,7 +139,7 @@ fn external(resource: &mut Value) -> Result<()> {
     let mut old = std::mem::replace(external, true.into());
     if let Some(name) = tree::take(&mut old, "name") {
         tree::set_default(resource, "name", name.clone());
-        ensure!(resource["name"] == name, "name and external.name differ; keep only name");
+        ensure!(resource["name"] == name, "name and external.name differ. Keep only name.");
     }
     match tree::fields(&old).find(|(key, _)| !key.starts_with("x-")) {
         Some((key, _)) => bail!("external: unknown key {key:?}"),

@@ -132,7 +132,7 @@ fn pairs(value: Value) -> Result<Vec<Value>> {
         match &value {
             Value::Null => pairs.push(name),
             Value::Array(values) => pairs.extend(values.iter().map(pair)),
-            Value::Object(_) => bail!("the value of {name:?} is a mapping; put it in quotes"),
+            Value::Object(_) => bail!("the value of {name:?} is a mapping. Put it in quotes."),
             value => pairs.push(pair(value)),
         }
     }

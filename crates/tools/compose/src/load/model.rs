@@ -28,7 +28,7 @@ impl File {
         let text = String::from_utf8(reader.bytes(path)?).map_err(|error| {
             let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
             let line = valid.split(|byte| *byte == b'\n').count();
-            anyhow!("line {line} is not UTF-8 text; save the file as UTF-8")
+            anyhow!("line {line} is not UTF-8 text. Save the file as UTF-8.")
         });
         let documents = text.and_then(|text| yaml::parse(&text, reader));
         Ok(Self { path: path.to_owned(), documents: documents.with_context(|| show(path))? })
@@ -38,7 +38,7 @@ impl File {
 /// The context in which the files of a project, or of an included one, are read.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
-    /// The folder that paths are relative to.
+    /// The directory that paths are relative to.
     pub folder: &'a Path,
     pub variables: &'a Variables,
     pub reader: &'a Reader<'a>,
@@ -94,7 +94,7 @@ pub fn overlay(model: &mut Value, document: Value, reader: &Reader<'_>) -> Resul
     Ok(())
 }
 
-/// Builds the project that an entry of `include` names, with its own folder and its own `.env`.
+/// Builds the project that an entry of `include` names, with its own directory and its own `.env`.
 fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value> {
     if including.len() > MAX_INCLUDE_DEPTH {
         bail!("includes are nested more than {MAX_INCLUDE_DEPTH} deep");

@@ -1,5 +1,5 @@
-//! Makes the paths of a project absolute, each relative to the folder of the file that it belongs
-//! to.
+//! Makes the paths of a project absolute. Each path is relative to the directory of the Compose
+//! file that contains it.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -37,7 +37,8 @@ pub fn resolve(document: &mut Value, folder: &Path, reader: &Reader<'_>) {
     let mounted = |value: &mut Value, is_writable: bool| {
         let written = tree::text(value).to_owned();
         absolute(value);
-        // In the root directory, these are what `${PWD}` and `${PWD}/data` expand to.
+        // If the project is in the root directory, `${PWD}` expands to `/`, and `${PWD}/data` to
+        // `//data`. Treat both as relative to the project.
         let is_pwd = is_in_root && (written.starts_with("//") || written == "/" && is_writable);
         if is_pwd || written != tree::text(value) {
             let path = clean(Path::new(tree::text(value)));
@@ -87,7 +88,8 @@ pub fn resolve(document: &mut Value, folder: &Path, reader: &Reader<'_>) {
 pub fn local_file(folder: &Path, path: &Path) -> Result<PathBuf> {
     if is_remote(&path.to_string_lossy()) {
         bail!(
-            "Compose files are not fetched from Git repositories or registries; download the file and give its path"
+            "Compose files are not fetched from Git repositories or registries. Download the \
+             file, and pass its path."
         );
     }
     Ok(clean(&folder.join(path)))

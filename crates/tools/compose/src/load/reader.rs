@@ -62,13 +62,15 @@ impl<'a> Reader<'a> {
     pub fn spend(&self, values: usize, text_bytes: usize) -> Result<()> {
         if add(&self.values, values) > MAX_VALUES {
             bail!(
-                "the project expands to more than {MAX_VALUES} values; look for aliases or includes that multiply each other"
+                "the project expands to more than {MAX_VALUES} values. Look for aliases or \
+                 includes that multiply each other."
             );
         }
         if add(&self.text_bytes, text_bytes) > MAX_TEXT_BYTES {
             let limit = MAX_TEXT_BYTES >> 20;
             bail!(
-                "the project expands to more than {limit} MiB; look for aliases or variables that multiply each other"
+                "the project expands to more than {limit} MiB. Look for aliases or variables that \
+                 multiply each other."
             );
         }
         Ok(())
@@ -103,7 +105,8 @@ impl<'a> Reader<'a> {
         let read = || {
             if add(&self.reads, 1) > MAX_READS {
                 bail!(
-                    "the project reads more than {MAX_READS} files; look for includes that multiply each other"
+                    "the project reads more than {MAX_READS} files. Look for includes that \
+                     multiply each other."
                 );
             }
             let source: Box<dyn Read> = if path == Path::new(STDIN) {
@@ -113,7 +116,7 @@ impl<'a> Reader<'a> {
             };
             let mut bytes = Vec::new();
             if source.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
-                bail!("it is larger than {} MiB", MAX_FILE_BYTES >> 20);
+                bail!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
             }
             self.spend(0, bytes.len())?;
             to_utf8(bytes)
@@ -139,7 +142,7 @@ fn to_utf8(bytes: Vec<u8>) -> Result<Vec<u8>> {
     let (units, decode): (&[u8], fn(_) -> u16) = match &bytes[..] {
         [0xef, 0xbb, 0xbf, rest @ ..] => return Ok(rest.to_vec()),
         [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => {
-            bail!("it is not UTF-8 or UTF-16 text; save it as UTF-8")
+            bail!("the file is not UTF-8 or UTF-16 text. Save it as UTF-8.")
         }
         [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
@@ -150,6 +153,6 @@ fn to_utf8(bytes: Vec<u8>) -> Result<Vec<u8>> {
     let pairs = units.chunks_exact(2);
     let is_whole = pairs.remainder().is_empty();
     let units: Vec<u16> = pairs.map(|pair| decode([pair[0], pair[1]])).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| is_whole);
-    Ok(text.context("it is not valid UTF-16 text; save it as UTF-8")?.into_bytes())
+    let text = if is_whole { String::from_utf16(&units).ok() } else { None };
+    Ok(text.context("the file is not valid UTF-16 text. Save it as UTF-8.")?.into_bytes())
 }

@@ -1,5 +1,5 @@
-//! What an unquoted YAML scalar means to Compose, and the text that it becomes again in a variable
-//! or label.
+//! Decides what an unquoted YAML scalar means to Compose, and converts it back to text for a
+//! variable or a label.
 //!
 //! Compose's parser mixes YAML 1.2 (`yes` is a string) with 1.1 (`022` is octal, `1_000` a number,
 //! `2024-01-31` a time).
@@ -17,7 +17,7 @@ pub fn resolve(text: &str) -> Result<Value> {
         "true" | "True" | "TRUE" => true.into(),
         "false" | "False" | "FALSE" => false.into(),
         "-0" => (-0.0).into(),
-        _ if is_infinite_or_nan(text) => bail!("{text} is not a finite number; put it in quotes"),
+        _ if is_infinite_or_nan(text) => bail!("{text} is not a finite number. Put it in quotes."),
         _ => number(text).unwrap_or_else(|| text.into()),
     })
 }
@@ -46,7 +46,11 @@ fn integer(text: &str) -> Option<Value> {
         _ if unsigned.starts_with('0') => (8, unsigned),
         _ => (10, unsigned),
     };
-    let magnitude = u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'))?;
+    // `from_str_radix` would accept a second sign.
+    if digits.starts_with('+') {
+        return None;
+    }
+    let magnitude = u64::from_str_radix(digits, radix).ok()?;
     if text.starts_with('-') {
         0_i64.checked_sub_unsigned(magnitude).map(Value::from)
     } else {

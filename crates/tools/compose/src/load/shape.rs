@@ -1,8 +1,8 @@
-//! The kinds of values in a Compose file: how each is checked after every file, and converted after
-//! the last one.
+//! Defines the shapes that values in a Compose file can have. Each value is checked after every
+//! file, and converted after the last file.
 //!
-//! The two are separate because a later file may replace a value that cannot be converted, such as
-//! an unset variable.
+//! Checking and converting are separate steps, because a later file may replace a value that cannot
+//! be converted, such as an unset variable.
 
 use std::collections::HashSet;
 
@@ -195,7 +195,10 @@ impl Shape {
             (Command, Value::String(command)) => {
                 let (words, operator) = values::words(&command).with_context(|| path.to_owned())?;
                 if let Some(operator) = operator {
-                    reader.warn(format!("{path}: as in Compose, everything from the unquoted {operator} on is dropped; use sh -c '...' to run it"));
+                    reader.warn(format!(
+                        "{path}: as in Compose, everything from the unquoted {operator} on is \
+                         dropped. To run the whole command, use sh -c '...'."
+                    ));
                 }
                 Ok(words.into())
             }
@@ -248,7 +251,7 @@ impl Shape {
                 let is_padded =
                     |name: &&str| value.is_array() && name.ends_with(char::is_whitespace);
                 if let Some(name) = pairs(&value).map(|(name, _)| name).find(is_padded) {
-                    bail!("the name {name:?} ends with a space; write NAME=value");
+                    bail!("the name {name:?} ends with a space. Write NAME=value.");
                 }
                 pairs(&value).collect()
             }
@@ -291,7 +294,7 @@ fn check_object(fields: &[Field], value: &Value, path: &str) -> Result<()> {
         let Some((_, shape)) = fields.iter().find(|(name, _)| name == key) else {
             let similar = fields.iter().find(|(name, _)| is_similar(name, key));
             let hint =
-                similar.map(|(name, _)| format!("; did you mean {name}?")).unwrap_or_default();
+                similar.map(|(name, _)| format!(". Did you mean {name}?")).unwrap_or_default();
             return Err(at(path, format!("unknown key {key:?}{hint}")));
         };
         shape.check(value, &tree::join(path, key))?;

@@ -120,7 +120,9 @@ pub fn device(text: &str) -> Result<Value> {
         [source] => (source, "", "rwm"),
         [source, target] => (source, target, "rwm"),
         [source, target, permissions] => (source, target, permissions),
-        _ => bail!("invalid device {text:?}: too many colons; use source, target and permissions"),
+        _ => bail!(
+            "invalid device {text:?}: too many colons, expected SOURCE[:TARGET[:PERMISSIONS]]"
+        ),
     };
     let target = if target.is_empty() { source } else { target };
     Ok(json!({"source": source, "target": target, "permissions": permissions}))

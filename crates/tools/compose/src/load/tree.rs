@@ -1,5 +1,5 @@
-//! Walks documents whose shape is not checked yet: whatever has another type than expected counts
-//! as empty.
+//! Helpers for walking a document whose shape has not been checked yet. A value of an unexpected
+//! type counts as empty.
 
 use anyhow::{Context, Result};
 pub use kontiki_apimachinery::json::lenient::{fields, items, text};

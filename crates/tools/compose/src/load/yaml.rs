@@ -38,7 +38,9 @@ impl Resets {
                 continue;
             };
             let parent = parents.iter().try_fold(&mut *value, |value, key| value.get_mut(key));
-            if let Some(parent) = parent.filter(|_| start == place) {
+            if start == place
+                && let Some(parent) = parent
+            {
                 tree::take(parent, key);
             }
         }
@@ -161,7 +163,7 @@ impl<'a> Expansion<'a> {
             tag.filter(|tag| !tag.starts_with("!!") && !["!", "!override"].contains(tag))
         {
             self.reader.warn(format!(
-                "the YAML tag {tag:?} is ignored; Compose knows !reset and !override"
+                "the YAML tag {tag:?} is ignored. Compose only knows !reset and !override."
             ));
         }
         Ok(Some(match &node.content {
@@ -191,7 +193,8 @@ impl<'a> Expansion<'a> {
             let Node { content, tag, line } = &nodes[pair[0]];
             let Content::Scalar(key, style) = content else {
                 bail!(
-                    "line {line}: a key must be a string; put values that start with {{ or [ in quotes"
+                    "line {line}: a key must be a string. Put values that start with {{ or [ in \
+                     quotes."
                 );
             };
             let key: &'a str = key;
@@ -213,7 +216,7 @@ impl<'a> Expansion<'a> {
                 continue;
             }
             if is_plain && !scalar::resolve(key).is_ok_and(|key| key.is_string()) {
-                bail!("line {line}: the key {key:?} is not a string; put it in quotes");
+                bail!("line {line}: the key {key:?} is not a string. Put it in quotes.");
             }
             self.path.push(key);
             let value = self.value(pair[1], depth + 1)?;
@@ -223,7 +226,7 @@ impl<'a> Expansion<'a> {
         for (key, value) in bases.into_iter().flat_map(tree::into_fields) {
             if seen.contains(key.as_str()) && !fields.contains_key(&key) {
                 self.reader.warn(format!(
-                    "{}: as in Compose, !reset does not remove what << merges in; use !override",
+                    "{}: as in Compose, !reset does not remove what << merges in. Use !override.",
                     tree::join(&self.place(), &key)
                 ));
             }
@@ -270,10 +273,11 @@ impl<'a> Expansion<'a> {
             [.., parent, key] if FREE_MAPPINGS.contains(&parent) && !key.is_empty() => {
                 let path = self.place();
                 self.reader.warn(format!(
-                    "{path}: as in Compose, a date becomes \"{time}\"; put it in quotes to keep it"
+                    "{path}: as in Compose, a date becomes \"{time}\". Put the date in quotes to \
+                     keep it as written."
                 ));
             }
-            _ => bail!("expected a string, but this is a date; put it in quotes"),
+            _ => bail!("expected a string, but this is a date. Put it in quotes."),
         }
         Ok(time.into())
     }

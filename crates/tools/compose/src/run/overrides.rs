@@ -1,5 +1,5 @@
-//! The flags of `run` that change a service, applied to the loaded file so that they are converted
-//! like its keys.
+//! Applies the flags of `run` that change a service. They are written into the loaded file, so that
+//! they are converted in the same way as its keys.
 
 use std::path::PathBuf;
 
@@ -118,7 +118,8 @@ impl Overrides {
 fn isolate(services: &mut Value, name: &str, warnings: &Warnings) {
     if let Some(host) = host_of(&services[name]).map(str::to_owned) {
         warnings.push(format!(
-            "services.{name}.network_mode: a one-off container is on the networks of {host}, but does not share its localhost"
+            "services.{name}.network_mode: a one-off container is on the networks of {host}, but \
+             does not share localhost with that service"
         ));
         for key in ["networks", "network_mode"] {
             let value = services[&host][key].clone();
@@ -139,8 +140,8 @@ fn isolate(services: &mut Value, name: &str, warnings: &Warnings) {
     service["restart"] = "no".into();
     service["container_name"] = Value::Null;
     service[crate::domains::KEY] = Value::Null;
-    // Like one of several replicas, it gets anonymous volumes of its own, and the service's names
-    // do not lead to it.
+    // With a scale of 2, the container is converted like one of several replicas: it gets its own
+    // anonymous volumes, and the names of the service do not resolve to it.
     service["scale"] = 2.into();
 }
 

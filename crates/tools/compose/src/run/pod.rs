@@ -57,7 +57,8 @@ impl<'a> OneOff<'a> {
         if response.code == 409 {
             let namespace = &cluster.namespace;
             bail!(
-                "the name {name} is in use; choose another, or run `kubectl delete pod -n {namespace} {name}`"
+                "the name {name} is in use. Choose another name, or run `kubectl delete pod -n \
+                 {namespace} {name}`."
             );
         }
         let created = response.json().context("failed to create the container's pod")?;
@@ -82,8 +83,8 @@ impl<'a> OneOff<'a> {
         Pod::decode(&pod.with_context(|| format!("the pod {} was deleted", self.name))?)
     }
 
-    /// The metadata of an object that is deleted with the pod. It lacks the label of the manager,
-    /// so that `up` does not take it for outdated.
+    /// The metadata of an object that is deleted with the pod. It lacks the `managed-by` label, so
+    /// that `up` does not delete the object as outdated.
     fn owned_metadata(&self, purpose: &str) -> ObjectMeta {
         let owner = OwnerReference {
             api_version: "v1".to_owned(),
@@ -100,12 +101,13 @@ impl<'a> OneOff<'a> {
         }
     }
 
-    /// Creates copies of the service's published Services that lead to this pod. `is_isolated`
-    /// means that the project has NetworkPolicies, which would block their clients.
+    /// Copies the Services of the service's published ports, and points the copies at this pod.
+    /// `is_isolated` means that the project has NetworkPolicies, so the pod needs a policy that
+    /// admits clients.
     pub async fn publish(&self, service: &Service, is_isolated: bool) -> Result<()> {
         let cluster = self.cluster;
         let own_labels = labels(&[(ONE_OFF, &self.name)]);
-        if let Some(mut spec) = isolation::open_published_ports(service).filter(|_| is_isolated) {
+        if is_isolated && let Some(mut spec) = isolation::open_published_ports(service) {
             spec.pod_selector = Some(selector(own_labels.clone()));
             let policy =
                 NetworkPolicy { metadata: self.owned_metadata(self.uid()), spec: Some(spec) };
@@ -117,7 +119,8 @@ impl<'a> OneOff<'a> {
             let spec = object.spec.get_or_insert_default();
             spec.selector = Some(own_labels.clone());
             spec.publish_not_ready_addresses = Some(true);
-            // With the policy `Local`, a Service only reports its ports once the container runs.
+            // Check the ports with the policy `Cluster` first. With `Local`, a Service only reports
+            // its ports once the container runs.
             let mut probe = object.clone();
             probe.spec.get_or_insert_default().external_traffic_policy = Some("Cluster".to_owned());
             cluster.objects.apply(&json!(probe), &cluster.namespace).await?;
@@ -178,7 +181,9 @@ async fn delete(cluster: &Cluster, resource: &str, selector: &str) -> Result<usi
         let grace = object["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(0);
         match tokio::time::timeout(Duration::from_secs(grace) + STOP_MARGIN, gone).await {
             Ok(gone) => gone?,
-            Err(_) => output::warn(&format!("{path} is not gone yet; its node may be down")),
+            Err(_) => {
+                output::warn(&format!("{path} has not been deleted yet. Its node may be down."))
+            }
         }
     }
     Ok(found.len())
@@ -190,8 +195,9 @@ fn random_name(project: &str, service: &str) -> String {
     format!("{prefix}-run-{:012x}", SystemRandom.bits() >> 16)
 }
 
-/// The pod for a workload's template. It keeps all labels but the one by which Services and
-/// workloads select the service's pods, so the policies of the service's networks apply to it.
+/// Makes the one-off pod from the template of a workload. The pod loses the label by which Services
+/// and workloads select the service's pods. It keeps the other labels, so the NetworkPolicies of
+/// the service's networks still apply.
 fn to_pod(workload: &Workload, name: &str, streams: Streams) -> Result<Pod> {
     let template = workload.template().clone();
     let mut metadata = template.metadata.unwrap_or_default();

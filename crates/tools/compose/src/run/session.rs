@@ -23,7 +23,7 @@ use crate::signals::{INTERRUPTED, Signals};
 const POLLS_PER_REPORT: usize = 30;
 /// How often attaching to a container that has started may fail.
 const MAX_ATTACH_FAILURES: usize = 10;
-/// With this signal, the command leaves a container that has ignored the earlier ones.
+/// The command exits at the signal with this number, if the container has ignored the earlier ones.
 const MAX_SIGNALS: usize = 3;
 
 enum State {
@@ -82,7 +82,9 @@ pub(super) async fn start(
             n_polls += 1;
             if n_polls % POLLS_PER_REPORT == 0 {
                 let mut lines = describe(&pod, &one_off.cluster.warnings(one_off.uid()).await);
-                lines.extend(why_unscheduled(&pod).map(|why| format!("no node can run it: {why}")));
+                lines.extend(
+                    why_unscheduled(&pod).map(|why| format!("no node can run the pod: {why}")),
+                );
                 for line in lines.into_iter().filter(|it| reported.insert(it.clone())) {
                     output::warn(&format!("the container has not started yet: {line}"));
                 }

@@ -1,5 +1,6 @@
-//! The claims of anonymous volumes. `up -V` gives a volume a claim of the next generation. As under
-//! Compose, the previous one is not deleted, so a rollback can return to it.
+//! Names the claims of anonymous volumes. `up -V` renews a volume by giving it a claim with the
+//! next generation number. As under Compose, the previous claim is not deleted, so a rollback can
+//! return to it.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ pub fn claim(mut metadata: ObjectMeta) -> PersistentVolumeClaim {
     shared::claim(metadata, None)
 }
 
-/// The name of the claim for a path of a service: the newest that is in use, or else the newest.
+/// The name of the claim for a path of a service. If the volume has several generations, this is
+/// the newest claim that a workload mounts, or else the newest claim.
 pub fn claim_name(existing: &Existing, service: &str, path: &str) -> String {
     let base = base_name(existing, service, path);
     let is_used = |name: &str| existing.workloads.iter().any(|it| it.mounted(CLAIM).contains(name));
@@ -41,7 +43,7 @@ fn base_name(existing: &Existing, service: &str, path: &str) -> String {
     unique_name(&format!("{}/{service}{path}", existing.label))
 }
 
-/// The existing claims of a volume, with their numbers.
+/// The existing claims of a volume, each with its generation number.
 fn generations<'a>(existing: &'a Existing, base: &str) -> impl Iterator<Item = (u32, &'a str)> {
     let names = existing.own.iter().filter(|it| kind_of(it) == CLAIM).map(name_of);
     names.filter_map(move |name| match name.strip_prefix(base)? {
@@ -50,7 +52,7 @@ fn generations<'a>(existing: &'a Existing, base: &str) -> impl Iterator<Item = (
     })
 }
 
-/// Gives new claims to the volumes that the requested services own.
+/// Implements `up -V`: gives new claims to the anonymous volumes that the requested services own.
 pub fn renew(project: &mut Project, existing: &Existing, request: &Request<'_>) {
     let mut successors = BTreeMap::new();
     for service in project.services.iter().filter(|it| request.renews(it)) {

@@ -1,11 +1,15 @@
-//! Decides what a bind mount becomes where the nodes do not see this command's files.
+//! Converts bind mounts for a cluster of servers, whose nodes do not have the files of this
+//! machine.
 //!
-//! | source | on servers |
+//! | source of the mount | what it becomes |
 //! |---|---|
-//! | configuration of the project | is shipped in a Secret |
-//! | a data directory of the project | becomes a claim if it is empty, or is refused |
-//! | one that a node has already | stays there, and its services are [pinned](super::pins) |
-//! | another absolute path | is the node's; its services are pinned if they keep data there |
+//! | configuration of the project | a copy in a Secret, which is called "shipping" it |
+//! | an empty data directory of the project | a claim |
+//! | a data directory of the project that has files | an error |
+//! | a directory of the project that a node already has | that directory of the node |
+//! | any other absolute path | that path of the node |
+//!
+//! A service that keeps data in a directory of a node is [pinned](super::pins) to that node.
 
 mod earlier;
 mod system;
@@ -33,10 +37,11 @@ use crate::shared::{self, Shared};
 
 /// The type of a mount whose source is a key of [`Shared::shipped`].
 pub const SHIPPED: &str = "shipped";
-/// Annotation of a claim, or of the record of a path, with the source whose files it has.
+/// The annotation that names the bind source whose files a claim holds. The ConfigMaps that record
+/// paths on nodes have it too.
 pub const SOURCE: &str = "kontiki.io/compose-source";
 
-/// Tells the paths of the project from those of a node.
+/// Tells paths that belong to the project from paths that belong to a node.
 pub struct LocalPaths {
     pub folder: PathBuf,
     /// See [`Loaded::relative_paths`](crate::Loaded::relative_paths).
@@ -44,11 +49,12 @@ pub struct LocalPaths {
 }
 
 impl LocalPaths {
-    /// A name for a path of the project that is the same in each checkout; `None` for a path of the
-    /// node.
+    /// Returns a name for a path of the project, such as `./data`, that is the same in every
+    /// checkout. Returns `None` for a path of the node.
     fn key(&self, path: &Path) -> Option<String> {
         let written = self.relative.get(path);
-        // A project in `/` or `/var` does not contain the node's own directories.
+        // Even if the project is in `/` or `/var`, the system directories below it belong to the
+        // node.
         let depth = self.folder.components().count();
         let is_own = written.is_some() || depth > 2 || depth == 2 && !is_system(path);
         match path.strip_prefix(&self.folder) {
@@ -60,21 +66,21 @@ impl LocalPaths {
 
 struct Bind {
     service: String,
-    /// Its position in the service's `volumes`.
+    /// The position of the mount in the service's `volumes`.
     index: usize,
     source: PathBuf,
     target: String,
     is_read_only: bool,
     /// See [`LocalPaths::key`].
     key: Option<String>,
-    /// Whether the source is the project's, and has no files on this machine.
+    /// Whether the source belongs to the project, and has no files on this machine.
     is_empty: bool,
 }
 
-/// A source that has data, and where that is.
+/// A bind source in which services keep data, and where that data is in the cluster.
 struct DataRoot<'a> {
     bind: &'a Bind,
-    /// `None` if it is in a claim.
+    /// The path on the node; `None` if the data is in a claim.
     node_path: Option<PathBuf>,
 }
 
@@ -87,7 +93,8 @@ pub struct Resolver<'a> {
 
 impl Resolver<'_> {
     /// Rewrites the bind mounts of `services`, and returns the paths that tie services to nodes.
-    /// The `disabled` services count, because they may write what the others read.
+    /// The mounts of `disabled` services are considered too, because such a service may write files
+    /// that the others read.
     pub fn resolve(
         &mut self,
         services: &mut Value,
@@ -137,10 +144,10 @@ impl Resolver<'_> {
         on_nodes.collect()
     }
 
-    /// The outermost sources that have data.
+    /// The sources that hold data, without those that lie within another such source.
     fn data_roots<'a>(&self, binds: &'a [Bind]) -> Vec<DataRoot<'a>> {
         let mut all: Vec<DataRoot<'_>> = binds.iter().filter_map(|it| self.data_root(it)).collect();
-        // If one of several mounts of a source is on a node already, all stay there.
+        // If one of several mounts of a source already uses a path on a node, that path wins.
         all.sort_by_key(|it| (it.bind.source.components().count(), it.node_path.is_none()));
         let mut roots: Vec<DataRoot<'_>> = Vec::new();
         for root in all {
@@ -151,7 +158,8 @@ impl Resolver<'_> {
                 roots.push(root);
             }
         }
-        // A path of a node may be left within a claim, and then takes precedence.
+        // A source within a claim may still use its earlier path on a node. Put inner sources
+        // first, so that this path takes precedence.
         roots.reverse();
         roots
     }
@@ -160,7 +168,7 @@ impl Resolver<'_> {
         let root = |node_path| Some(DataRoot { bind, node_path });
         if bind.key.is_none() {
             let has_data = !bind.is_read_only && !is_system(&bind.source);
-            return root(Some(bind.source.clone())).filter(|_| has_data);
+            return if has_data { root(Some(bind.source.clone())) } else { None };
         }
         if self.claim_of(bind).is_some() {
             return root(None);
@@ -194,10 +202,15 @@ impl Resolver<'_> {
             let is_elsewhere =
                 self.names.existing.site == Site::Servers || *path != root.bind.source;
             if bind.key.is_some() && is_elsewhere {
-                self.note(bind, &format!(
-                    "{} stays on the node that has it already, in {}, so this folder's files are not used",
-                    bind.name(), path.display()
-                ));
+                self.note(
+                    bind,
+                    &format!(
+                        "{} stays on the node that already has it, in {}. The files on this \
+                         machine are not used.",
+                        bind.name(),
+                        path.display()
+                    ),
+                );
             }
             return Ok(());
         }
@@ -207,17 +220,21 @@ impl Resolver<'_> {
         let (key, within) = found.unwrap_or_else(|| (root.bind.name(), PathBuf::new()));
         let claim = self.object_name(&key);
         let source = &root.bind.source;
-        // A local cluster may have filled a data directory since, but configuration is the user's.
+        // The source has files now, but its claim was created empty. For a data directory that is
+        // fine, because a local cluster may have filled it. Configuration comes from the user, who
+        // expects it to be sent.
         ensure!(
             is_empty || !has_claim || source.is_dir() && !is_configuration(root.bind),
-            "{key} was empty at first, and became the PersistentVolumeClaim {claim}, which lacks its files. To send \
-             them instead, run `kontiki compose rm --stop {}`, and delete that claim and any one-off container that mounts it",
+            "{key} was empty at first, so it became the PersistentVolumeClaim {claim}. It has \
+             files now, which the claim lacks. To send these files instead, run `kontiki compose \
+             rm --stop {}`, and delete the claim and any one-off container that mounts it.",
             bind.service
         );
         ensure!(
             is_empty || has_claim,
-            "{key} is bound for writing, but the nodes do not have this machine's files. If the service only \
-             reads it, add `:ro`. Otherwise build the files into the image, or use a named volume"
+            "{key} is bound for writing, but the nodes do not have this machine's files. If the \
+             service only reads it, add `:ro`. Otherwise build the files into the image, or use a \
+             named volume."
         );
         let mut metadata = self.names.metadata(&claim);
         set_annotation(&mut metadata, SOURCE, &key);
@@ -225,7 +242,7 @@ impl Resolver<'_> {
         self.shared.volumes.insert(key.clone(), shared::claim_source(&claim));
         self.note(
             bind,
-            &format!("{key} is the PersistentVolumeClaim {claim}, not a folder of this machine"),
+            &format!("{key} is the PersistentVolumeClaim {claim}, not a directory on this machine"),
         );
         let sub_path = PathBuf::from_iter(within.iter().chain(rest));
         let sub_path = Some(sub_path).filter(|it| !it.as_os_str().is_empty());
@@ -234,13 +251,15 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Ships a source of the project. Other sources stay the node's.
+    /// Copies a source of the project into a Secret. A source that belongs to the node is left as
+    /// it is.
     fn ship(&mut self, bind: &Bind, roots: &[DataRoot<'_>], mount: &mut Value) -> Result<()> {
         let Some(key) = &bind.key else { return Ok(()) };
         let is_within = |it: &&Bind| it.key.is_some() && it.source.starts_with(&bind.source);
         if let Some(inner) = roots.iter().map(|it| it.bind).find(is_within) {
             bail!(
-                "{key} cannot be sent to the nodes, because {} writes to {} in it; use a named volume for that",
+                "{key} cannot be sent to the nodes, because {} writes to {} within it. Use a \
+                 named volume for that path.",
                 inner.service,
                 inner.name()
             );
@@ -249,14 +268,22 @@ impl Resolver<'_> {
             self.check_replaces_nothing(&DataRoot { bind, node_path: None })?;
         }
         let shipment = Shipment::read(&bind.source).with_context(|| {
-            format!("{key} cannot be sent to the nodes, so build it into the image, or use a named volume")
+            format!(
+                "{key} cannot be sent to the nodes (build it into the image, or use a named volume)"
+            )
         })?;
         let metadata = self.names.metadata(&self.object_name(key));
         let (secret, shipped) = shipment.into_secret(metadata, self.names.existing);
         self.shared.add(json!(secret));
         self.shared.shipped.insert(key.clone(), shipped);
         if !bind.is_read_only {
-            self.note(bind, &format!("the nodes get a read-only copy of {key}; if the service writes there, use a named volume"));
+            self.note(
+                bind,
+                &format!(
+                    "the nodes get a read-only copy of {key}. If the service writes there, use a \
+                     named volume."
+                ),
+            );
         }
         *mount = json!({"type": SHIPPED, "source": key, "target": bind.target, "read_only": true});
         Ok(())
@@ -275,8 +302,8 @@ impl DataRoot<'_> {
     }
 }
 
-/// Whether images expect only configuration at a mount's path. `/config` is not such a path,
-/// because many keep their databases there.
+/// Whether the target of a mount is a path at which images expect only configuration. `/config` is
+/// not such a path, because many images keep their databases there.
 fn is_configuration(bind: &Bind) -> bool {
     const DATA: [&str; 3] = ["/config", "/etc/letsencrypt", "/etc/pihole"];
     let target = Path::new(&bind.target);
@@ -286,8 +313,9 @@ fn is_configuration(bind: &Bind) -> bool {
         && !DATA.iter().any(|it| target.starts_with(it))
 }
 
-/// Replaces the project's paths in the command's container with those of the engine. Returns why
-/// some cannot be mounted.
+/// Translates the project's paths when this command runs in a container. Each path becomes the path
+/// on the engine's host that is mounted there. Returns a message for each path that has no such
+/// mount.
 pub fn leave_container(
     services: &mut [Service],
     mounts: &[SystemMount],
@@ -299,7 +327,8 @@ pub fn leave_container(
         let volumes = service.workload.pod_spec_mut().volumes.iter_mut().flatten();
         for source in volumes.filter_map(|it| it.host_path.as_mut()) {
             let path = Path::new(&source.path);
-            // Earlier versions mounted the engine's path of the same name, which may have data.
+            // Earlier versions did not translate paths. A path that is in use stays as it is,
+            // because it may have data.
             let is_in_use = source.path != "/" && existing.mounts_host_path(&source.path);
             if is_in_use || paths.key(path).is_none() {
                 continue;
@@ -307,8 +336,10 @@ pub fn leave_container(
             match engine_path(mounts, path) {
                 Ok(path) => source.path = path.display().to_string(),
                 Err(_) => problems.push(format!(
-                    "services.{}: {} exists only in the container of this command. Mount the project's folder into it, as with \
-                     `docker run -v \"$PWD:/src\"`, and pass `--project-directory /src`; or write the engine's absolute path",
+                    "services.{}: {} exists only in the container that runs this command. Mount \
+                     the project's directory into that container, as with `docker run -v \
+                     \"$PWD:/src\"`, and pass `--project-directory /src`. Or write the absolute \
+                     path that it has on the engine's host.",
                     service.name, source.path
                 )),
             }

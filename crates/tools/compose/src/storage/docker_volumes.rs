@@ -1,5 +1,6 @@
-//! The volumes that Docker Compose has created for the project on this machine. `up` names them,
-//! and `up --copy-volumes` copies them into their claims.
+//! Migrates the volumes that Docker Compose created for the project on this machine. `up` warns
+//! that their files are not in the cluster, and `up --copy-volumes` copies the files into the
+//! claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +61,8 @@ pub async fn prepare(
         let claim = get_claim(cluster, name).await?.unwrap_or_default();
         ensure!(
             annotation(&claim.metadata, COPY) != Some(STARTED),
-            "the copy into the volume {name} is incomplete; run `up --copy-volumes` again, or `kubectl delete pvc -n {} {name}`",
+            "the copy into the volume {name} is incomplete. Run `up --copy-volumes` again, or \
+             delete the volume with `kubectl delete pvc -n {} {name}`.",
             cluster.namespace
         );
         if claim.status.is_none_or(|it| it.phase.or_empty() == "Pending") {
@@ -78,11 +80,13 @@ pub async fn prepare(
             let label = &cluster.existing.label;
             for Successor { volume, claim, .. } in found {
                 if unused.contains(claim.as_str()) {
-                    // The pod of a one-off container keeps a claim even after it has exited.
+                    // The remedy deletes one-off pods too, because they keep a claim in use even
+                    // after they have exited.
                     output::warn(&format!(
-                        "the volume {claim} starts without the files of the Docker volume {volume}. To get them, run \
-                         `kontiki compose rm --stop`, `kubectl delete pod -n {namespace} -l {PART_OF}={label},{ONE_OFF}`, \
-                         `kubectl delete pvc -n {namespace} {claim}` and `kontiki compose up --copy-volumes`"
+                        "the volume {claim} starts without the files of the Docker volume \
+                         {volume}. To get them, run `kontiki compose rm --stop`, `kubectl delete \
+                         pod -n {namespace} -l {PART_OF}={label},{ONE_OFF}`, `kubectl delete pvc \
+                         -n {namespace} {claim}` and `kontiki compose up --copy-volumes`."
                     ));
                 }
             }
@@ -107,8 +111,8 @@ async fn list<'a>(engine: &Docker, name: &str, project: &'a Project) -> Result<V
     Ok(successors(name, project, &volumes, &mounts))
 }
 
-/// Finds named volumes by their names or labels, and anonymous ones by the containers that mount
-/// them.
+/// Finds the Docker volume for each claim of the project. A named volume is found by its name or
+/// labels, and an anonymous volume by the container that mounts it.
 pub(super) fn successors<'a>(
     project_name: &str,
     project: &'a Project,
@@ -171,10 +175,12 @@ impl Copier<'_> {
         let found = list(&self.engine, &cluster.project, self.project).await?;
         ensure!(
             !found.is_empty(),
-            "--copy-volumes: the Docker Engine has no volume of these services of the project {}; `docker volume ls` lists its volumes",
+            "--copy-volumes: the Docker Engine has no volume that belongs to these services of \
+             the project {}. See `docker volume ls`.",
             cluster.project
         );
-        // The claims of services with the same constraints go to one node, as they may be shared.
+        // Claims whose services have the same placement constraints are copied by one pod. That
+        // puts them on one node, which is needed if services share them.
         let mut groups: BTreeMap<String, Vec<Successor<'_>>> = BTreeMap::new();
         for successor in found {
             let claim = get_claim(cluster, &successor.claim).await?.unwrap_or_default();
@@ -206,7 +212,8 @@ impl Copier<'_> {
         let mounts = self.engine.volume_mounts().await?;
         match mounts.iter().find(|it| it.volume == volume && it.is_running && it.is_writable) {
             Some(mount) => bail!(
-                "the Docker volume {volume} is not copied while the container {} can write to it; run `docker compose stop` first",
+                "the Docker volume {volume} is not copied while the container {} can write to it. \
+                 Run `docker compose stop` first.",
                 mount.container
             ),
             None => Ok(()),
@@ -228,8 +235,9 @@ impl Copier<'_> {
         self.api.list_as(&path, visit).await?;
         match user {
             Some(pod) => bail!(
-                "nothing is copied into the volume {claim}, because the pod {pod} uses it; first remove its service with \
-                 `kontiki compose rm --stop`, or a one-off container with `kubectl delete pod -n {} {pod}`",
+                "nothing is copied into the volume {claim}, because the pod {pod} uses it. If the \
+                 pod belongs to a service, first run `kontiki compose rm --stop`. If it is a \
+                 one-off container, run `kubectl delete pod -n {} {pod}`.",
                 self.cluster.namespace
             ),
             None => Ok(()),
@@ -253,7 +261,8 @@ impl Copier<'_> {
         if let Some(image) = &self.args.helper_image {
             writer.start(image, placement).await?;
         } else {
-            // The node needs the service's image anyway, and may not be able to pull another.
+            // Try the service's image first. The node needs it anyway, and may not be able to pull
+            // another image.
             let own = workload.containers().first().map_or("", |it| it.image.or_empty());
             if let Err(error) = writer.start(own, placement).await {
                 eprintln!("note: copying with {DEFAULT_HELPER_IMAGE} instead of {own}: {error:#}");
@@ -263,8 +272,9 @@ impl Copier<'_> {
         for (index, Successor { volume, claim, .. }) in group.iter().enumerate() {
             ensure!(
                 !writer.has_files(index).await?,
-                "the Docker volume {volume} is not copied, because {claim} has files already. If you do not need them, \
-                 delete any one-off container that mounts it, and run `kubectl delete pvc -n {} {claim}`",
+                "the Docker volume {volume} is not copied, because {claim} has files already. If \
+                 you do not need them, delete any one-off container that mounts it, and run \
+                 `kubectl delete pvc -n {} {claim}`.",
                 self.cluster.namespace
             );
         }

@@ -1,8 +1,9 @@
-//! Gives each `VOLUME` of an image that the file does not mount an anonymous volume, as Docker
-//! does.
+//! Creates an anonymous volume for each `VOLUME` of an image that the Compose file does not mount,
+//! as Docker does.
 //!
-//! Replicas cannot each have a claim, and containers of earlier versions have none. Their files
-//! would be lost with them, so `up` refuses to replace them while they have any.
+//! Two kinds of containers get no such volume: replicas, which cannot each have a claim, and
+//! containers that an earlier version created. Replacing them would lose their files, so `up`
+//! refuses to replace them while they have files at such a path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -40,7 +41,8 @@ use crate::workload::{Kind, Record, Workload};
 
 /// Annotation of a workload with the [`ImageVolumes`] of its containers.
 const ANNOTATION: &str = "kontiki.io/compose-image-volumes";
-/// Images declare these for temporary files, which are not worth an outage or a refusal.
+/// Images declare these paths as volumes for temporary files. Keeping such files is not worth an
+/// interrupted or refused update.
 const TEMPORARY: [&str; 5] = ["/run", "/tmp", "/var/cache", "/var/run", "/var/tmp"];
 const CONCURRENT_PROBES: usize = 8;
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,12 +50,13 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ImageVolumes {
-    /// Empty if the paths are those of an earlier image.
+    /// The image that declares the paths. Empty if the current image could not be inspected, and
+    /// the paths come from an earlier image.
     pub image: String,
     pub paths: BTreeSet<String>,
 }
 
-/// By the name of the container.
+/// The volumes of each container's image, by the name of the container.
 pub(super) type ByContainer = BTreeMap<String, ImageVolumes>;
 
 pub async fn prepare(
@@ -76,7 +79,8 @@ pub async fn prepare(
     let mut refusals = Vec::new();
     for (idx, service) in project.services.iter().enumerate().filter(|it| !request.renews(it.1)) {
         for container in service.workload.containers() {
-            // A workload of an earlier version has no record, and most likely a similar image.
+            // A workload of an earlier version has no record. Assume that its image has the same
+            // volumes as the new one.
             let current = recorded.get(&container.name).filter(|it| !it.image.is_empty());
             let paths = &current.unwrap_or(&found[&container.name]).paths;
             let checked = check_replicas(cluster, api, service, container, paths).await;
@@ -94,7 +98,8 @@ pub async fn prepare(
     Ok(())
 }
 
-/// Mounts the paths that the workloads have recorded, because asking a node takes a pod.
+/// Like [`prepare`] for a dry run. Uses only the recorded paths, because asking a node would create
+/// a pod.
 pub fn preview(project: &mut Project, existing: &Existing) -> Result<()> {
     let mut found = recorded(existing);
     for container in project.services.iter().flat_map(|it| it.workload.containers()) {
@@ -105,7 +110,7 @@ pub fn preview(project: &mut Project, existing: &Existing) -> Result<()> {
 
 fn recorded(existing: &Existing) -> ByContainer {
     let texts = existing.workloads.iter().filter_map(|it| it.annotation(ANNOTATION));
-    // What cannot be read is found out again.
+    // An unreadable record is ignored, so its image is inspected again.
     texts.flat_map(|text| serde_json::from_str::<ByContainer>(text).unwrap_or_default()).collect()
 }
 
@@ -117,7 +122,8 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    /// Asks the local engine, the workload's record, or else a node.
+    /// Finds the `VOLUME`s of a container's image. Asks the local engine first, then the record of
+    /// the workload, and then a node.
     async fn find(
         &self,
         service: &Service,
@@ -135,7 +141,8 @@ impl Finder<'_> {
         };
         let is_built = service.builds.iter().any(|it| it.is_of(&service.record.services[&name]));
         let paths = match local {
-            // The nodes may have pulled another version than this machine.
+            // Keep the recorded paths too, because the nodes may have pulled another version of the
+            // image than this machine.
             Some(local) if is_recorded && !is_built => {
                 local.volumes.into_iter().chain(earlier.paths).collect()
             }
@@ -145,7 +152,8 @@ impl Finder<'_> {
                 Answer::Volumes(paths) => paths,
                 Answer::Unknown(reason) => {
                     output::warn(&format!(
-                        "cannot find out whether {image} has a VOLUME, so only the paths in `volumes` keep their files: {reason}"
+                        "cannot find out whether {image} has a VOLUME, so only the paths in \
+                         `volumes` keep their files: {reason}"
                     ));
                     return Ok((name, ImageVolumes { image: String::new(), ..earlier }));
                 }
@@ -180,7 +188,7 @@ async fn check_replicas(
     paths: &BTreeSet<String>,
 ) -> Result<()> {
     let volumes = service.workload.pod_spec().map_or(&[][..], |it| it.volumes.or_empty());
-    // By a tmpfs, or an anonymous volume of replicas, the user says that the files may go.
+    // A tmpfs, or an anonymous volume of replicas, shows that the user accepts losing the files.
     let is_disposable = |path: &str| {
         let name = mount_at(container, path).map(|it| &it.name);
         is_temporary(path)
@@ -205,20 +213,21 @@ async fn check_replicas(
         }
         for path in paths.iter().filter(|it| mount_at(spec, it).is_none()) {
             let listed = tokio::time::timeout(LIST_TIMEOUT, has_files(api, &replica, path)).await;
-            let problem = match listed.context("it did not respond").flatten() {
+            let problem = match listed.context("the container did not respond").flatten() {
                 Ok(false) => continue,
                 Ok(true) => "has files".to_owned(),
                 Err(error) => format!("cannot be inspected ({error:#}), and may have files"),
             };
             let afterwards = if is_single(&service.workload) {
-                "From then on, the path is kept"
+                "From then on, the path is kept in a volume."
             } else {
-                "Replicas cannot each keep a volume, so mount a named volume or a tmpfs there"
+                "Replicas cannot each keep a volume, so mount a named volume or a tmpfs there."
             };
             bail!(
-                "{} {problem} in {path}, a VOLUME of its image, that a new container would not get. Save them, as with \
-                 `kontiki compose cp {name}:{path} .` or a dump of the database, and then discard them with \
-                 `kontiki compose up -V {name}`. {afterwards}",
+                "{} {problem} in {path}. That path is a VOLUME of its image, and a new container \
+                 would not get the files. Save them, for example with `kontiki compose cp \
+                 {name}:{path} .` or a dump of the database. Then discard them with `kontiki \
+                 compose up -V {name}`. {afterwards}",
                 replica.name()
             );
         }
@@ -277,7 +286,7 @@ fn inherit(
 }
 
 /// Gives a one-off container the claims of the services in its `volumes_from`. `existing` must have
-/// been read after those were started.
+/// been read after those services were started.
 pub fn inherit_for_one_off(
     service: &mut Service,
     storage: &Storage,
@@ -314,8 +323,10 @@ pub(super) fn mount(project: &mut Project, existing: &Existing, found: &ByContai
             if rolls && let Some(path) = own.first() {
                 stop_first(service);
                 eprintln!(
-                    "note: {name} stops before its next container starts, whatever `update_config` and `x-domain` say, because \
-                     both would write to {path}, a VOLUME of its image. If it has no data there, add that path to `tmpfs`"
+                    "note: {name} stops before its next container starts, regardless of \
+                     `update_config` and `x-domain`. Both containers would write to {path}, which \
+                     is a VOLUME of the image. If the service keeps no data there, add that path \
+                     to `tmpfs`."
                 );
             }
             claimed.insert(name, own);
@@ -341,7 +352,7 @@ fn add_mount(
     let mut options = workload.pod_options()?;
     let spec = workload.pod_spec_mut();
     let source = claim_source(claim);
-    // The name does not follow the claim, which `up -V` changes afterwards.
+    // The volume is not named after the claim, because `up -V` changes the claim afterwards.
     let is_same_claim = |it: &&Volume| it.persistent_volume_claim == source.persistent_volume_claim;
     let volumes = spec.volumes.or_empty();
     let name = match volumes.iter().find(is_same_claim) {
@@ -362,8 +373,9 @@ fn add_mount(
     Ok(true)
 }
 
-/// Makes a service like one with a volume in the file: it never has two pods, so its ports stay
-/// open while it is unhealthy.
+/// Treats a service like one with a volume in the Compose file: its old pod stops before the new
+/// one starts. No other pod can then take its traffic, so its ports stay open while it is
+/// unhealthy.
 fn stop_first(service: &mut Service) {
     if let Kind::Deployment(spec, _) = &mut service.workload.kind {
         let type_ = Some("Recreate".to_owned());

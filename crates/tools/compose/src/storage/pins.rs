@@ -1,6 +1,7 @@
-//! Keeps the services that have data at a path of a node on that node.
+//! Pins a service to a node if the service keeps data in a directory of that node.
 //!
-//! A ConfigMap records the path and its nodes. Like a named volume, it outlasts `down`.
+//! A ConfigMap records the path and the nodes that have it. Like a named volume, the record
+//! outlasts `down`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -31,19 +32,19 @@ const NAMED_NODES_KEY: &str = "named-nodes";
 /// A path at which services keep data on nodes.
 #[derive(Debug)]
 pub struct NodePath {
-    /// Names the path in the same way in each checkout.
+    /// The bind source, which is the same in every checkout.
     source: String,
     record_name: String,
     path: PathBuf,
-    /// Empty until they are known.
+    /// The nodes that have the data. Empty until they are known.
     nodes: BTreeSet<String>,
-    /// The node that each service's constraint has last named. Its files are still there when the
-    /// constraint is removed.
+    /// For each service, the node that its placement constraint last named. The service's files
+    /// stay on that node when the constraint is removed.
     named_nodes: BTreeMap<String, String>,
 }
 
 impl NodePath {
-    /// The nodes come from the record of the source `recorded_as`.
+    /// Reads the nodes from the record of the source `recorded_as`.
     pub fn new(existing: &Existing, source: String, recorded_as: &str, path: PathBuf) -> Self {
         let nodes = stored(existing, recorded_as, NODES_KEY).unwrap_or_default().split_whitespace();
         let named = stored(existing, recorded_as, NAMED_NODES_KEY).unwrap_or_default();
@@ -65,16 +66,18 @@ impl NodePath {
         workload.host_paths().any(|it| Path::new(it).starts_with(&self.path))
     }
 
-    /// A global service has data on each node. A named node is the user's own choice, but a label
-    /// may be on several.
+    /// Whether the workload has to be pinned to the nodes of this path. A global service is not
+    /// pinned, because it has data on each node. Neither is a service whose constraint names a
+    /// node. A constraint on a label is not enough, because several nodes may have that label.
     fn needs_pin(&self, workload: &Workload) -> bool {
         self.is_mounted_by(workload)
             && !matches!(workload.kind, Kind::DaemonSet(..))
             && named_node(workload).is_none()
     }
 
-    /// Fails if a service's constraints exclude the nodes of its data. `running` has the nodes of
-    /// its pods, which earlier versions let a label move without changing the record.
+    /// Fails if the constraints of a service exclude the nodes that have its data. `running` has
+    /// the nodes of its current pods. They override the record, because earlier versions let a
+    /// label constraint move the pods without updating it.
     pub(super) fn check_constraints(
         &mut self,
         service: &Service,
@@ -96,8 +99,9 @@ impl NodePath {
         let recorded = Vec::from_iter(self.nodes_of(service));
         ensure!(
             recorded.is_empty() || recorded.iter().any(allows),
-            "services.{}.deploy.placement.constraints: they exclude {}, which has the service's data in {}. To move the \
-             service, copy the files, and name the new node with `node.hostname == NODE`",
+            "services.{}.deploy.placement.constraints: the constraints exclude {}, which has the \
+             service's data in {}. To move the service, copy the files, and name the new node \
+             with `node.hostname == NODE`.",
             service.name,
             recorded.join(" and "),
             self.path.display()
@@ -150,7 +154,8 @@ pub fn apply(project: &mut Project) {
         match known.reduce(|left, right| &left & &right) {
             None => {}
             Some(nodes) if nodes.is_empty() => project.missing.push(format!(
-                "services.{}.volumes: its paths are on different nodes; move the files to one, and name it in `deploy.placement.constraints`",
+                "services.{}.volumes: the paths of this service are on different nodes. Move the \
+                 files to one node, and name that node in `deploy.placement.constraints`.",
                 service.name
             )),
             Some(nodes) => pin(&mut service.workload, &nodes),
@@ -160,7 +165,7 @@ pub fn apply(project: &mut Project) {
 
 fn pin(workload: &mut Workload, nodes: &BTreeSet<String>) {
     let constraints = constraints(workload);
-    // A requirement for a field can only have one value.
+    // A field requirement can only have one value, so each node needs its own term.
     let terms = nodes.iter().map(|node| NodeSelectorTerm {
         match_expressions: constraints.clone(),
         match_fields: Some(vec![NodeSelectorRequirement {
@@ -175,8 +180,8 @@ fn pin(workload: &mut Workload, nodes: &BTreeSet<String>) {
     required.get_or_insert_default().node_selector_terms = terms.collect();
 }
 
-/// Finds and records the nodes of the selected services' paths. Fails if a service would have to
-/// guess its node.
+/// Finds and records the nodes that have the paths of the selected services. Fails if the node of a
+/// service's data is unknown.
 pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     let mut paths = std::mem::take(&mut project.storage.node_paths);
     for path in &mut paths {
@@ -202,7 +207,9 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
 pub(super) fn record(project: &mut Project) -> Result<()> {
     for path in &mut project.storage.node_paths {
         for Service { name, workload, .. } in &project.services {
-            if let Some(node) = named_node(workload).filter(|_| path.is_mounted_by(workload)) {
+            if path.is_mounted_by(workload)
+                && let Some(node) = named_node(workload)
+            {
                 path.named_nodes.insert(name.clone(), node.clone());
             }
         }
@@ -215,9 +222,10 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
             let nodes = joined(path.nodes_of(service));
             if nodes.is_empty() {
                 bail!(
-                    "services.{name}.volumes: {shown} would be empty whenever the service moves to another node. Use a \
-                     named volume, or name its node with `deploy: {{placement: {{constraints: [node.hostname == NODE]}}}}`. If \
-                     the service only reads the path, add `:ro`"
+                    "services.{name}.volumes: {shown} would be empty whenever the service moves \
+                     to another node. Use a named volume, or name its node with `deploy: \
+                     {{placement: {{constraints: [node.hostname == NODE]}}}}`. If the service \
+                     only reads the path, add `:ro`."
                 );
             }
             eprintln!("note: {name} only runs on {nodes}, because its data is in {shown} there");
@@ -239,7 +247,8 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
     project.check_missing()
 }
 
-/// The nodes of the pods that mount a path, or else the only node that its services can have.
+/// The nodes whose pods mount a path now. If there are none, the only node on which the services of
+/// the path can run, if exactly one node qualifies.
 async fn find_nodes(
     cluster: &Cluster,
     project: &Project,

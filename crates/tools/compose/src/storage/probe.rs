@@ -1,5 +1,6 @@
-//! Asks a node for the `VOLUME`s of an image that this machine does not have. The node pulls it for
-//! a short-lived pod, with the service's credentials, and reports the paths instead of running it.
+//! Asks a node for the `VOLUME`s of an image that this machine does not have. This creates a
+//! short-lived pod with a special annotation. The node pulls the image with the service's
+//! credentials, and reports the paths instead of running it.
 
 use std::time::Duration;
 
@@ -22,9 +23,11 @@ use crate::names::{ONE_OFF, PART_OF};
 use crate::progress::POLL_INTERVAL;
 use crate::workload::Workload;
 
-/// How many polls may find the pod unschedulable. The nodes of a new cluster soon become ready.
+/// How many polls may find the pod unschedulable. Some patience is needed, because the nodes of a
+/// new cluster take a moment to become ready.
 const MAX_UNSCHEDULED_POLLS: usize = 50;
-/// A node that ignores the annotation fails to start this command, so the image never runs.
+/// A command that does not exist. A node that ignores the annotation fails to start it, so the
+/// image never runs.
 const NO_COMMAND: &str = "/proc/kontiki-agent/describe-image";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -59,7 +62,7 @@ pub async fn ask(
     }
     let image = container.image.or_empty();
     answer
-        .with_context(|| format!("it took longer than {} s", timeout.as_secs()))
+        .with_context(|| format!("the pull took longer than {} s", timeout.as_secs()))
         .flatten()
         .with_context(|| format!("a node failed to pull the image {image}"))
 }
@@ -67,14 +70,22 @@ pub async fn ask(
 async fn wait(cluster: &Cluster, path: &str) -> Result<Answer> {
     let mut n_unscheduled = 0;
     loop {
-        let pod = Pod::decode(&cluster.objects.get(path).await?.context("its pod was deleted")?)?;
+        let pod = Pod::decode(
+            &cluster
+                .objects
+                .get(path)
+                .await?
+                .context("the pod that inspects the image was deleted")?,
+        )?;
         if let Some(answer) = answer_in(&pod)? {
             return Ok(answer);
         }
         if let Some(why) = why_unscheduled(&pod) {
             n_unscheduled += 1;
             if n_unscheduled >= MAX_UNSCHEDULED_POLLS {
-                return Ok(Answer::Unknown(format!("no node can run it: {why}")));
+                return Ok(Answer::Unknown(format!(
+                    "no node can run the pod that inspects the image: {why}"
+                )));
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -92,18 +103,20 @@ pub(super) fn answer_in(pod: &Pod) -> Result<Option<Answer>> {
         }
         "" | "ContainerCreating" if !pod.phase().is_terminal() => Ok(None),
         _ => Ok(Some(Answer::Unknown(
-            "the node has an older agent or a kubelet; run `kontiki upgrade`, or `docker pull` the image"
+            "the node has an older agent or a kubelet. Run `kontiki upgrade`, or pull the image \
+             with `docker pull`."
                 .to_owned(),
         ))),
     }
 }
 
-/// A pod with what policies and quotas ask of the service's own, but without its volumes and ports.
-/// `down` deletes it as a one-off container, should this process be killed.
+/// The pod that inspects the image. It has the fields of the service's pod that policies and quotas
+/// require, but no volumes or ports. It is labelled as a one-off container, so that `down` deletes
+/// it if this process is killed.
 fn to_pod(workload: &Workload, container: &Container, timeout: Duration) -> Pod {
     let own = workload.pod_spec().cloned().unwrap_or_default();
     let mut resources = container.resources.clone();
-    // The service's current pod may have taken the room that it asks for.
+    // Request no resources, because the service's current pod may already use all the free room.
     for request in resources.iter_mut().flat_map(|it| it.requests.iter_mut().flatten()) {
         *request.1 = Quantity("0".to_owned());
     }

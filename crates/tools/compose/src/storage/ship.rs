@@ -1,5 +1,6 @@
-//! Packs a bound file or directory into a Secret, for nodes that do not have this machine's files.
-//! It is not a ConfigMap, because such files often contain keys and passwords.
+//! Packs a bind-mounted file or directory into a Secret, for nodes that do not have the files of
+//! this machine. It uses a Secret and not a ConfigMap, because such files often contain keys and
+//! passwords.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +19,8 @@ use crate::names::hash;
 use crate::shared::{FILE_KEY, FILE_MODE, MAX_FILE_BYTES, Shipped};
 use crate::workload::Workload;
 
-/// The most files and directories in one shipment. The pod's spec lists each file.
+/// The maximum number of files and directories in one shipment. It is limited because the pod's
+/// spec lists each file.
 const MAX_ENTRIES: usize = 1000;
 
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
@@ -42,7 +44,10 @@ impl Shipment {
             if found.is_dir() {
                 for entry in fs::read_dir(&path).with_context(failed)? {
                     n_entries += 1;
-                    ensure!(n_entries <= MAX_ENTRIES, "it has more than {MAX_ENTRIES} files");
+                    ensure!(
+                        n_entries <= MAX_ENTRIES,
+                        "the directory has more than {MAX_ENTRIES} files"
+                    );
                     let entry = entry.with_context(failed)?;
                     pending.push((entry.path(), relative.join(entry.file_name())));
                 }
@@ -50,12 +55,13 @@ impl Shipment {
             }
             ensure!(found.is_file(), "{} is not a regular file", path.display());
             n_bytes += found.len();
-            ensure!(n_bytes <= MAX_FILE_BYTES, "it is larger than 1 MiB");
+            ensure!(n_bytes <= MAX_FILE_BYTES, "the content is larger than 1 MiB");
             let name = if is_directory { relative.to_str() } else { Some(FILE_KEY) };
             let name = name.filter(|it| !it.starts_with(".."));
             let name = name.with_context(|| format!("the name {relative:?} is not allowed"))?;
-            // The copy belongs to root, so it has to be readable for all. The other bits for
-            // writing depend on the umask of a checkout, and would replace containers needlessly.
+            // The copy belongs to root, so it has to be readable for all users. The write bits of
+            // the group and of others are dropped: they depend on the umask of a checkout, and a
+            // change would replace the containers needlessly.
             let mode = (found.permissions().mode() & 0o755 | FILE_MODE).cast_signed();
             let item = KeyToPath { path: name.to_owned(), mode: Some(mode), ..Default::default() };
             files.push((item, fs::read(&path).with_context(failed)?));
@@ -64,13 +70,13 @@ impl Shipment {
         Ok(Self { files, is_directory })
     }
 
-    /// Whether it is a directory without files, except for those that keep it in Git.
+    /// Whether this is a directory without files, apart from placeholders such as `.gitkeep`.
     pub fn is_empty(&self) -> bool {
         self.files.iter().all(|(item, _)| PLACEHOLDERS.contains(&item.path.as_str()))
     }
 
-    /// Whether it is a single file with text. An empty or binary file that is bound for writing is
-    /// data, such as `acme.json` or a database of SQLite.
+    /// Whether this is a single file with text. An empty or binary file that is bound for writing
+    /// counts as data instead, such as `acme.json` or a SQLite database.
     pub fn is_text_file(&self) -> bool {
         let is_text = |content: &[u8]| {
             !content.is_empty() && !content.contains(&0) && str::from_utf8(content).is_ok()
@@ -109,7 +115,8 @@ fn mounted_items<'a>(existing: &'a Existing, secret: &str) -> Vec<&'a KeyToPath>
 }
 
 /// The key of a file in its Secret. Running pods see each change of the Secret, so a key must never
-/// pass to another file. The numbered keys of earlier versions stay while workloads agree on them.
+/// be reused for another file. Earlier versions numbered the keys. Such a key is kept as long as
+/// all workloads use it for the same file.
 fn key_of(path: &str, mounted: &[&KeyToPath]) -> String {
     let is_own = |key: &str| mounted.iter().all(|it| it.key != key || it.path == path);
     let current = mounted.iter().find(|it| it.path == path && is_own(&it.key));

@@ -1,4 +1,5 @@
-//! Finds out whether the nodes see the files that this command sees.
+//! Finds out where the nodes run, relative to this command. That decides whether a bind mount can
+//! use the files of this machine.
 
 use std::path::Path;
 
@@ -46,14 +47,15 @@ impl Site {
         if n_here > 0 || nodes.is_empty() {
             return Ok(Self::of_machine(n_here, nodes.len(), Path::new(INSTALLATION).exists()));
         }
-        // The API is at the end of a tunnel, unless the nodes run in Docker's virtual machine.
+        // No node reports this machine's boot ID. So either the nodes run in Docker's virtual
+        // machine, or the API is at the end of a tunnel.
         let is_in_engine =
             !nodes.iter().any(has_containerd) && location::is_separate(&docker::host()).await;
         Ok(if is_in_engine { Self::Local } else { Self::Servers })
     }
 
-    /// The site of a machine that runs `n_here` of the nodes. The stopped nodes of a local cluster
-    /// do not count as this machine's after a reboot.
+    /// The site when this machine runs `n_here` of the `n_nodes` nodes. A local cluster may have
+    /// `n_here < n_nodes` too, because its stopped nodes report an old boot ID after a reboot.
     pub(super) fn of_machine(n_here: usize, n_nodes: usize, is_installed: bool) -> Self {
         match (is_installed, n_here, n_nodes) {
             (true, 1, 1) => Self::OnlyServer,

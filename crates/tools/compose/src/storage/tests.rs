@@ -196,7 +196,7 @@ fn a_new_mount_around_a_data_directory_is_refused() {
         let problem = next.missing.concat();
         assert!(problem.contains("./data would lack the files of ./data/db"), "{now:?}: {problem}");
     }
-    // In the folder that has the data, the outer directory contains it.
+    // In the checkout that has the data, the outer directory contains that data.
     let checkout = Checkout::new(&with_volumes(inner), &[]);
     let running = checkout.convert(Site::OnlyServer, Vec::new());
     checkout.write("compose.yaml", &with_volumes(both));
@@ -227,7 +227,7 @@ fn a_data_directory_cannot_be_replaced_by_the_one_around_it() {
     }
     let sibling = Checkout::new(&with_volumes("'./p:/var/pg'"), &[]);
     sibling.convert(Site::Servers, objects(&in_claim)).check_missing().unwrap();
-    // In the folder that has the data, the outer directory contains it.
+    // In the checkout that has the data, the outer directory contains that data.
     inner.write("compose.yaml", &with_volumes("'./pg:/var/pg'"));
     inner.convert(Site::OnlyServer, objects(&on_node)).check_missing().unwrap();
 }
@@ -339,7 +339,7 @@ fn a_label_cannot_move_a_service_from_its_data_unless_it_has_done_so_already() {
     };
     assert_eq!(pinned_node(&up("hdd", "n1").unwrap()), "n1");
     assert_eq!(pinned_node(&up("ssd", "n2").unwrap()), "n2");
-    assert!(up("ssd", "n1").is_err_and(|it| it.to_string().contains("they exclude n1")));
+    assert!(up("ssd", "n1").is_err_and(|it| it.to_string().contains("constraints exclude n1")));
 }
 
 #[test]
@@ -395,8 +395,8 @@ fn with_image_volumes(compose: &str, existing: &Existing) -> Project {
     let checkout = Checkout::new(compose, &[]);
     let mut project = checkout.convert_in("/home/me/shop", existing);
     let describe = |(name, image): (&String, &String)| {
-        let paths = ["/data", "/tmp"].into_iter().filter(|_| image == "store");
-        let paths = paths.map(str::to_owned).collect();
+        let paths = if image == "store" { vec!["/data", "/tmp"] } else { Vec::new() };
+        let paths = paths.into_iter().map(str::to_owned).collect();
         (name.clone(), ImageVolumes { image: image.clone(), paths })
     };
     let found: ByContainer = project.storage.images.iter().map(describe).collect();

@@ -165,7 +165,7 @@ pub(super) async fn run(
             _ = signals.recv() => {}
         }
     }
-    eprintln!("Stopping the services; press Ctrl-C again to leave without waiting");
+    eprintln!("Stopping the services. Press Ctrl-C again to exit without waiting.");
     tokio::select! {
         stopped = monitor.stop() => stopped?,
         _ = signals.recv() => return Ok(INTERRUPTED),

@@ -1,4 +1,5 @@
-//! What `up` shows before it changes anything: the cluster, and with `--dry-run` its plan.
+//! Prints what `up` shows before it changes anything: the name of the cluster and, with
+//! `--dry-run`, the plan.
 
 use anyhow::{Result, ensure};
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -22,7 +23,8 @@ pub(crate) struct PreviewArgs {
     pub no_url_check: bool,
 }
 
-/// Names a cluster of servers, so that a wrong context shows before the build.
+/// Prints the name of the cluster unless it is local, so that the user notices a wrong context
+/// before the build.
 pub(super) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster) -> Result<()> {
     if !domains::is_local_cluster(cluster).await? {
         let context = kubeconfig.context_name()?;
@@ -39,7 +41,7 @@ pub(super) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster)
 }
 
 /// Prints the plan, and fails if the server would reject an object. `builds` are the images that
-/// would be built; the project's containers name those that they run now.
+/// would be built. In `project`, their containers still refer to the images that they run now.
 pub(super) async fn show(
     cluster: &Cluster,
     project: &mut Project,

@@ -19,7 +19,8 @@ pub(super) async fn up(
 ) -> Result<()> {
     let release = Release::connect(&target.kubeconfig, options.timeout).await?;
     let plain = std::mem::replace(&mut cluster.objects, release.client().await?);
-    // The release does the waiting, and does not count the time of an outage towards its limit.
+    // The release waits for the services, and does not count an outage of the API towards its
+    // limit. So `up` does not wait at the end, and its other waits allow for an outage.
     let timeout = options.timeout.saturating_add(MAX_OUTAGE);
     let options = UpOptions { wait: false, timeout, ..options };
     let workloads = Vec::from_iter(project.services.iter().map(|it| it.workload.to_json()));
@@ -27,7 +28,8 @@ pub(super) async fn up(
     release.run((&workloads, &cluster.namespace), applying, &|line| eprintln!("{line}")).await?;
     cluster.objects = plain;
 
-    // The release has taken over the signals, which must still end the steps after it.
+    // The release has installed signal handlers, so signals no longer end the process. End it here,
+    // so that the user can still interrupt the remaining steps.
     let mut signals = Signals::new()?;
     spawn(TaskKind::Command, async move {
         signals.recv().await;

@@ -42,7 +42,7 @@ impl Tree {
     pub fn new(rules: &[Rule]) -> Result<Self> {
         let events = Inotify::init()
             .and_then(|inotify| inotify.into_event_stream(vec![0; BUFFER_BYTES]))
-            .context("failed to watch files; check the sysctl fs.inotify.max_user_instances")?;
+            .context("failed to watch files (check the sysctl fs.inotify.max_user_instances)")?;
         let mut tree = Self { events, directories: BTreeMap::new() };
         tree.list(rules)?;
         Ok(tree)
@@ -78,7 +78,8 @@ impl Tree {
                     match error.kind() {
                         ErrorKind::NotFound | ErrorKind::NotADirectory => {}
                         ErrorKind::StorageFull => bail!(
-                            "{failed}: too many directories; `ignore` some, or raise the sysctl fs.inotify.max_user_watches"
+                            "{failed}: there are too many directories. Add some to `ignore`, or \
+                             raise the sysctl fs.inotify.max_user_watches."
                         ),
                         _ => output::warn(&format!("{failed}: {error}")),
                     }

@@ -33,7 +33,8 @@ impl Patterns {
         Ok(Self { root: root.to_owned(), patterns: texts.map(parse).collect::<Result<_>>()? })
     }
 
-    /// Reads the ignore file of a build: that of its Dockerfile, or else that of its context.
+    /// Reads the ignore file of a build. `DOCKERFILE.dockerignore` takes precedence over the
+    /// `.dockerignore` of the context.
     pub fn of_build(context: &Path, dockerfile: &str) -> Result<Self> {
         for name in [format!("{dockerfile}.dockerignore"), ".dockerignore".to_owned()] {
             let path = context.join(name);

@@ -1,4 +1,5 @@
-//! The entries of `develop.watch`: which paths each one is about, and where they are in containers.
+//! Parses the rules in `develop.watch`. A rule decides which local paths it matches, and where they
+//! are synced to in the container.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,7 @@ use crate::mapping::{Mapping, Warnings};
 const ALWAYS_IGNORED: &str = ".git .idea *___jb_old___ *___jb_tmp___ .#* #*# 4913 *~ .*.sw[nopx] \
                               .*.kate-swp *-go-tmp-umask";
 
-/// What follows once any files have been synced.
+/// What happens after the files of a rule have been synced, if it syncs any.
 pub enum Action {
     Sync,
     Rebuild,
@@ -35,8 +36,9 @@ pub struct Rule {
     ignore: [Patterns; 3],
     /// The sources of the service's bind mounts. Syncing them would overwrite the originals.
     mounted: Vec<PathBuf>,
-    /// The container's root and mount points. Deleting one, or a directory above one, would delete
-    /// data that was never synced.
+    /// The root directory and the mount points of the container. They and their parent directories
+    /// are never synced, because deleting one would delete data that did not come from this
+    /// machine.
     mount_points: Vec<PathBuf>,
 }
 
@@ -125,7 +127,7 @@ fn parse(name: &str, service: &Value, mut keys: Mapping<'_>) -> Result<Option<Ru
         service: name.to_owned(),
         action,
         syncs_initially: keys.flag("initial_sync")? || keys.flag("x-initialSync")?,
-        target: target.filter(|_| kind.starts_with("sync")),
+        target: if kind.starts_with("sync") { target } else { None },
         include,
         ignore: [always, of_build, ignore],
         mounted,

@@ -51,15 +51,19 @@ async fn execute(
 ) -> Result<()> {
     let path = replica.path("exec");
     let program = &command[0];
-    let needed =
-        || format!("failed to run {program} in {}; `sync` needs it in the image", replica.name());
+    let needed = || {
+        format!(
+            "failed to run {program} in {} (`sync` needs {program} in the image)",
+            replica.name()
+        )
+    };
     let (code, output) = exec::capture(api, &path, command, input).await.with_context(needed)?;
     if code == 0 {
         return Ok(());
     }
     ensure!(!NOT_STARTED.contains(&code), "{}: {}", needed(), output.trim());
     let as_root = Request::RunAs { user: "0", command }.to_words();
-    let failed = format!("{program} has failed in {}: {}", replica.name(), output.trim());
+    let failed = format!("{program} failed in {}: {}", replica.name(), output.trim());
     match exec::capture(api, &path, &as_root, input).await {
         Ok((0, _)) => Ok(()),
         Ok(_) => bail!(failed),
@@ -131,7 +135,9 @@ fn add(
         archive.append_link(&mut header, name, fs::read_link(source)?)
     } else if found.is_file() {
         if found.len() > MAX_FILE_BYTES {
-            return Err(io::Error::other("files over 1 GiB are not synced; add it to `ignore`"));
+            return Err(io::Error::other(
+                "files over 1 GiB are not synced. Add this file to `ignore`.",
+            ));
         }
         // The size may have changed since `found` was read.
         let content = fs::read(source)?;

@@ -1,4 +1,5 @@
-//! Reports the pods and Jobs whose copies do work that the old cluster has done or still does.
+//! Reports pods and Jobs whose copies would repeat work that the old cluster has done or is still
+//! doing.
 
 use crate::findings::{Findings, Topic};
 use crate::object::{CRON_JOB, JOB, POD};
@@ -14,12 +15,15 @@ pub fn check(item: &Item<'_>, findings: &mut Findings) {
     let has_started = object.json["status"]["startTime"].is_string();
     let (problem, remedy) = match object.kind() {
         POD => (
-            "The pod has no controller. Its copy starts at once and runs its command again, while the original keeps running.",
-            "If it must not run twice, as a migration must not, let it finish or delete it before you import.",
+            "The pod has no controller. Its copy starts at once and runs its command again, while \
+             the original keeps running.",
+            "If the pod must not run twice, such as a database migration, let it finish or delete \
+             it before you import.",
         ),
         JOB if has_started => (
-            "The Job has started in the old cluster. Its copy runs again from the beginning, and repeats the completions that have succeeded.",
-            "If it must not run twice, let it finish before you import.",
+            "The Job has started in the old cluster. Its copy runs again from the beginning, and \
+             repeats the completions that have succeeded.",
+            "If the Job must not run twice, let it finish before you import.",
         ),
         JOB | CRON_JOB if !is_suspended => (
             "The copy is not suspended, so it runs in both clusters.",

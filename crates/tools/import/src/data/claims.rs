@@ -1,4 +1,5 @@
-//! Fills claims from tar archives with the helper pods of an import, for other commands.
+//! Fills claims from tar archives, for commands other than `import`, such as `compose up
+//! --copy-volumes`. It reuses the helper pods of an import.
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
@@ -15,14 +16,15 @@ use crate::api::Api;
 use crate::object::{CLAIM, Key};
 
 pub const DEFAULT_HELPER_IMAGE: &str = "busybox:1.37";
-/// The most that one message to the helper carries.
+/// The maximum size of one message to the helper pod.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Fails unless the image has the programs of the helper's scripts.
+/// A script that fails unless the image has all programs that the helper's scripts need.
 const CHECK_TOOLS: &str = r#"for tool in cat chmod chown mkdir mv rm rmdir stat tar; do
-    command -v $tool >/dev/null || { echo "it has no $tool" >&2; exit 1; }
+    command -v $tool >/dev/null || { echo "the image has no $tool" >&2; exit 1; }
 done"#;
-/// Prints a line if the volume `$1` has files that are not those of an interrupted copy.
+/// A script that prints a line if the volume `$1` has files, apart from the leftovers of an
+/// interrupted copy.
 const FIND_FILES: &str = r#"set -e
 cd "$1"
 [ ! -d .kontiki-imported ] || exit 0
@@ -48,7 +50,8 @@ impl ClaimWriter {
         HelperPod::new(&self.api, &Vec::from_iter(&self.claims))
     }
 
-    /// Starts or replaces the pod, on a node that a pod with the spec `user` can run on.
+    /// Starts or replaces the helper pod. It runs on a node that also suits `user`, the spec of a
+    /// pod that will use the claims.
     pub async fn start(&self, image: &str, user: Option<&PodSpec>) -> Result<()> {
         self.pod().start_writer(image, user).await?;
         let checked = self.pod().run(CHECK_TOOLS, 0, &[]).await?.wait().await;

@@ -15,7 +15,7 @@ use crate::object::escape;
 
 /// The longest time in which a transfer may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// The beginning of a command's error output that a message repeats.
+/// The maximum length of a command's error output in a message.
 const MAX_ERROR_BYTES: usize = 1024;
 const STALLED: &str = "the command has stalled";
 
@@ -24,7 +24,8 @@ pub struct Process {
     input: Sender,
 }
 
-/// The sending half of a connection, which standard input shares with the replies to pings.
+/// The sending half of a connection. It is shared, because both standard input and the replies to
+/// pings use it.
 #[derive(Clone)]
 struct Sender(Rc<Mutex<Box<dyn AsyncWrite + Unpin>>>);
 
@@ -45,7 +46,8 @@ impl Process {
     ) -> Result<Self> {
         let [namespace, pod, container] = [namespace, pod, container].map(escape);
         let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/exec?container={container}");
-        // Only version 5 can end the input, but clusters before 1.30 lack it.
+        // Only version 5 of the protocol can close standard input, but clusters before Kubernetes
+        // 1.30 lack it. Use it only when there is input.
         let protocol = if has_input { Protocol::V5 } else { Protocol::V4 };
         let options = exec::Options { protocol, stdin: has_input, tty: false };
         let connect = exec::connect(api.client(), &path, command, options);
@@ -85,7 +87,8 @@ impl Receiver {
                     self.errors.extend(output.iter().take(room));
                 }
                 Output::Ping(data) => {
-                    // If the reply fails, the command's status may still be waiting to be read.
+                    // Ignore a failed reply, because the command's status may still be waiting to
+                    // be read.
                     let _ = self.replies.send(Input::Pong(data)).await;
                 }
                 Output::Ended(status) => {
@@ -122,7 +125,7 @@ pub async fn pipe(mut from: Process, to: Process) -> Result<u64, PipeError> {
     feed(async || from.output.next().await, to).await
 }
 
-/// Like [`pipe`], for the pieces that `next` returns.
+/// Like [`pipe`], but the input comes from calls of `next`.
 pub async fn feed(
     next: impl AsyncFnMut() -> Result<Option<Vec<u8>>>,
     to: Process,
@@ -138,8 +141,8 @@ pub async fn feed(
     n_bytes.ok_or(PipeError::Unread)
 }
 
-/// Fails if `next` fails. Returns `None` if `to` cannot be written, because the status of its
-/// command then says why.
+/// Sends the input to `to`, and returns the number of bytes. Fails if `next` fails. Returns `None`
+/// if a write fails, because the status of the receiving command then has the better explanation.
 async fn forward(
     mut next: impl AsyncFnMut() -> Result<Option<Vec<u8>>>,
     to: &Sender,

@@ -41,7 +41,7 @@ cd "$1"
 for file in * .[!.]* ..?*; do
     case $file in .kontiki-import | lost+found) continue ;; esac
     if [ -e "$file" ] || [ -L "$file" ]; then
-        echo "it already has data here; delete the claim here, or name it in --skip-data" >&2
+        echo "the claim already has data in this cluster. Delete it, or name it in --skip-data." >&2
         exit 1
     fi
 done
@@ -242,7 +242,8 @@ impl<'a> HelperPod<'a> {
         let pod = json!(Pod { metadata, spec: Some(spec), status: None });
         let response = self.api.send("POST", &self.collection(), Some(&pod)).await?;
         response.check_created().context(
-            "cannot create a helper pod, which runs as root and so needs the Pod Security level baseline in its namespace",
+            "cannot create a helper pod (it runs as root, so its namespace must allow the Pod \
+             Security level baseline)",
         )?;
         let has_started = |pod: &Value| pod["status"]["phase"] != "Pending";
         let pod = self.api.poll(&self.path(), START_TIMEOUT, has_started).await?;
@@ -254,8 +255,8 @@ impl<'a> HelperPod<'a> {
         let mut messages = states.flatten().chain(conditions).map(|it| it.or_empty());
         ensure!(
             status.phase.or_empty() == "Running",
-            "the helper pod did not start: {}; --helper-image selects another image",
-            messages.find(|it| !it.is_empty()).unwrap_or("its events say why")
+            "the helper pod did not start: {}. To use another image, pass --helper-image.",
+            messages.find(|it| !it.is_empty()).unwrap_or("see its events").trim_end_matches('.')
         );
         Ok(())
     }

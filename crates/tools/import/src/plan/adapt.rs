@@ -1,4 +1,5 @@
-//! The changes that a copy needs in order to work in the target, or to do no harm there.
+//! Adapts the copy of an object, so that it works in the target and does no harm there. For
+//! example, it suspends Jobs and gives up node ports that are taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -31,8 +32,8 @@ const DEFAULT_CLASS_ANNOTATIONS: [&str; 3] = [
 
 pub struct Adapter<'a> {
     imported: BTreeSet<&'a Key>,
-    /// The words of the imported workloads' arguments and variables, where a provisioner without a
-    /// CSIDriver has its name.
+    /// The words in the arguments and variables of the imported workloads. A provisioner that has
+    /// no CSIDriver object is recognized by its name among these words.
     workload_settings: BTreeSet<&'a str>,
     /// The Service of each node port in the target.
     node_ports: BTreeMap<i64, &'a Key>,
@@ -79,7 +80,8 @@ impl<'a> Adapter<'a> {
                     Topic::Job,
                     &object.key,
                     "The copy is suspended, so that it does not run in both clusters.",
-                    "When you switch over, import again with --start-jobs, or set spec.suspend to false.",
+                    "When you switch over, import again with --start-jobs, or set spec.suspend to \
+                     false.",
                 );
             }
             ("scheduling.k8s.io", "PriorityClass") => remove(&mut copy, "", &["globalDefault"]),
@@ -106,7 +108,8 @@ impl<'a> Adapter<'a> {
         }
     }
 
-    /// A Job or CronJob that was started here is not suspended again.
+    /// Whether the import suspends the copy of a Job or CronJob. A copy that the user has started
+    /// in the target is not suspended again.
     fn suspends(&self, job: &Object) -> bool {
         let is_active = |it: &Object| it.spec()["suspend"] != true;
         !self.starts_jobs
@@ -114,7 +117,8 @@ impl<'a> Adapter<'a> {
             && !self.target.objects.get(&job.key).is_some_and(is_active)
     }
 
-    /// Clients know a Service's node ports, so it keeps those that are free.
+    /// Removes the node ports of a Service that the target cannot give it. Free ports are kept,
+    /// because clients know them.
     fn release_taken_ports(&self, key: &Key, service: &mut Value, findings: &mut Findings) {
         let mut release = |holder: &mut Value, field: &str| {
             let Some(port) = holder[field].as_i64() else {
@@ -124,16 +128,20 @@ impl<'a> Adapter<'a> {
                 Some(user) if *user == key => return,
                 Some(user) => {
                     remove(holder, "", &[field]);
-                    format!("The node port {port} belongs to the {user}, so the copy gets another.")
+                    format!(
+                        "The node port {port} belongs to the {user}, so the copy gets a different \
+                         port."
+                    )
                 }
                 None if DEFAULT_NODE_PORTS.contains(&port) => return,
                 // The target refuses such a port with an internal error that names no field.
                 None if field == HEALTH_CHECK_PORT => {
                     remove(holder, "", &[field]);
-                    format!("The copy gets another node port for health checks than {port}.")
+                    format!("The copy does not keep the node port {port} for health checks.")
                 }
                 None => format!(
-                    "The copy gets another node port than {port}, unless node-port-first and node-port-last allow it."
+                    "The copy does not keep the node port {port}, unless the settings \
+                     node-port-first and node-port-last allow it."
                 ),
             };
             if self.target.objects.contains_key(key) {
@@ -143,7 +151,8 @@ impl<'a> Adapter<'a> {
                 Topic::Service,
                 key,
                 &problem,
-                "`kubectl get service` shows the new port. Change it in clients and in the chart's values.",
+                "`kubectl get service` shows the new port. Change it in clients and in the \
+                 chart's values.",
             );
         };
         release(&mut service["spec"], HEALTH_CHECK_PORT);
@@ -153,8 +162,9 @@ impl<'a> Adapter<'a> {
         }
     }
 
-    /// A class keeps its name, because `helm upgrade` cannot change the class of a claim. If its
-    /// provisioner will not run here, it creates local volumes.
+    /// If the provisioner of a StorageClass will not run in the target, makes the class create
+    /// local volumes. The class keeps its name, because `helm upgrade` cannot change the class of a
+    /// claim.
     fn adapt_storage_class(&self, class: &Object, copy: &mut Value, findings: &mut Findings) {
         let View::StorageClass(original) = class.view() else { return };
         let provisioner = original.provisioner.as_str();
@@ -172,7 +182,10 @@ impl<'a> Adapter<'a> {
             findings.add(
                 Topic::Volume,
                 &class.key,
-                &format!("The provisioner {provisioner} is not here, so the class creates directories on one node, without replication."),
+                &format!(
+                    "The provisioner {provisioner} does not run in this cluster, so the class \
+                     creates directories on one node, without replication."
+                ),
                 "To use other storage, create a StorageClass of this name before you import.",
             );
         }
@@ -193,7 +206,8 @@ impl<'a> Adapter<'a> {
 
 /// Whether the target will allocate a node port for a Service.
 pub fn needs_node_port(service: &Value) -> bool {
-    // The target rejects a Service that cannot be decoded, in whichever stage.
+    // The result does not matter for a Service that cannot be decoded, because the target rejects
+    // it in any stage.
     let spec: ServiceSpec = decode_part(&service["spec"]).unwrap_or_default();
     let type_ = spec.type_.or_empty();
     let lacks_health_check = type_ == "LoadBalancer"
@@ -203,8 +217,8 @@ pub fn needs_node_port(service: &Value) -> bool {
     lacks_health_check || (lacks_port && matches!(type_, "NodePort" | "LoadBalancer"))
 }
 
-/// A finished Job's status as it is validated since Kubernetes 1.31: without pods, and with the
-/// condition that precedes the final one.
+/// Adapts the status of a finished Job to the validation of Kubernetes 1.31 and later. The status
+/// must count no pods, and must have the condition that precedes the final one.
 pub fn finished_job_status(status: &Value) -> Value {
     let mut conditions = items(&status["conditions"]).to_vec();
     for (last, preceding) in [("Complete", "SuccessCriteriaMet"), ("Failed", "FailureTarget")] {

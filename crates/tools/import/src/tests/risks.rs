@@ -1,4 +1,5 @@
-//! What an import keeps or names: reclaim policies, work that runs again, and `kube-system`.
+//! Tests of the risks that an import prevents or reports: lost reclaim policies, work that runs
+//! again, and additions to `kube-system`.
 
 use super::*;
 use crate::retention;

@@ -1,4 +1,4 @@
-//! The kept logs of pods that are gone.
+//! Tests of explanations that use the kept logs of deleted pods.
 
 use kontiki_client::history::ObjectRef;
 use serde_json::{Value, json};

@@ -22,7 +22,7 @@ async fn cron_job_says_why_it_does_not_run() {
     };
     let failed = json!([{"type": "Failed", "status": "True", "reason": "DeadlineExceeded"}]);
     for (spec, conditions, expected) in [
-        (json!({"schedule": "* * * * *", "suspend": true}), json!([]), "It is suspended."),
+        (json!({"schedule": "* * * * *", "suspend": true}), json!([]), "CronJob is suspended."),
         (json!({"schedule": "0 0 30 2 *"}), json!([]), "is never due."),
         (json!({"schedule": "@daily", "timeZone": "Mars"}), json!([]), "unknown time zone Mars"),
         (json!({"schedule": "* * * * *"}), json!([]), "was not started."),

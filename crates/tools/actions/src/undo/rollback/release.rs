@@ -1,18 +1,19 @@
-//! Takes back a failed release. Unlike an apply, a release may delete objects and write one several
-//! times, and its pods keep serving during the rollback, so the order of the steps matters.
+//! Rolls back a failed release. This differs from the rollback of an apply: a release may delete
+//! objects, and may write one object several times. Its pods also keep serving during the rollback,
+//! so the order of the steps matters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::retry::Policy;
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::{ChangeType, ObjectRef, Origin, Version, content_of};
 use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
 
 use super::{
     MAX_ATTEMPTS, Merge, RollbackOptions, RollbackOutcome, RollbackStep, Undoer, changed_object,
@@ -61,7 +62,8 @@ impl Changed {
         }
     }
 
-    /// Reads the changes of a release from the history. Also returns the revisions that it lacks.
+    /// Reads the changes of a release from the history. Also returns the revisions that the history
+    /// lacks.
     pub async fn from_history(
         objects: &ObjectClient,
         id: &ApplyId,
@@ -115,8 +117,8 @@ impl Changed {
         self.writes.iter().all(|it| it.before.is_some() && it.after.is_some())
     }
 
-    /// Whether the rollback brings the original back. It leaves claims alone, and only starts a
-    /// Job again if that was running a service.
+    /// Whether the rollback restores the original object. Objects that hold data, such as claims,
+    /// are left alone. A Job is only restored if it was still running a long-lived service.
     pub fn is_restorable(&self) -> bool {
         let Some(original) = self.original().filter(|it| !holds_data(it)) else {
             return false;
@@ -128,13 +130,13 @@ impl Changed {
         self.kind() != "Job" || is_service && !has_ended
     }
 
-    /// The original's image, if the release has given its tag to another one.
+    /// The image tag of the original object, if the release has moved that tag to another image.
     pub fn lost_image(&self) -> Option<&str> {
         marks::lost_image(self.original()?, self.last()?)
     }
 
-    /// The last version without the release's writes. Unlike the original, it has what others have
-    /// changed between them.
+    /// Returns the content of `last` without the writes of the release. Unlike the original object,
+    /// it keeps what other clients changed between those writes.
     fn without_writes(&self, last: &Value) -> Value {
         let mut content = content_of(last);
         for Write { before, after } in self.writes.iter().rev() {
@@ -156,7 +158,7 @@ pub(crate) struct ReleaseUndoer<'a> {
     changes: &'a [Changed],
     /// How long the pods of a deleted workload may take to stop.
     timeout: Duration,
-    /// By namespace, the title of a workload that stays as the release has left it.
+    /// For each namespace, the title of a workload that could not be rolled back.
     kept_workloads: BTreeMap<String, String>,
 }
 
@@ -168,8 +170,8 @@ impl<'a> ReleaseUndoer<'a> {
         Self { undoer, changes, timeout, kept_workloads: BTreeMap::new() }
     }
 
-    /// Restores what pods read when they start. This comes first, so that the pods of the restored
-    /// workloads do not get the failed configuration.
+    /// Restores the objects that pods read when they start. Call this first, so that the pods of
+    /// the restored workloads do not get the configuration of the failed release.
     pub async fn restore_configuration(&mut self, mut report: impl FnMut(&Changed, RollbackStep)) {
         for change in self.changes.iter().filter(|it| is_configuration(it)) {
             report(change, self.undo(change).await);
@@ -182,8 +184,10 @@ impl<'a> ReleaseUndoer<'a> {
         let (updated, rest): (Vec<_>, Vec<_>) = rest.partition(|it| it.is_update());
         let (mut created, deleted): (Vec<_>, Vec<_>) =
             rest.into_iter().partition(|it| it.original().is_none());
-        // Objects go before their namespace and their definition, and may hold ports and volumes
-        // that the deleted ones need. Workloads go first, because one that stays needs the others.
+        // Created objects are deleted before deleted objects are restored, because they may hold
+        // the same ports and volumes. They are deleted newest first, so that they go before their
+        // namespace and their CustomResourceDefinition. Workloads go before all others, because a
+        // workload that stays still needs the other objects.
         created.sort_by_key(|it| is_workload(it.any()));
         for change in updated.into_iter().chain(created.into_iter().rev()).chain(deleted) {
             report(change, self.undo(change).await);
@@ -191,13 +195,12 @@ impl<'a> ReleaseUndoer<'a> {
     }
 
     async fn undo(&mut self, change: &Changed) -> RollbackStep {
-        let mut n_attempts = 1;
+        let mut attempts = Policy::attempts(MAX_ATTEMPTS).start();
+        attempts.next().await;
         let outcome = loop {
             match self.attempt(change).await {
                 Ok(outcome) => break outcome,
-                Err(it) if reason_of(&it) == Reason::Conflict && n_attempts < MAX_ATTEMPTS => {
-                    n_attempts += 1;
-                }
+                Err(it) if reason_of(&it) == Reason::Conflict && attempts.next().await => {}
                 Err(error) => break RollbackOutcome::Failed(format!("{error:#}")),
             }
         };
@@ -230,9 +233,13 @@ impl<'a> ReleaseUndoer<'a> {
             Some((last, current)) => Some(self.versions_since(last, current).await),
             None => None,
         };
-        if let Some(original) = change.original().filter(|_| change.is_update()) {
+        if change.is_update()
+            && let Some(original) = change.original()
+        {
             let Some(since) = since else {
-                return Ok(RollbackOutcome::Conflict("it has been deleted since".to_owned()));
+                return Ok(RollbackOutcome::Conflict(
+                    "the object has been deleted since the release".to_owned(),
+                ));
             };
             let mut before = change.without_writes(&since[0].object);
             before["metadata"]["resourceVersion"] = Meta::new(original).resource_version().into();
@@ -244,7 +251,10 @@ impl<'a> ReleaseUndoer<'a> {
         };
         let is_gone =
             matches!(outcome, RollbackOutcome::Deleted(_) | RollbackOutcome::AlreadyUndone);
-        match change.original().filter(|_| is_gone) {
+        if !is_gone {
+            return Ok(outcome);
+        }
+        match change.original() {
             Some(original) if change.is_restorable() => self.recreate(change, original).await,
             Some(_) if change.last().is_none() => {
                 Ok(RollbackOutcome::Kept("it stays deleted, so that it does not run again".into()))
@@ -253,8 +263,8 @@ impl<'a> ReleaseUndoer<'a> {
         }
     }
 
-    /// `last`, and the versions after it up to `current`. The history is only needed for their
-    /// authors, so it may be missing.
+    /// Returns the versions from `last` to `current`. The history only supplies the authors of the
+    /// versions in between, so this also works without a history.
     async fn versions_since(&self, last: &Value, current: &Value) -> Vec<Version> {
         let objects = self.undoer.objects;
         let meta = Meta::new(last);
@@ -271,27 +281,28 @@ impl<'a> ReleaseUndoer<'a> {
         }
         // The current version comes last, because the next write is conditional on it.
         let n_versions = since.len();
-        match since.last_mut().filter(|_| n_versions > 1) {
-            Some(newest) => newest.object = current.clone(),
-            None => since.push(version(current.clone())),
+        match since.last_mut() {
+            Some(newest) if n_versions > 1 => newest.object = current.clone(),
+            _ => since.push(version(current.clone())),
         }
         since
     }
 
     async fn recreate(&self, change: &Changed, original: &Value) -> Result<RollbackOutcome> {
         let objects = self.undoer.objects;
-        // The pods of a deleted workload may still be writing to the original's volumes.
+        // Wait until the deleted workloads are gone, because their pods may still be writing to the
+        // volumes of the original.
         let is_rival = |it: &&Changed| {
             it.path == change.path
                 || is_workload(original) && is_workload(it.any()) && !it.is_update()
         };
-        let started = Instant::now();
+        let mut polls = Policy::within(self.timeout, DELETION_POLL_INTERVAL).start();
+        polls.next().await;
         for rival in self.changes.iter().filter(is_rival) {
             while objects.get(&rival.path).await?.is_some_and(|it| Meta::new(&it).is_deleting()) {
-                if started.elapsed() > self.timeout {
+                if !polls.next().await {
                     bail!("{} is still being deleted", rival.title);
                 }
-                sleep(DELETION_POLL_INTERVAL).await;
             }
         }
         if objects.get(&change.path).await?.is_some() {
@@ -305,8 +316,9 @@ impl<'a> ReleaseUndoer<'a> {
     }
 }
 
-/// Whether a change concerns an earlier object that pods may need, and that holds nothing which
-/// another object could have taken.
+/// Whether the object is restored before the workloads. That applies to every object that existed
+/// before the release, except workloads and deleted Services. A deleted Service has to wait,
+/// because a new object may have taken its ports or its address.
 fn is_configuration(change: &Changed) -> bool {
     change.original().is_some_and(|it| !is_workload(it))
         && (change.is_update() || change.kind() != "Service")

@@ -1,5 +1,5 @@
-//! Finds where an earlier `up` has put the files of a bind mount, so that an edit of the Compose
-//! file never gives a service an empty directory in their place.
+//! Finds where an earlier `up` put the files of a bind mount. This ensures that an edit of the
+//! Compose file never replaces the files of a service with an empty directory.
 
 use std::path::{Path, PathBuf};
 
@@ -13,18 +13,21 @@ use crate::storage::{CLAIM, pins};
 use crate::workload::Workload;
 
 impl Resolver<'_> {
-    /// The source whose claim has this one's files already, and their path in it.
+    /// Finds the existing claim that holds the files of `bind`. Returns the source for which the
+    /// claim was created, and the path of the files within the claim.
     pub(super) fn claim_of(&self, bind: &Bind) -> Option<(String, PathBuf)> {
         let has_claim = |key: &str| self.names.existing.has(CLAIM, &self.object_name(key));
         let mut ancestors = bind.ancestors();
-        // A path of a node may be left within a claim.
+        // A source that already has its own path on a node does not use the claim of a parent
+        // directory.
         if self.own_path(bind).is_some() {
             ancestors.truncate(1);
         }
         ancestors.into_iter().find(|(key, _)| has_claim(key))
     }
 
-    /// Like [`Self::own_path`], but also within the recorded path of a directory around the source.
+    /// Like [`Self::own_path`], but also finds the source within the recorded path of a parent
+    /// directory.
     pub(super) fn earlier_path(&self, bind: &Bind) -> Option<PathBuf> {
         let recorded = |(key, rest): (String, PathBuf)| {
             Some(pins::recorded_path(self.names.existing, &key)?.join(rest))
@@ -32,8 +35,9 @@ impl Resolver<'_> {
         self.own_path(bind).or_else(|| bind.ancestors().into_iter().find_map(recorded))
     }
 
-    /// The path of a node at which the service has, or had until `down`, the files of this source.
-    /// It may have been started from another checkout.
+    /// The path on a node at which the service has the files of this source, or had them until
+    /// `down`. The service may have been started from another checkout, so only the end of the path
+    /// has to match.
     fn own_path(&self, bind: &Bind) -> Option<PathBuf> {
         let existing = self.names.existing;
         let name = bind.name();
@@ -59,7 +63,8 @@ impl Resolver<'_> {
         })
     }
 
-    /// The source whose record names the nodes of `path`: this one, or a directory around it.
+    /// The source whose record lists the nodes that have `path`. It is the source of `bind`, or one
+    /// of its parent directories.
     pub(super) fn recorded_source(&self, bind: &Bind, path: &Path) -> String {
         let has_path = |(key, rest): &(String, PathBuf)| {
             pins::recorded_path(self.names.existing, key).is_some_and(|it| it.join(rest) == path)
@@ -67,8 +72,9 @@ impl Resolver<'_> {
         bind.ancestors().into_iter().find(has_path).map_or_else(|| bind.name(), |(key, _)| key)
     }
 
-    /// The mounts within a source that an earlier `up` may have made. Earlier versions did not
-    /// record their sources, which are guessed from the service's targets.
+    /// The bind mounts below `outer` that an earlier `up` may have made. Earlier versions did not
+    /// record the sources, so these are also guessed from the targets of the service's current
+    /// mounts.
     fn earlier_binds_within(&self, outer: &Bind) -> Vec<Bind> {
         let Some(key) = outer.key.as_deref().map(|it| it.trim_end_matches('/')) else {
             return Vec::new();
@@ -90,14 +96,14 @@ impl Resolver<'_> {
         recorded.chain(mounted).filter(|it| !it.is_empty()).map(within).collect()
     }
 
-    /// Fails if `root` is new, and contains a source that has left the file, but whose files are
-    /// in another place.
+    /// Fails if `root` is new, and would hide the data of a bind mount that is no longer in the
+    /// Compose file.
     pub(super) fn check_replaces_nothing(&self, root: &DataRoot<'_>) -> Result<()> {
         let earlier = self.earlier_binds_within(root.bind);
         earlier.iter().try_for_each(|it| self.check_has_files_of(root, it))
     }
 
-    /// Fails if `root` is new, and contains a source whose files are in another place already.
+    /// Fails if `root` is new and contains `bind`, whose files are already stored in another place.
     pub(super) fn check_has_files_of(&self, root: &DataRoot<'_>, bind: &Bind) -> Result<()> {
         let is_new = self.claim_of(root.bind).is_none() && self.earlier_path(root.bind).is_none();
         if !is_new || bind.key.is_none() || bind.source == root.bind.source {
@@ -115,14 +121,15 @@ impl Resolver<'_> {
         let outer = root.bind.name();
         let inner = bind.name();
         bail!(
-            "{outer} would lack the files of {inner}, which are in {place}; bind {inner} instead of {outer}, or choose a source that does not contain it"
+            "{outer} would lack the files of {inner}, which are in {place}. Bind {inner} instead \
+             of {outer}, or choose a source that does not contain it."
         )
     }
 }
 
 impl Bind {
-    /// The source and, if it is empty, its parent directories, the nearest first. Each comes with
-    /// the relative path from it to the source. An earlier `up` may have bound any of them.
+    /// The source and, if it is empty, its parent directories, nearest first. An earlier `up` may
+    /// have bound any of them. Each comes with the relative path that leads from it to the source.
     fn ancestors(&self) -> Vec<(String, PathBuf)> {
         let Some(key) = &self.key else { return Vec::new() };
         let mut ancestors = vec![(key.clone(), PathBuf::new())];

@@ -1,8 +1,9 @@
-//! The paths that every node has for itself, and that hold no data of a service.
+//! Recognizes system paths, such as `/proc` and `/etc/localtime`. Every node has its own, and they
+//! hold no data of a service, so mounting them does not tie a service to a node.
 
 use std::path::Path;
 
-/// Directories whose files every node has for itself.
+/// System directories, including everything below them.
 const SYSTEM_TREES: [&str; 24] = [
     "/boot",
     "/dev",
@@ -29,7 +30,7 @@ const SYSTEM_TREES: [&str; 24] = [
     "/var/log",
     "/var/run",
 ];
-/// Likewise, but without what is below them.
+/// System paths that only match exactly. A path below one of them may hold data.
 const SYSTEM_PATHS: [&str; 16] = [
     "/",
     "/etc",
