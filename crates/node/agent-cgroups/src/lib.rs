@@ -37,6 +37,7 @@ use kontiki_agent_core::node_pressure::NodePressure;
 use kontiki_agent_core::pod::PodExt as _;
 use kontiki_agent_core::timer::Timer;
 use kontiki_base::metrics::FAMILIES;
+use kontiki_base::retry::{Policy, retry};
 use kontiki_runtime::{Container, Runtime, SandboxSpec};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -51,8 +52,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 const DETECT_EVERY: u32 = 12;
 /// How often a cleanup tries to remove the cgroups, which stay busy for a moment after their last
 /// process has ended.
-const REMOVE_ATTEMPTS: u32 = 50;
-const REMOVE_PAUSE: Duration = Duration::from_millis(100);
+const REMOVAL: Policy = Policy::attempts(50).with_delay(Duration::from_millis(100));
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -253,7 +253,10 @@ impl Cgroups {
     /// Sets `memory.oom.group` for a container that has just been started or changed, and completes
     /// the `Check` if it waits for that container.
     pub fn observe(&self, pod: &Pod, container: &Container) {
-        let Some(tree) = self.tree().filter(|_| container.state.is_running()) else {
+        if !container.state.is_running() {
+            return;
+        }
+        let Some(tree) = self.tree() else {
             return;
         };
         let group = Group::of_pod(pod);
@@ -294,9 +297,9 @@ impl Cgroups {
             state.applied.clear();
         }
         // The fake runtime has no driver, and nothing to warn about.
-        let opened = match self.host.as_ref().filter(|_| !driver.is_empty()) {
-            Some(host) => self.open(host, &driver).await.map(Some),
-            None => Ok(None),
+        let opened = match &self.host {
+            Some(host) if !driver.is_empty() => self.open(host, &driver).await.map(Some),
+            _ => Ok(None),
         };
         let mut state = self.state.lock();
         state.driver = Some(driver);
@@ -471,14 +474,8 @@ impl Cgroups {
             let Some(tree) = Tree::find(host, driver, &owner_id(&self.node)) else {
                 continue;
             };
-            let mut attempts = 1;
-            while let Err(error) = tree.remove_all().await {
-                if attempts == REMOVE_ATTEMPTS || matches!(error, Error::Systemctl { .. }) {
-                    return Err(error);
-                }
-                attempts += 1;
-                tokio::time::sleep(REMOVE_PAUSE).await;
-            }
+            let is_transient = |error: &Error| !matches!(error, Error::Systemctl { .. });
+            retry(REMOVAL, is_transient, || tree.remove_all()).await?;
         }
         Ok(())
     }

@@ -83,7 +83,7 @@ impl Limits {
             let mut containers = pod.init_containers().iter().chain(&spec.containers);
             let is_limited =
                 declares(&spec.resources) || containers.all(|it| declares(&it.resources));
-            limits.get(name).filter(|_| is_limited)
+            if is_limited { limits.get(name) } else { None }
         };
         let within = |amount: i128, max: u64| {
             let amount = u64::try_from(amount).ok();

@@ -120,12 +120,13 @@ pub struct Tree {
 impl Tree {
     /// The tree named `kubepods`, and the tree named `kubepods_OWNER`.
     fn candidates(host: &Host, driver: Driver, owner: &str) -> [Self; 2] {
+        let can_limit_pids = Hierarchy::at(&host.root).has_controller("pids");
         [TOP.to_owned(), format!("{TOP}_{owner}")].map(|top| Self {
             hierarchy: Hierarchy::at(&host.root),
             systemd: (driver == Driver::Systemd).then(|| host.systemd.clone()),
             top,
             owner: owner.to_owned(),
-            max_pids: host.max_pids.filter(|_| Hierarchy::at(&host.root).has_controller("pids")),
+            max_pids: if can_limit_pids { host.max_pids } else { None },
         })
     }
 

@@ -29,6 +29,7 @@ use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_volumes::kubelet_dir::DEVICE_PLUGINS;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::quantity::{Format, Quantity};
+use kontiki_base::retry::{Policy, retry};
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -337,14 +338,8 @@ impl DevicePlugins {
 impl Plugin {
     /// Some plugins register a moment before they listen, so this retries.
     async fn connect(name: &str, socket: &Path) -> Result<Self, Error> {
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
-        let channel = loop {
-            match connect(socket).await {
-                Ok(channel) => break channel,
-                Err(error) if Instant::now() > deadline => return Err(error.into()),
-                Err(_) => tokio::time::sleep(CONNECT_PAUSE).await,
-            }
-        };
+        let policy = Policy::within(CONNECT_TIMEOUT, CONNECT_PAUSE);
+        let channel = retry(policy, |_| true, || connect(socket)).await?;
         let options = call(channel.clone(), messages::GET_OPTIONS, Empty {});
         let options = tokio::time::timeout(CONNECT_TIMEOUT, options)
             .await

@@ -149,7 +149,7 @@ impl ImageManager {
 
     /// `None` for another reference, and on a hollow node, which simulates a pull of any image.
     pub(crate) fn cluster_image(&self, reference: &str) -> Option<ClusterImage> {
-        ClusterImage::parse(reference).filter(|_| self.runtime.image_store().is_some())
+        if self.runtime.image_store().is_some() { ClusterImage::parse(reference) } else { None }
     }
 
     async fn held(

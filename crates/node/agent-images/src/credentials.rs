@@ -162,9 +162,8 @@ fn matching(entries: BTreeMap<String, Entry>, repository: &str) -> Vec<Credentia
 }
 
 fn credentials(registry: &str, entry: Entry) -> Credentials {
-    let (username, password) = decode(&entry.auth)
-        .filter(|_| entry.username.is_empty())
-        .unwrap_or((entry.username, entry.password));
+    let decoded = if entry.username.is_empty() { decode(&entry.auth) } else { None };
+    let (username, password) = decoded.unwrap_or((entry.username, entry.password));
     Credentials {
         registry: registry.to_owned(),
         username,

@@ -110,7 +110,9 @@ impl PullRecords {
             access.or_default().add(by);
             let oldest =
                 all.iter().min_by_key(|(_, record)| record.used_ms).map(|(id, _)| id.clone());
-            if let Some(id) = oldest.filter(|_| all.len() > MAX_IMAGES) {
+            if all.len() > MAX_IMAGES
+                && let Some(id) = oldest
+            {
                 all.remove(&id);
             }
             true
@@ -154,7 +156,10 @@ impl PullRecords {
             // Record a secret that matched only by content or only by identity, so that it still
             // matches after the other changes.
             let new_secret = key.filter(|key| !access.everyone && !access.secrets.contains(key));
-            let record = all.get_mut(&image.id).filter(|_| new_secret.is_some());
+            if new_secret.is_none() {
+                return false;
+            }
+            let record = all.get_mut(&image.id);
             let Some(existing) = record.and_then(|it| it.access.get_mut(&repository(reference)))
             else {
                 return false;

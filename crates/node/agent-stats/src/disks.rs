@@ -113,7 +113,7 @@ impl Disks {
             let found = runtime.list(volumes.node.label_selector()).await?;
             let running = found.iter().filter(|summary| summary.running).filter_map(|summary| {
                 let is_pause = summary.labels.get(labels::CONTAINER)? == labels::PAUSE;
-                summary.labels.get(labels::POD_UID).filter(|_| !is_pause)
+                if is_pause { None } else { summary.labels.get(labels::POD_UID) }
             });
             let running: BTreeSet<&String> = running.collect();
             let mut pods = volumes.cache.desired_pods();

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kontiki_base::metrics::FAMILIES;
+use kontiki_base::retry::Policy;
 use kontiki_network::Result;
 use kontiki_network::linux::virtual_ip::{
     Broadcasts, HardwareAddress, Interfaces, Leases, Link, NeighbourDiscovery, Owner,
@@ -47,10 +48,9 @@ pub async fn run(mut configs: watch::Receiver<Option<Config>>, status: watch::Se
     }
     node.config.addresses.values_mut().for_each(|wanted| wanted.is_eligible = false);
     node.refreshed_at = None;
-    let deadline = Instant::now() + 2 * HANDOVER_TIME;
-    while node.held().next().is_some() && Instant::now() < deadline {
+    let mut attempts = Policy::within(2 * HANDOVER_TIME, TICK).start();
+    while node.held().next().is_some() && attempts.next().await {
         node.step(&status).await;
-        sleep(TICK).await;
     }
 }
 

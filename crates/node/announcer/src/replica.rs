@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_base::retry::Policy;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::Result;
 use kontiki_network::linux::virtual_ip::{Broadcasts, HardwareAddress, VirtualIp};
@@ -132,18 +133,17 @@ impl ReplicaClaim {
     /// Release the address afterwards.
     pub async fn hand_over(&self) {
         let start = Instant::now();
-        let deadline = start + HANDOVER_TIME;
         {
             let mut state = self.state.lock();
             state.receive();
             if state.held_until.take().is_none() || !state.has_heard_within(HOLDER_TTL) {
                 return;
             }
-            state.held_until = Some(deadline);
+            state.held_until = Some(start + HANDOVER_TIME);
             state.send();
         }
-        while Instant::now() < deadline {
-            sleep(TICK).await;
+        let mut attempts = Policy::within(HANDOVER_TIME, TICK).start();
+        while attempts.next().await {
             let mut state = self.state.lock();
             state.receive();
             if state.holders.values().any(|at| *at > start + TICK) {

@@ -132,9 +132,11 @@ impl Daemon {
         // Earlier releases kept no record, but the config of their running process has worked.
         let previous = config::read_drop_in(&paths.accepted_drop_ins()).ok().or_else(|| {
             let has_files = !wanted.as_ref().is_ok_and(Table::is_empty);
-            running(paths)
-                .filter(|_| has_files)
-                .and_then(|_| config::read_drop_in(&paths.config()).ok())
+            if has_files && running(paths).is_some() {
+                config::read_drop_in(&paths.config()).ok()
+            } else {
+                None
+            }
         });
         let (drop_ins, drop_in_state) = match (wanted, previous) {
             (Ok(wanted), Some(previous)) if wanted != previous => {

@@ -37,8 +37,12 @@ impl Process {
     /// The process with this id, if it runs with a flag that has this value.
     pub fn with_flag(pid: i32, flag: &str, value: &Path) -> Option<Self> {
         let has_flag = || flag_value(&command_line(pid), flag).is_some_and(|it| it == value);
+        if !has_flag() {
+            return None;
+        }
+        let process = Self::open(pid).ok()?;
         // The second check shows that the id was not reused before it was opened.
-        has_flag().then(|| Self::open(pid).ok()).flatten().filter(|_| has_flag())
+        has_flag().then_some(process)
     }
 
     pub fn id(&self) -> i32 {

@@ -99,8 +99,8 @@ async fn enforce(
         let permit = proxy.0.limiter.acquire(&policy.name, client, limits);
         admission.permits.push(permit.ok_or_else(|| fail(Cause::RateLimit))?);
     }
-    let basic = policy.basic_auth.as_ref().filter(|_| needs_credentials);
-    let external = policy.external_auth.as_ref().filter(|_| needs_credentials);
+    let basic = if needs_credentials { policy.basic_auth.as_ref() } else { None };
+    let external = if needs_credentials { policy.external_auth.as_ref() } else { None };
     admission.reserved_headers.extend(basic.map(|_| header::AUTHORIZATION));
     let identity = policy.external_auth.iter().flat_map(|it| &it.response_headers);
     admission.reserved_headers.extend(identity.filter_map(|name| name.parse::<HeaderName>().ok()));
@@ -111,10 +111,14 @@ async fn enforce(
     } else if !policy.allow.is_empty() {
         tally.record(contains(&policy.allow, client).then_some(()).ok_or_else(forbidden));
     }
-    if let Some(auth) = basic.filter(|_| !tally.is_decided) {
+    if !tally.is_decided
+        && let Some(auth) = basic
+    {
         tally.record(proxy.0.passwords.check(auth, client, namespace, &head.parts.headers).await);
     }
-    if let Some(auth) = external.filter(|_| !tally.is_decided) {
+    if !tally.is_decided
+        && let Some(auth) = external
+    {
         tally.record(external::check(proxy, auth, namespace, head, matched, admission).await);
     }
     tally.refusal.map_or(Ok(()), Err)

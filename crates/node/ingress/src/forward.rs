@@ -297,7 +297,9 @@ fn rewrite(head: &mut Head, matched: &MatchedRule, policy: &Policy) -> Result<()
         // `/public`.
         let uri = uri.filter(|uri| !path::has_dot_segments(uri.path()));
         head.parts.uri = uri.ok_or_else(|| invalid("the rewritten path is invalid"))?.into();
-    } else if let Some(sent) = head.uri_with_dots.take().filter(|_| policy.has_nginx_headers) {
+    } else if let Some(sent) = head.uri_with_dots.take()
+        && policy.has_nginx_headers
+    {
         head.parts.uri = sent;
     }
     if let Some(host) = host {

@@ -68,7 +68,9 @@ impl RouteMetrics {
         self.requests.inc(status, || {
             FAMILIES.proxy_requests.with_labels(&self.route.labels(&code_label(status)))
         });
-        if let Some(cause) = cause.filter(|_| status.as_u16() >= 500) {
+        if status.as_u16() >= 500
+            && let Some(cause) = cause
+        {
             self.count_error(cause);
         }
     }

@@ -259,7 +259,8 @@ mod tests {
 
     /// How many of 12 requests go to a port.
     fn n_picks(endpoints: &Endpoints, port: u16) -> usize {
-        (0..12).filter(|_| endpoints.next(&[]).unwrap().address == address(port)).count()
+        let picks = (0..12).map(|_| endpoints.next(&[]).unwrap().address);
+        picks.filter(|picked| *picked == address(port)).count()
     }
 
     #[tokio::test(start_paused = true)]

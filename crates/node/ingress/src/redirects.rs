@@ -27,12 +27,16 @@ pub fn check(proxy: &Proxy, head: &Head, matched: &MatchedRule) -> Result<(), Re
         };
         return Err(redirect(filter, &url));
     }
-    let policy = matched.policy.as_deref();
-    let Some(policy) = policy.filter(|_| !matched.is_acme_challenge) else {
+    if matched.is_acme_challenge {
+        return Ok(());
+    }
+    let Some(policy) = matched.policy.as_deref() else {
         return Ok(());
     };
     let variables = Variables { head, matched };
-    if let Some(app_root) = policy.app_root.as_deref().filter(|_| matched.is_root) {
+    if matched.is_root
+        && let Some(app_root) = policy.app_root.as_deref()
+    {
         let location = variables.expand(&format!("$scheme://${{http_host}}{app_root}"));
         return Err(redirect_to(StatusCode::FOUND, &location));
     }

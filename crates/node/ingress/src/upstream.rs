@@ -96,7 +96,7 @@ impl Deadlines {
         let deadlines = Self {
             request: rule.request_timeout_ms.and_then(limit),
             attempt: rule.backend_timeout_ms.and_then(limit),
-            head: limit(rule.timeout_ms).filter(|_| shortest.is_none()),
+            head: if shortest.is_none() { limit(rule.timeout_ms) } else { None },
         };
         (deadlines, shortest.or(deadlines.head).unwrap_or_default().max(SILENCE_TIMEOUT))
     }

@@ -70,7 +70,7 @@ impl PodNetwork for Hollow {
 
     fn attach<'a>(&'a self, port: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>> {
         let address = port.connected.as_ref().map(|it| it.address).or(port.address);
-        let address = address.filter(|_| self.0.lock().is_configured());
+        let address = if self.0.lock().is_configured() { address } else { None };
         std::future::ready(address.ok_or(Error::NotConfigured)).boxed()
     }
 

@@ -129,7 +129,10 @@ impl Ipam {
     /// Gives a pod without an address the most recently used one of `owner`, if there is one. It is
     /// pending while a terminating pod still has that address.
     pub fn reclaim(&mut self, pod_uid: &str, owner: &str) -> Poll<()> {
-        let Some(cidr) = self.cidr.filter(|_| self.address(pod_uid).is_none()) else {
+        if self.address(pod_uid).is_some() {
+            return Poll::Ready(());
+        }
+        let Some(cidr) = self.cidr else {
             return Poll::Ready(());
         };
         let newest = self

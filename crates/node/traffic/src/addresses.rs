@@ -116,7 +116,10 @@ impl AddressHolder {
 
     /// `None` while no address is in use.
     pub fn held(&self) -> Option<HeldAddresses> {
-        let announcer = self.announcer.as_ref().filter(|_| !self.wanted.addresses.is_empty())?;
+        if self.wanted.addresses.is_empty() {
+            return None;
+        }
+        let announcer = self.announcer.as_ref()?;
         let Status { held, unheard, route_lost, .. } = announcer.status().borrow().clone();
         Some(HeldAddresses { held, unheard, route_lost })
     }

@@ -63,7 +63,8 @@ impl FloatingIps {
         let leases = match Leases::read().await {
             Ok(leases) => leases,
             Err(error) => {
-                return self.problems.extend(self.wanted.iter().map(|it| problem(*it, &error)));
+                self.problems.extend(self.wanted.iter().map(|it| problem(*it, &error)));
+                return;
             }
         };
         for &address in self.added.difference(&self.wanted) {

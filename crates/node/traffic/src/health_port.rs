@@ -78,8 +78,10 @@ impl HealthPort {
 
     /// Opens the port, or leaves it to kube-proxy if the built-in Services are disabled.
     pub fn reconcile(&mut self, is_disabled: bool, spare: &mut SpareSockets) {
-        let Some(port) = self.port.filter(|_| !is_disabled) else {
-            return self.close();
+        let wanted_port = if is_disabled { None } else { self.port };
+        let Some(port) = wanted_port else {
+            self.close();
+            return;
         };
         if !matches!(self.server, Server::Closed | Server::Failed { is_retry_due: true }) {
             return;

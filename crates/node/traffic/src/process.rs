@@ -253,7 +253,7 @@ impl Process {
         }
         let mut status = Status {
             fingerprint: self.fingerprint.clone(),
-            applied: self.applied.filter(|_| is_ready),
+            applied: if is_ready { self.applied } else { None },
             dns: self.dns.address(),
             dns_error: self.dns.error.clone(),
             address_problems: self.addresses.problems(),

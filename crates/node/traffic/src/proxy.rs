@@ -150,7 +150,8 @@ impl ProxyServer {
     fn load(&mut self, state: &State) {
         if self.workers.is_none() {
             let is_needed = !self.is_disabled && !state.objects(Kind::Routes).is_empty();
-            let Some(options) = self.options.as_ref().filter(|_| is_needed) else {
+            let options = if is_needed { self.options.as_ref() } else { None };
+            let Some(options) = options else {
                 self.open_ports = Some(Vec::new());
                 return;
             };

@@ -305,7 +305,9 @@ impl Supervisor {
         if session.has_applied {
             (report.dns, report.dns_error) = (status.dns, status.dns_error);
         }
-        report.error = report.error.filter(|_| !session.is_current);
+        if session.is_current {
+            report.error = None;
+        }
         self.report.send_replace(report);
     }
 
@@ -362,7 +364,9 @@ async fn exchange(
 
 /// The process's connection is still open, so its id is not that of another process.
 fn kill_if_hung(pid: Option<Pid>, error: &io::Error) {
-    if let Some(pid) = pid.filter(|_| error.kind() == ErrorKind::TimedOut) {
+    if error.kind() == ErrorKind::TimedOut
+        && let Some(pid) = pid
+    {
         let _ = kill(pid, Signal::SIGKILL);
     }
 }

@@ -272,7 +272,8 @@ impl Address {
     /// Whether the holder has been worse than this node for long enough.
     fn should_replace(&mut self, holder: Penalty, now: Instant) -> bool {
         let is_candidate = self.is_eligible && !self.is_held();
-        let Some(patience) = patience(self.penalty, holder).filter(|_| is_candidate) else {
+        let patience = if is_candidate { patience(self.penalty, holder) } else { None };
+        let Some(patience) = patience else {
             self.worse_holder_since = None;
             return false;
         };

@@ -92,7 +92,7 @@ impl Link {
 
     fn set_with_route(&mut self, n: usize, (wanted, has_route): (Wanted, bool)) {
         let wanted = self.ips.iter().map(|ip| (*ip, wanted)).collect();
-        let unrouted = self.ips.iter().copied().filter(|_| !has_route).collect();
+        let unrouted = if has_route { BTreeSet::new() } else { self.ips.iter().copied().collect() };
         self.machines[n].election.set_wanted(&wanted, &unrouted, self.now);
     }
 

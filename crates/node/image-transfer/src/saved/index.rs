@@ -40,9 +40,10 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
         let rank = match selector {
             Selector::Id(id) if *id == image.id => 0,
             Selector::Id(_) => continue,
+            Selector::Architectures(_) if image.description.os != "linux" => usize::MAX,
             Selector::Architectures(all) => {
                 let found = all.iter().position(|it| *it == image.description.architecture);
-                found.filter(|_| image.description.os == "linux").unwrap_or(usize::MAX)
+                found.unwrap_or(usize::MAX)
             }
         };
         match &best {

@@ -134,7 +134,7 @@ async fn ask(
                 host: head.host.clone(),
                 secure: auth.is_https,
                 local,
-                tls: head.tls.clone().filter(|_| auth.is_https),
+                tls: if auth.is_https { head.tls.clone() } else { None },
                 origin: head.origin.clone(),
                 is_subrequest: true,
                 upgrade: None,
@@ -213,7 +213,7 @@ async fn send(
     let transport = Transport {
         is_http2: endpoints.is_h2c,
         is_tls: auth.is_https,
-        server_name: ServerName::try_from(host.to_owned()).ok().filter(|_| auth.is_https),
+        server_name: if auth.is_https { ServerName::try_from(host.to_owned()).ok() } else { None },
         verified: None,
     };
     let upstream = Upstream::new(endpoints, transport);

@@ -102,10 +102,11 @@ impl Certificates {
             .filter(|secret| is_shared && termination.allows_namespace(&secret.namespace));
         let named = termination.certificates().filter_map(|it| secrets.by_name.get(it));
         let now_ms = SystemClock::shared().unix_ms();
+        let fallback = if is_shared { default.as_deref() } else { None };
         let best = shared
             .chain(named)
             .filter_map(|secret| secret.parsed.as_ref())
-            .chain(default.as_deref().filter(|_| is_shared))
+            .chain(fallback)
             .min_by_key(|it| {
                 let is_unsupported = it.key.key.choose_scheme(schemes).is_none();
                 let is_current = (it.not_before_ms..=it.not_after_ms).contains(&now_ms);

@@ -192,7 +192,8 @@ fn convert(error: &h2::Error) -> Error {
     if let Some(error) = error.get_io() {
         return io_cause(error).into();
     }
-    match error.reason().filter(|_| error.is_remote()) {
+    let remote_reason = if error.is_remote() { error.reason() } else { None };
+    match remote_reason {
         // h2 only reports a graceful GOAWAY for the streams that the pod has not processed.
         Some(Reason::NO_ERROR) if error.is_go_away() => Error::Refused,
         Some(Reason::REFUSED_STREAM) if error.is_reset() => Error::Refused,

@@ -112,8 +112,10 @@ async fn addresses(handle: &Handle) -> Result<Vec<InterfaceAddress>> {
     for message in messages.into_iter().filter(|it| !is_held_by_node(it)) {
         let index = message.header.index;
         let flags = message.header.flags;
-        let ip = message.attributes.iter().find_map(usable_ip);
-        let Some(ip) = ip.filter(|_| !flags.contains(AddressHeaderFlags::Dadfailed)) else {
+        if flags.contains(AddressHeaderFlags::Dadfailed) {
+            continue;
+        }
+        let Some(ip) = message.attributes.iter().find_map(usable_ip) else {
             continue;
         };
         let link = match links.remove(&index) {

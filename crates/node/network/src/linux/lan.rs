@@ -53,9 +53,12 @@ impl Linux {
             return Ok(());
         };
         let mut state = filter.state.lock().await;
-        let Some(pods) = state.pods.filter(|_| self.network.lock().is_some()) else {
+        let Some(pods) = state.pods else {
             return Ok(());
         };
+        if self.network.lock().is_none() {
+            return Ok(());
+        }
         let mut sockets = listeners::of_this_process().map_err(|error| Error::Kernel {
             what: "list the node's sockets".into(),
             reason: error.to_string(),

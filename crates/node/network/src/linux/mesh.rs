@@ -111,12 +111,13 @@ impl Mesh {
 
     async fn open_tunnels(&self, handle: &Handle) -> Tunnels {
         let vxlan = Vxlan::open(handle, &self.names.vxlan, self.cluster_end).await;
-        let problem = vxlan.as_ref().err().filter(|_| self.backend == Backend::Vxlan).map(|error| {
-            format!(
+        let problem = match &vxlan {
+            Err(error) if self.backend == Backend::Vxlan => Some(format!(
                 "VXLAN is not available ({error}), so other machines are reached by direct routes; install the kernel's \
                  module vxlan and restart the agent, or set pod-network = \"routes\""
-            )
-        });
+            )),
+            _ => None,
+        };
         let vxlan = vxlan.ok();
         let port = match &vxlan {
             Some(Vxlan { end, .. }) if *end != self.cluster_end => {
@@ -152,9 +153,12 @@ impl Mesh {
         }
         let routes = Routes::<Ipv4Addr>::load(handle, &names.hash, None).await?;
         let has_direct = routes.has_direct(link.header.index);
-        let Some(pod_cidr) = self.bridge_cidr(handle).await?.filter(|_| has_direct) else {
+        let Some(pod_cidr) = self.bridge_cidr(handle).await? else {
             return Ok(());
         };
+        if !has_direct {
+            return Ok(());
+        }
         let mtu = mtu::DEFAULT - tunnel::OVERHEAD_BYTES;
         vxlan.ensure(handle, pod_cidr, None, mtu).await?;
         let openings = Openings {
@@ -317,7 +321,7 @@ impl Mesh {
         let is_source_known = !ipv4.tunnelled_peers().any(|peer| peer.announcement.is_none());
         let nodes = network.remote_peers().map(|peer| peer.node_ip).collect();
         let mut guard = Guard {
-            vxlan_senders: own.vxlan.filter(|_| is_source_known).map(|end| (end, nodes)),
+            vxlan_senders: if is_source_known { own.vxlan.map(|end| (end, nodes)) } else { None },
             ..Guard::default()
         };
         if self.backend == Backend::WireGuard {

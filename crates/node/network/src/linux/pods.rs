@@ -89,7 +89,7 @@ impl Linux {
         self.configured()?;
         let uid = &attachment.pod_uid;
         let namespace = attachment.namespace();
-        let plugins = self.plugins.as_deref().filter(|_| !attachment.sandbox.is_empty());
+        let plugins = if attachment.sandbox.is_empty() { None } else { self.plugins.as_deref() };
         let address = match (&attachment.connected, plugins) {
             (Some(connected), _) => connected.address,
             (None, Some(plugins)) => self.run_list(plugins, attachment).await?,

@@ -126,15 +126,15 @@ impl<A: Address> Frame<A> {
             let sticky =
                 service.affinity.map(|timeout| affinity::Chains::new(service, port, timeout));
             let mut add = |kind: FrontendKind<A>, local: bool, external: bool| {
+                let is_balancer =
+                    matches!(kind, FrontendKind::Address(ip) if balancers.contains(&ip));
                 let frontend = Frontend {
                     kind,
                     port,
                     slots,
                     local,
                     external,
-                    source_filter: source_filter.as_deref().filter(
-                        |_| matches!(kind, FrontendKind::Address(ip) if balancers.contains(&ip)),
-                    ),
+                    source_filter: if is_balancer { source_filter.as_deref() } else { None },
                 };
                 match &sticky {
                     Some(chains) => chains.add(self, &mut rules, &frontend),

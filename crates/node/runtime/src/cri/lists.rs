@@ -90,7 +90,7 @@ impl<T: Item> List<T> {
         whole: impl Future<Output = std::result::Result<Vec<T>, Status>>,
     ) -> Result<Vec<T>> {
         let is_of_one_pod = selector.contains_key(labels::POD_UID);
-        let overflowed_at = self.overflowed_at.lock().filter(|_| !is_of_one_pod);
+        let overflowed_at = if is_of_one_pod { None } else { *self.overflowed_at.lock() };
         if overflowed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
             match whole.await {
                 // The first is containerd's limit, and the second this client's.

@@ -163,7 +163,9 @@ fn mounts(spec: &ContainerSpec) -> Vec<DockerMount> {
 fn relabel(spec: &ContainerSpec, config: &mut HostConfig) {
     let mut binds = Vec::new();
     for mount in &spec.mounts {
-        if let Some(bind) = labelled_bind(mount).filter(|_| spec.relabel.contains(&mount.target)) {
+        if spec.relabel.contains(&mount.target)
+            && let Some(bind) = labelled_bind(mount)
+        {
             binds.push(bind);
             let mounts = config.mounts.get_or_insert_default();
             mounts.retain(|it| it.target.as_ref() != Some(&mount.target));

@@ -6,6 +6,7 @@ use bollard::exec::StartExecResults;
 use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::{ResizeContainerTTYOptions, ResizeExecOptions};
 use futures::{FutureExt as _, TryStreamExt as _};
+use kontiki_base::retry::Policy;
 use kontiki_base::task::{TaskKind, spawn};
 use tokio::runtime::Handle;
 
@@ -18,7 +19,7 @@ use crate::{AttachSpec, Error, ExecResult, ExecSpec, Resize, Result, Session, Si
 const EXEC_POLL: Duration = Duration::from_millis(100);
 /// How often an abandoned command is checked until it has started. A busy engine can take longer
 /// than a probe's timeout.
-const START_POLLS: usize = 300;
+const START_POLLS: u32 = 300;
 /// After the streams of a command have ended, its exit code is polled: the first and the longest
 /// interval.
 const FIRST_EXIT_POLL: Duration = Duration::from_millis(5);
@@ -61,7 +62,8 @@ impl Drop for KillOnDrop {
 /// The processes of a command, once it has started. `None` if it never does, or if they are not
 /// processes of this machine.
 async fn process_tree(client: &bollard::Docker, exec: &str) -> Result<Option<ProcessTree>> {
-    for _ in 0..START_POLLS {
+    let mut attempts = Policy::attempts(START_POLLS).with_delay(EXEC_POLL).start();
+    while attempts.next().await {
         let found = client.inspect_exec(exec).await?;
         if let (Some(leader), Some(id)) = (pid(&found), &found.container_id) {
             let container = convert::container(client.inspect_container(id, None).await?);
@@ -74,7 +76,6 @@ async fn process_tree(client: &bollard::Docker, exec: &str) -> Result<Option<Pro
         if found.exit_code.is_some() {
             break;
         }
-        tokio::time::sleep(EXEC_POLL).await;
     }
     Ok(None)
 }
@@ -97,7 +98,9 @@ async fn wait_for_exit(client: bollard::Docker, exec: String) -> Result<i32> {
     let mut wait = FIRST_EXIT_POLL;
     loop {
         let found = client.inspect_exec(&exec).await?;
-        if let Some(code) = found.exit_code.filter(|_| found.running != Some(true)) {
+        if found.running != Some(true)
+            && let Some(code) = found.exit_code
+        {
             return Ok(code as i32);
         }
         tokio::time::sleep(wait).await;

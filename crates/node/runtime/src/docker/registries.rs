@@ -153,7 +153,10 @@ fn write_authorities(root: &Path, registries: &Registries) -> Vec<String> {
 
 /// Names are not resolved, so one whose address is in an insecure range counts as secure.
 fn is_insecure(config: &RegistryServiceConfig, host: &str) -> bool {
-    let name = host.rsplit_once(':').filter(|_| !host.ends_with(']')).map_or(host, |it| it.0);
+    let name = match host.rsplit_once(':') {
+        Some((name, _port)) if !host.ends_with(']') => name,
+        _ => host,
+    };
     let address = name.trim_matches(['[', ']']).parse::<IpAddr>();
     let covers = |range: &String| matches!((range.parse::<IpNet>(), &address), (Ok(range), Ok(it)) if range.contains(it));
     let index = config.index_configs.as_ref().and_then(|all| all.get(host));

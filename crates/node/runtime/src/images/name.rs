@@ -35,7 +35,10 @@ impl<'a> Name<'a> {
 
     /// Such as `busybox:latest`.
     pub fn familiar(&self) -> String {
-        match self.path.split_once('/').filter(|_| self.registry == DOCKER_HUB) {
+        if self.registry != DOCKER_HUB {
+            return self.full();
+        }
+        match self.path.split_once('/') {
             Some(("library", official)) if !official.contains('/') => self.in_repository(official),
             Some((first, _)) if !is_registry(first) => self.in_repository(&self.path),
             _ => self.full(),

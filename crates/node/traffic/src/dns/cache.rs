@@ -117,10 +117,10 @@ fn lifetime(response: &Message) -> Option<u32> {
         return None;
     }
     let seconds = |record: RecordView| {
-        let minimum = response.bytes()[record.data.clone()]
-            .last_chunk()
-            .filter(|_| is_soa(&record))
-            .map_or(u32::MAX, |bytes| u32::from_be_bytes(*bytes));
+        let minimum = match response.bytes()[record.data.clone()].last_chunk() {
+            Some(bytes) if is_soa(&record) => u32::from_be_bytes(*bytes),
+            _ => u32::MAX,
+        };
         // A TTL with the highest bit set means 0 (RFC 2181).
         let is_valid = i32::try_from(record.ttl).is_ok();
         if is_valid { record.ttl.min(minimum) } else { 0 }

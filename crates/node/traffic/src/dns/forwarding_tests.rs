@@ -236,7 +236,9 @@ async fn refusal_is_relayed_only_if_no_resolver_does_better() {
 async fn dead_resolver_is_avoided_and_taken_back() {
     let is_up = Arc::new(AtomicBool::new(false));
     let switch = Arc::clone(&is_up);
-    let flaky = move |query: &Message| marked(query, 1, 0).filter(|_| is_up.load(Ordering::SeqCst));
+    let flaky = move |query: &Message| {
+        if is_up.load(Ordering::SeqCst) { marked(query, 1, 0) } else { None }
+    };
     let first = MockResolver::start(flaky).await;
     let second = MockResolver::start(|query| marked(query, 2, 0)).await;
     let (server, _) = forwarder(&[&first, &second]);

@@ -123,7 +123,10 @@ fn reverse_address(labels: &[&str]) -> Option<IpAddr> {
         [nibbles @ .., "ip6", "arpa"] => {
             let digits: String = nibbles.iter().rev().copied().collect();
             let is_whole = nibbles.len() == 32 && nibbles.iter().all(|label| label.len() == 1);
-            let number = u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole)?;
+            if !is_whole {
+                return None;
+            }
+            let number = u128::from_str_radix(&digits, 16).ok()?;
             Some(Ipv6Addr::from(number).into())
         }
         _ => None,
@@ -199,8 +202,10 @@ impl Lookup<'_> {
     /// Looks up a Service's name, or a name below it.
     fn service(&self, service: &Service, inner: &[&str]) -> Answer {
         if let Some(other) = &service.external_name {
-            let target = parse_name(other).filter(|_| inner.is_empty());
-            return target.map_or(Answer::NoName, Answer::Alias);
+            if !inner.is_empty() {
+                return Answer::NoName;
+            }
+            return parse_name(other).map_or(Answer::NoName, Answer::Alias);
         }
         match inner {
             [] if self.wanted == kind::SRV => self.ports(service, |_| true),

@@ -35,7 +35,9 @@ pub fn file(path: PathBuf, own: Ipv4Addr) -> Source {
             ),
             Ok(_) => None,
         };
-        if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
+        if problem != reported
+            && let Some(problem) = &problem
+        {
             tracing::warn!(path = %path.display(), "{problem}");
         }
         reported = problem;

@@ -56,7 +56,10 @@ impl DnsServer {
         }
         spare.add(self.sockets().cloned());
         (self.server, self.error) = (None, None);
-        let Some(config) = state.dns().filter(|_| !settings.disabled.dns) else {
+        if settings.disabled.dns {
+            return;
+        }
+        let Some(config) = state.dns() else {
             return;
         };
         match self.start(&config, state, settings, spare) {

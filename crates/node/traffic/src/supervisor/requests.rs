@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kontiki_base::retry::Policy;
 use nix::sys::signal::{Signal, kill};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::connection::Connection;
 use crate::directory::Directory;
@@ -62,11 +63,11 @@ async fn stop_process(Connection { mut reader, writer, peer }: Connection) {
         tracing::warn!(%pid, "killing a traffic process that does not stop");
         let _ = kill(pid, Signal::SIGKILL);
     }
-    let exited = async {
+    let mut attempts = Policy::within(EXIT_TIMEOUT, POLL_INTERVAL).start();
+    while attempts.next().await {
         // Unlike the process's directory, this link is gone before the process has been reaped.
-        while std::fs::read_link(format!("/proc/{pid}/exe")).is_ok() {
-            sleep(POLL_INTERVAL).await;
+        if std::fs::read_link(format!("/proc/{pid}/exe")).is_err() {
+            return;
         }
-    };
-    let _ = timeout(EXIT_TIMEOUT, exited).await;
+    }
 }

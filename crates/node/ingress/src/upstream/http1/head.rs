@@ -197,7 +197,9 @@ fn content_length(headers: &mut HeaderMap) -> Result<Option<u64>, Error> {
         length = number;
         n_items += 1;
     }
-    if let Some(length) = length.filter(|_| n_items > 1) {
+    if n_items > 1
+        && let Some(length) = length
+    {
         headers.insert(header::CONTENT_LENGTH, length.into());
     }
     Ok(length)

@@ -77,15 +77,17 @@ pub fn capability_args(network: &Value, attachment: &PodAttachment) -> Result<Va
     if is_declared(ANNOTATIONS) {
         args[ANNOTATIONS] = json!(attachment.annotations);
     }
-    for direction in ["ingress", "egress"].into_iter().filter(|_| is_declared("bandwidth")) {
-        let key = format!("kubernetes.io/{direction}-bandwidth");
-        let Some(text) = attachment.annotations.get(&key) else { continue };
-        let rate = memory_bytes(text).ok().filter(|rate| BANDWIDTH_RANGE.contains(rate));
-        let rate =
-            rate.ok_or_else(|| failed(format!("invalid {key} {text:?}: expected 1k to 1P")))?;
-        args["bandwidth"][format!("{direction}Rate")] = json!(rate);
-        // The plugin requires a burst. Like containerd, this does not limit it.
-        args["bandwidth"][format!("{direction}Burst")] = json!(u32::MAX);
+    if is_declared("bandwidth") {
+        for direction in ["ingress", "egress"] {
+            let key = format!("kubernetes.io/{direction}-bandwidth");
+            let Some(text) = attachment.annotations.get(&key) else { continue };
+            let rate = memory_bytes(text).ok().filter(|rate| BANDWIDTH_RANGE.contains(rate));
+            let rate =
+                rate.ok_or_else(|| failed(format!("invalid {key} {text:?}: expected 1k to 1P")))?;
+            args["bandwidth"][format!("{direction}Rate")] = json!(rate);
+            // The plugin requires a burst. Like containerd, this does not limit it.
+            args["bandwidth"][format!("{direction}Burst")] = json!(u32::MAX);
+        }
     }
     Ok(args)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_base::retry::Policy;
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockProtocol, SockType, SockaddrIn, bind, setsockopt, socket, sockopt,
 };
@@ -17,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// A target counts as unreachable when this many echoes in a row stay unanswered.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: u32 = 3;
 /// The time between two attempts. A late reply to an earlier one still counts.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// Room for the replies to a round of jumbo frames, and for the requests of other nodes, which a
@@ -69,7 +70,8 @@ impl EchoSocket {
         let token = SystemRandom.bits().to_be_bytes();
         let (sender, mut replied) = oneshot::channel();
         self.waiting.lock().insert(token, sender);
-        for _ in 0..ATTEMPTS {
+        let mut attempts = Policy::attempts(ATTEMPTS).start();
+        while attempts.next().await {
             let attempt = async {
                 // A packet that cannot be sent, for lack of a route or because of a firewall, is as
                 // good as lost.
@@ -125,7 +127,7 @@ pub fn request(token: Token, size_bytes: u16) -> Vec<u8> {
 pub fn reply_token(packet: &[u8]) -> Option<Token> {
     let header_bytes = usize::from(packet.first()? & 0x0f) * 4;
     let (header, payload) = packet.get(header_bytes..)?.split_first_chunk::<ICMP_HEADER_BYTES>()?;
-    payload.first_chunk().copied().filter(|_| header[0] == ECHO_REPLY)
+    if header[0] == ECHO_REPLY { payload.first_chunk().copied() } else { None }
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ fn parse(message: &AddressMessage) -> Option<(IpAddr, Lease)> {
     let lease = Lease {
         index: message.header.index,
         remaining: Duration::from_secs(valid.into()),
-        owner: Owner::new(metric).filter(|_| is_of_node),
+        owner: if is_of_node { Owner::new(metric) } else { None },
     };
     Some((address, lease))
 }

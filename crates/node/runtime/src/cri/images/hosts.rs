@@ -95,9 +95,14 @@ impl Cri {
         state.registries.clone_from(registries);
         state.root.clone_from(&root);
         let mut warnings = state.write();
-        warnings.extend(problem.filter(|_| !hosts(registries).is_empty()).map(|problem| {
-            format!("{problem}; mirrors and CAs take effect once it is set to {}", root.display())
-        }));
+        if let Some(problem) = problem
+            && !hosts(registries).is_empty()
+        {
+            warnings.push(format!(
+                "{problem}; mirrors and CAs take effect once it is set to {}",
+                root.display()
+            ));
+        }
         Ok(warnings)
     }
 }

@@ -120,7 +120,9 @@ fn directories(view: pb::MountsResponse) -> Result<Vec<PathBuf>> {
             return Ok(vec![PathBuf::from(&mount.source)]);
         }
         let lower = mount.options.iter().find_map(|option| option.strip_prefix("lowerdir="));
-        if let Some(lower) = lower.filter(|_| mount.kind == "overlay") {
+        if mount.kind == "overlay"
+            && let Some(lower) = lower
+        {
             return Ok(lower.split(':').map(PathBuf::from).collect());
         }
     }

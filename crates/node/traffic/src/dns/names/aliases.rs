@@ -18,7 +18,10 @@ impl Zone {
     /// out, so that no alias can redirect a name that the client has written as absolute.
     pub fn resolve_short_alias(&self, name: &[u8], wanted: u16, client: IpAddr) -> Option<Answer> {
         let mut labels = message::labels(name);
-        let label = labels.next().filter(|_| labels.next().is_none())?;
+        let label = labels.next()?;
+        if labels.next().is_some() {
+            return None;
+        }
         let catalog = self.catalog.read();
         let pod = catalog.pods.by_address.get(&client)?;
         let peers =
