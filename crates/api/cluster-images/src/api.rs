@@ -22,9 +22,9 @@ pub struct ImageList {
     pub items: Vec<StoredImage>,
     /// The architectures of the nodes, as in `kubernetes.io/arch`.
     pub architectures: Vec<String>,
-    /// How many nodes can run the cluster's images.
+    /// How many nodes can run images that the cluster stores.
     pub capable_nodes: usize,
-    /// How many cannot, because they run a stock kubelet or an older agent.
+    /// How many nodes cannot run these images, because they run a stock kubelet or an older agent.
     pub other_nodes: usize,
     /// How many machines the nodes run on.
     pub machines: usize,
@@ -35,21 +35,21 @@ pub struct ImageList {
 pub struct StoredImage {
     pub image: ClusterImage,
     pub description: Description,
-    /// The nodes that have it.
+    /// The nodes that have the image.
     #[serde(default)]
     pub nodes: Vec<String>,
     #[serde(default)]
     pub is_backed_up: bool,
-    /// What the user should know, such as why there is no second copy yet.
+    /// Warnings for the user, such as why the image has no second copy yet.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
 
-/// The response to an offer.
+/// A replica's response to an offer: what the client has to send, and to which node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Need {
-    /// Set if the cluster has the image, so that no transfer follows.
+    /// Set if the cluster already has the image. The client then sends no transfer.
     pub stored: Option<StoredImage>,
     /// The node that is to receive the transfer.
     pub node: String,

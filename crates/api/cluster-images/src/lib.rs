@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 
 pub use self::name::{ClusterImage, HOST};
 
-/// The most layers of an image. Docker's own limit is 125.
+/// The maximum number of layers in an image. Docker's own limit is 125.
 pub const MAX_LAYERS: usize = 256;
-/// The entry in a Node's `declaredFeatures` by which its agent says that it can hold images.
+/// An agent lists this feature in its Node's `declaredFeatures` if it can store cluster images.
 pub const FEATURE: &str = "KontikiClusterImages";
 
-/// What an image's config says about it.
+/// An image's platform and layers, as its config lists them, and the image's size.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Description {
@@ -36,7 +36,7 @@ pub struct Description {
     pub size_bytes: u64,
 }
 
-/// The announcement of a transfer.
+/// Announces an image before its transfer, so that the receiver can say which layers it lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Offer {

@@ -1,11 +1,13 @@
-//! The references by which pods name the cluster's images.
+//! Image references of the form `kontiki.internal/NAMESPACE/NAME:ID`. Pods use them to name images
+//! that the cluster itself stores.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The registry of all references. `.internal` is reserved for private use, so a node that does not
-/// know these references reaches no public registry with them.
+/// The registry host in every reference to a cluster image. A node that does not support cluster
+/// images tries to pull from this host. It cannot reach a public registry that way, because
+/// `.internal` is reserved for private use.
 pub const HOST: &str = "kontiki.internal";
 const MAX_NAME_BYTES: usize = 63;
 
@@ -27,7 +29,7 @@ impl ClusterImage {
         is_valid.then(|| Self { namespace: namespace.into(), name: name.into(), id: id.into() })
     }
 
-    /// Returns `None` for any other reference.
+    /// Parses a reference. Returns `None` if it does not name a cluster image.
     pub fn parse(reference: &str) -> Option<Self> {
         let (path, id) = reference.strip_prefix(HOST)?.strip_prefix('/')?.split_once(':')?;
         let (namespace, name) = path.split_once('/')?;
@@ -51,7 +53,7 @@ impl ClusterImage {
         format!("{base}/{}/{}/{}", self.namespace, self.name, self.id)
     }
 
-    /// The reverse of [`Self::path`]. Also returns what follows, without its slash.
+    /// The reverse of [`Self::path`]. Also returns the rest of the path, without the leading slash.
     pub fn from_path<'a>(base: &str, path: &'a str) -> Option<(Self, &'a str)> {
         let mut parts = path.strip_prefix(base)?.strip_prefix('/')?.splitn(4, '/');
         let image = Self::new(parts.next()?, parts.next()?, parts.next()?)?;

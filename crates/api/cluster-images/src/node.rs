@@ -29,13 +29,14 @@ pub struct HeldImage {
     pub description: Description,
 }
 
-/// The response to an offer.
+/// An agent's response to an offer: the layers that the node lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Missing {
-    /// Whether the node has the image now, so that no transfer follows.
+    /// Whether the node has the image now. The replica then sends no transfer.
     pub is_held: bool,
-    /// The layers that a transfer has to contain. Only images of the same namespace spare any.
+    /// The layers that the transfer has to contain. A layer can only be left out if the node has it
+    /// in an image of the same namespace.
     pub layers: Vec<String>,
 }
 

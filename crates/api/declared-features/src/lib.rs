@@ -1,8 +1,8 @@
-//! The features that a node must list in `status.declaredFeatures` before it gets a pod, or an
-//! update of one (upstream `component-helpers/nodedeclaredfeatures`).
+//! Decides which features a node must list in `status.declaredFeatures` to run or resize a pod
+//! (upstream `component-helpers/nodedeclaredfeatures`).
 //!
-//! Upstream knows two more: user namespaces on the host's network, and resizes of pod-level
-//! resources. The API rejects both, so no pod can require them.
+//! Upstream has two more features: user namespaces on the host's network, and resizes of pod-level
+//! resources. Kontiki's API rejects both, so no pod can require them.
 
 use k8s_openapi::api::core::v1::{Container, Node, PodSpec};
 

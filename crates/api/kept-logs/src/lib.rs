@@ -14,9 +14,10 @@ use url::form_urlencoded::{self, Serializer};
 
 /// The path at which an agent serves its kept logs to replicas.
 pub const NODE_PATH: &str = "/keptLogs";
-/// Stands for all pods of a namespace in the path of `pods/log`. No pod can have this name.
+/// The pod name that selects all pods of a namespace in the path of `pods/log`. No real pod can
+/// have this name.
 pub const ANY_POD: &str = "-";
-/// The most pods in a list.
+/// The maximum number of pods in a [`KeptLogList`].
 pub const MAX_LISTED: usize = 200;
 
 /// A pod that has failed or was deleted.
@@ -25,7 +26,7 @@ pub const MAX_LISTED: usize = 200;
 pub struct KeptPod {
     pub uid: String,
     pub name: String,
-    /// Tells the pod's namespace from a later one of the same name.
+    /// Distinguishes the pod's namespace from a later namespace with the same name.
     pub namespace_uid: String,
     pub node: String,
     /// The pod's controller, and the Deployment or CronJob above it, as `Kind/NAME`.
@@ -34,9 +35,9 @@ pub struct KeptPod {
     pub ended_unix_ms: u64,
     /// False for a pod that has succeeded, or that ran well until it was deleted.
     pub has_failed: bool,
-    /// Why the node has ended the pod, such as `Evicted`; empty if it has not.
+    /// Why the node terminated the pod, such as `Evicted`. Empty if the node did not.
     pub reason: String,
-    /// Failed runs come first, and then newer ones.
+    /// The runs of the pod's containers, sorted with failed runs first, and then newest first.
     pub runs: Vec<Run>,
 }
 
@@ -49,10 +50,10 @@ pub struct Run {
     pub attempt: u32,
     pub exit_code: i32,
     pub is_out_of_memory: bool,
-    /// Whether the exit was a failure. That of a container which was stopped with its pod is not.
+    /// Whether the run failed. A container that was stopped together with its pod has not failed.
     pub has_failed: bool,
     pub finished_unix_ms: u64,
-    /// The end of its output. Only the response for one uid has it.
+    /// The last part of the run's output. Only included if the request selects a pod by uid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
 }
@@ -60,9 +61,9 @@ pub struct Run {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeptLogList {
-    /// Failed pods come first, and then those that ended last.
+    /// Sorted with failed pods first, and then by end time, newest first.
     pub items: Vec<KeptPod>,
-    /// How many further pods match.
+    /// How many matching pods were left out of `items`.
     pub omitted: usize,
     /// How many nodes may have further logs, but were not asked or gave no answer.
     pub missing_nodes: usize,
@@ -84,7 +85,7 @@ pub struct Filter {
     pub namespace_uid: String,
     pub name: Option<String>,
     pub uid: Option<String>,
-    /// If there are any, a pod must belong to one of them.
+    /// Unless this list is empty, a pod must belong to one of these workloads.
     pub workloads: Vec<String>,
 }
 
@@ -107,7 +108,8 @@ impl Filter {
             .finish()
     }
 
-    /// Skips the parameters of newer replicas, which filter a node's response again.
+    /// Parses the query of a request to a node. Unknown parameters come from a newer replica. They
+    /// can be ignored, because the replica filters the node's response again.
     pub fn from_query(query: &str) -> Self {
         let mut filter = Self::default();
         for (key, value) in form_urlencoded::parse(query.as_bytes()) {

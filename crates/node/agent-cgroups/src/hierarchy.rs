@@ -15,8 +15,8 @@ use super::limits::{CPU_PERIOD_US, Limits};
 pub const ROOT: &str = "/sys/fs/cgroup";
 /// The controllers that the agent needs. The OCI runtime adds the others.
 const CONTROLLERS: [&str; 2] = ["cpu", "memory"];
-/// The most cgroups that are visited below one cgroup, where privileged containers may create their
-/// own.
+/// The maximum number of cgroups to visit below one cgroup. Privileged containers can create
+/// cgroups of their own.
 const MAX_DESCENDANTS: usize = 100_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,8 +127,8 @@ impl Hierarchy {
         subtree(&self.main_dir(path)).iter().any(has_processes)
     }
 
-    /// Makes the kernel kill all processes of a container when it kills one of them for lack of
-    /// memory, for each container directly below a cgroup. Cgroup v1 has no such setting.
+    /// Sets `memory.oom.group` for each container directly below a cgroup. The kernel then kills
+    /// the whole container when it OOM-kills one process. Cgroup v1 has no such setting.
     pub fn group_oom_kills(&self, path: &Path) {
         if self.version == Version::V1 {
             return;
@@ -150,8 +150,8 @@ impl Hierarchy {
         }
     }
 
-    /// Removes an empty cgroup and those below it. With cgroup v1, the OCI runtime has created it
-    /// in every hierarchy.
+    /// Removes an empty cgroup and its descendants. With cgroup v1, this covers all hierarchies,
+    /// because the OCI runtime creates the cgroup in each of them.
     pub fn remove(&self, path: &Path) -> Result<(), Error> {
         let mut roots = match self.version {
             Version::V1 => children(&self.root),
@@ -184,7 +184,7 @@ pub fn children(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// A directory and those below it, parents first; none if it does not exist.
+/// Lists a directory and its descendants, parents first. Empty if the directory does not exist.
 fn subtree(dir: &Path) -> Vec<PathBuf> {
     let mut dirs = Vec::from_iter(dir.exists().then(|| dir.to_owned()));
     let mut next = 0;

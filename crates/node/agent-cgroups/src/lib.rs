@@ -50,8 +50,8 @@ pub use self::tree::{Host, kernel_max_pids};
 const PERIOD: Duration = Duration::from_secs(5);
 /// The number of periods after which the engine is asked for its cgroup driver again.
 const DETECT_EVERY: u32 = 12;
-/// How often a cleanup tries to remove the cgroups, which stay busy for a moment after their last
-/// process has ended.
+/// The retries for removing all cgroups. A cgroup stays busy for a moment after its last process
+/// has ended.
 const REMOVAL: Policy = Policy::attempts(50).with_delay(Duration::from_millis(100));
 
 #[derive(Debug, thiserror::Error)]
@@ -91,11 +91,11 @@ pub struct Cgroups {
     runtime: Arc<dyn Runtime>,
     events: Arc<EventRecorder>,
     pressure: Arc<NodePressure>,
-    /// Without one, pods get no cgroups.
+    /// The machine's cgroup file system and systemd. If `None`, pods get no cgroups.
     host: Option<Host>,
     state: Mutex<State>,
-    /// Held while cgroups are changed, so that none is removed between its creation and its first
-    /// container.
+    /// Held while cgroups are changed, so that a new cgroup is not removed before its first
+    /// container is created.
     changing: tokio::sync::Mutex<()>,
     changed: Notify,
 }
@@ -121,7 +121,7 @@ struct State {
 enum Check {
     #[default]
     NotStarted,
-    /// The name of the sandbox whose start will show the result.
+    /// The check is waiting for the sandbox with this name to start.
     Waiting(String),
     Passed,
     Failed,
@@ -131,11 +131,11 @@ struct PodCgroup {
     pod: Arc<Pod>,
     group: Group,
     limits: Limits,
-    /// Whether no container has more resources than `limits` allow for.
+    /// Whether the cgroup can be lowered to `limits`, because no container has more resources.
     may_lower: bool,
     /// Whether the failure of the current change has been reported.
     has_failed: bool,
-    /// When its latest container was created, on the monotonic clock.
+    /// When the pod's latest container was created, on the monotonic clock.
     started_ms: Option<u64>,
 }
 
@@ -183,8 +183,8 @@ impl Cgroups {
         self.raise(pod, false).await.map(drop)
     }
 
-    /// Raises the limits of a pod's cgroup to those of its spec, and lowers none. Returns the
-    /// engine's name for the cgroup, or `None` if the pod has none.
+    /// Raises the limits of a pod's cgroup to match the pod's spec. Never lowers a limit. Returns
+    /// the engine's name for the cgroup, or `None` if the pod has no cgroup.
     async fn raise(&self, pod: &Arc<Pod>, may_create: bool) -> Result<Option<String>, Error> {
         if self.host.is_none() {
             return Ok(None);
@@ -214,8 +214,8 @@ impl Cgroups {
         Ok(Some(tree.parent_name(&group)))
     }
 
-    /// Notes the current spec of a pod. `may_lower` says whether all of its running containers have
-    /// the resources of that spec.
+    /// Records the current spec of a pod. `may_lower` says whether all running containers of the
+    /// pod already have the resources in that spec.
     pub fn update(&self, pod: &Arc<Pod>, may_lower: bool) {
         if self.host.is_some() {
             self.record_spec(pod, Some(may_lower));
@@ -418,8 +418,8 @@ impl Cgroups {
         };
         for orphan in tree.pods().difference(&in_use()) {
             let _guard = self.changing.lock().await;
-            // After a restart of the agent, running pods are unknown until they are assigned again.
-            // Their cgroups are populated.
+            // After the agent restarts, it does not know running pods until the control plane
+            // assigns them again. Their cgroups are kept because they contain processes.
             if in_use().contains(orphan) || tree.is_populated(orphan) {
                 continue;
             }
@@ -435,8 +435,8 @@ impl Cgroups {
         }
     }
 
-    /// Gives the cgroup of a pod exactly the limits of its spec, once its containers are within
-    /// them.
+    /// Sets the cgroup of a pod to exactly the limits in the spec, once the containers fit within
+    /// those limits.
     async fn apply_exact_limits(&self, tree: &Tree, pod_uid: &str) {
         let _guard = self.changing.lock().await;
         let due = {
@@ -463,8 +463,8 @@ impl Cgroups {
         }
     }
 
-    /// Removes all cgroups of this node, after its containers. Those of other agents and of a
-    /// kubelet stay.
+    /// Removes all cgroups of this node. Call this after removing the node's containers. The
+    /// cgroups of other agents and of a kubelet are left alone.
     pub async fn remove_all(&self) -> Result<(), Error> {
         let Some(host) = &self.host else {
             return Ok(());

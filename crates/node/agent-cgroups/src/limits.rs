@@ -17,8 +17,8 @@ const MAX_WEIGHT: u64 = 10_000;
 const MIN_QUOTA_US: u64 = 1000;
 /// runc needs almost this much memory to start a container. It is also Docker's smallest limit.
 const MIN_MEMORY_BYTES: u64 = 6 << 20;
-/// Larger limits count as none. They are beyond any machine, and the kernel or systemd would refuse
-/// some of them.
+/// A larger limit is treated as no limit. No machine has this much, and the kernel or systemd would
+/// reject some of these values.
 const MAX_CPU_MILLI: u64 = 100_000_000;
 const MAX_MEMORY_BYTES: u64 = 1 << 60;
 
@@ -67,8 +67,8 @@ impl Limits {
         }
     }
 
-    /// A pod has a limit if it declares one for itself, or if each of its containers does. Its
-    /// overhead is added.
+    /// The weight and limits of a pod, including its overhead. A resource is limited if the pod has
+    /// a pod-level limit for it, or if every container has a limit for it.
     pub fn of_pod(pod: &Pod) -> Self {
         if qos_class(pod) == "BestEffort" {
             return Self::weight(0);
@@ -98,13 +98,13 @@ impl Limits {
         }
     }
 
-    /// These limits, with enough memory to start a container.
+    /// Raises the memory limit to the minimum that a container needs to start.
     pub(super) fn startable(mut self) -> Self {
         self.memory_bytes = self.memory_bytes.map(|bytes| bytes.max(MIN_MEMORY_BYTES));
         self
     }
 
-    /// This weight, with limits that are no lower than those of `other`.
+    /// Keeps the weight of `self`, and takes the higher of each pair of limits.
     pub(super) fn at_least(self, other: Self) -> Self {
         let higher = |a: Option<u64>, b: Option<u64>| Some(a?.max(b?));
         Self {

@@ -1,11 +1,13 @@
-//! Gives each namespace a share of the node's process IDs, which processes and threads both use.
+//! Limits each namespace to a share of the node's process IDs (PIDs). Threads use PIDs too.
 //!
-//! A namespace has no cgroup that the kernel could limit, because tools expect a pod's cgroup
-//! directly below that of its class. Instead, its share is divided among its pods: each pod may
-//! keep what it uses, and gets a part of the rest. That rest is divided again as pods grow.
+//! The kernel cannot enforce this directly. A namespace has no cgroup, because tools expect a pod's
+//! cgroup directly below the cgroup of its QoS class. Instead, the namespace's share is divided
+//! among its pods: the limit of each pod is the number of PIDs that it uses, plus a part of the
+//! unused share. The limits are recomputed as pods grow.
 //!
-//! The limits are written to the cgroups even with the `systemd` driver, because they change too
-//! often for `systemctl`. If systemd overwrites one, it is restored within a few seconds.
+//! The limits are written directly to the cgroups even with the `systemd` driver, because they
+//! change too often for `systemctl`. If systemd overwrites a limit, the agent restores it within a
+//! few seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,17 +17,19 @@ use kontiki_agent_core::pod::PodExt as _;
 use super::Cgroups;
 use super::tree::{Group, Tree, pod_pid_limit};
 
-/// Interval at which the IDs are divided again, if the number in use has changed.
+/// Interval at which the limits are recomputed, if the number of PIDs in use has changed.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The number of periods after which they are divided in any case.
+/// The number of periods after which the limits are recomputed even without a change.
 const RESYNC_EVERY: u32 = 5;
-/// Programs create most of their threads when they start. So for this long after a container was
-/// created, its pod gets `STARTUP_WEIGHT` parts of the unused IDs instead of one.
+/// For this long after a container was created, its pod gets `STARTUP_WEIGHT` parts of the unused
+/// PIDs instead of one part. Programs create most of their threads when they start.
 const STARTUP_MS: u64 = 60_000;
 const STARTUP_WEIGHT: u64 = 8;
-/// A pod can always grow by this fraction of the node's IDs, if its namespace has that many left.
-/// Otherwise a burst of threads would fail on a node with many idle pods. The price is that pods
-/// which fork within the same period can exceed the share, and this many can take all IDs.
+/// A pod can always grow by the node's PIDs divided by this number, if the namespace has that many
+/// left. Otherwise a burst of threads would fail on a node with many idle pods.
+///
+/// The drawback is that pods which fork within the same period can exceed their namespace's share.
+/// This number of pods can take all PIDs of the node.
 const MIN_GROWTH_DIVISOR: u64 = 32;
 
 struct PodUsage<'a> {
@@ -50,7 +54,8 @@ impl Cgroups {
         }
     }
 
-    /// Sets the limits of all pods. A namespace can have three quarters of what the others leave.
+    /// Sets the PID limits of all pods. A namespace may use three quarters of the PIDs that other
+    /// namespaces are not using.
     pub(super) fn share_pids(&self, tree: &Tree) {
         let Some(total) = tree.max_pids else {
             return;

@@ -1,5 +1,4 @@
-//! Tests on a directory that stands for `/sys/fs/cgroup`, with a script that stands for
-//! `systemctl`.
+//! Tests that replace `/sys/fs/cgroup` with a temporary directory, and `systemctl` with a script.
 
 use std::fs;
 
@@ -238,7 +237,7 @@ async fn resize_raises_limits_before_the_containers_and_lowers_them_after() {
     let limits =
         || ["cpu.max", "memory.max"].map(|it| machine.read(&format!("kubepods/podg-1/{it}")));
     machine.node("a", "cgroupfs").await.place(&guaranteed("1", "32Mi")).await;
-    // The restarted agent only has the files to tell the current limits.
+    // The restarted agent has to read the current limits from the cgroup files.
     let node = machine.node("a", "cgroupfs").await;
     let resized = guaranteed("2", "16Mi");
     node.cgroups.update(&resized, false);
@@ -416,7 +415,8 @@ impl PidMachine {
         self.0.read(&format!("kubepods/burstable/pod{uid}/pids.max")).parse().unwrap()
     }
 
-    /// Lets pods fork until they reach their limits. No other pod has processes.
+    /// Simulates that the given pods fork until they reach their limits, and that no other pod has
+    /// processes. Returns the number of PIDs in use.
     fn exhaust(&self, uids: &[&str]) -> u64 {
         for uid in uids {
             let file = format!("kubepods/burstable/pod{uid}/pids.current");
@@ -438,7 +438,7 @@ async fn pods_of_one_namespace_leave_process_ids_to_another() {
     }
     assert_eq!(machine.exhaust(&red), 600);
 
-    // A restarted agent neither raises these limits nor takes away what the pods have.
+    // A restarted agent neither raises these limits nor lowers them below the pods' usage.
     let node = machine.0.node("a", "cgroupfs").await;
     for uid in red {
         node.cgroups.update(&pod_in("red", uid), true);

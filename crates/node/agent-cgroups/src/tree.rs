@@ -1,9 +1,11 @@
-//! The cgroups of one agent: their names, and their creation and removal with either cgroup driver.
+//! Names, creates and removes the cgroups of one agent, with either cgroup driver.
 //!
-//! The top one is `kubepods`, which monitoring tools expect. If a kubelet or another agent of the
-//! machine has that name, it is `kubepods_OWNER`. The owner of `kubepods` is recorded in the cgroup
-//! itself, so the record cannot outlive it: in the description of the slice, or as an empty cgroup
-//! `kontiki-OWNER`.
+//! The top cgroup is named `kubepods`, which monitoring tools expect. If a kubelet or another agent
+//! on the machine already uses that name, the top cgroup is `kubepods_OWNER`.
+//!
+//! The owner of `kubepods` is recorded with the cgroup, so that the record cannot outlive it. The
+//! `systemd` driver uses the description of the slice, and the `cgroupfs` driver uses an empty
+//! child cgroup named `kontiki-OWNER`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -29,8 +31,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// `reserved_pids` are kept for the agent, the runtime and other programs; by default an eighth
-    /// of the kernel's.
+    /// Detects the machine's settings. `reserved_pids` is the number of PIDs to keep for the agent,
+    /// the runtime and other programs. The default is an eighth of the kernel's limit.
     pub fn detect(reserved_pids: Option<u64>) -> Self {
         let for_pods = |max: u64| max.saturating_sub(reserved_pids.unwrap_or(max / 8));
         let max_pids = kernel_max_pids().map(for_pods);
@@ -44,8 +46,8 @@ pub fn kernel_max_pids() -> Option<u64> {
     ["pid_max", "threads-max"].into_iter().filter_map(read).min()
 }
 
-/// The most that one pod may have of the process IDs of all pods. By default, this is half of the
-/// kernel's.
+/// The PID limit of a single pod, given the limit of all pods together. With the default
+/// reservation, this is half of the kernel's limit.
 pub fn pod_pid_limit(max_pids: u64) -> u64 {
     max_pids * 4 / 7
 }
@@ -76,7 +78,7 @@ pub enum Qos {
 impl Qos {
     const ALL: [Self; 3] = [Self::Guaranteed, Self::Burstable, Self::BestEffort];
 
-    /// The name of the class's cgroup. Guaranteed pods are directly below the top one.
+    /// The name of the QoS class's cgroup. Guaranteed pods are directly below the top cgroup.
     fn name(self) -> Option<&'static str> {
         match self {
             Self::Guaranteed => None,
@@ -159,7 +161,8 @@ impl Tree {
         top.join(format!("kontiki-{}", self.owner))
     }
 
-    /// Takes the name of the top cgroup. Of agents that try at the same time, only one succeeds.
+    /// Creates the top cgroup unless its name is taken, and returns whether it did. If several
+    /// agents try at the same time, only one succeeds.
     fn create_if_free(&self) -> Result<bool, Error> {
         if self.exists(&Group::All) {
             return Ok(false);
@@ -244,12 +247,12 @@ impl Tree {
         self.hierarchy.dir("pids", &self.path(group)).join(name)
     }
 
-    /// 0 for a cgroup that does not exist.
+    /// The number of PIDs in use, or 0 if the cgroup does not exist.
     pub fn used_pids(&self, group: &Group) -> u64 {
         hierarchy::read_number(&self.pids_file(group, "pids.current")).unwrap_or(0)
     }
 
-    /// `u64::MAX` for no limit, and `None` for a cgroup that does not exist.
+    /// The PID limit of a cgroup: `u64::MAX` for no limit, or `None` if the cgroup does not exist.
     pub fn pid_limit(&self, group: &Group) -> Option<u64> {
         let text = hierarchy::read(&self.pids_file(group, "pids.max"))?;
         Some(text.trim().parse().unwrap_or(u64::MAX))
@@ -322,7 +325,8 @@ impl Tree {
     }
 }
 
-/// The name of a slice includes those of its ancestors, with dashes between them.
+/// Builds the name of a slice, which systemd requires to include the names of all ancestors,
+/// separated by dashes.
 fn slice_name(names: &[String]) -> String {
     let escaped: Vec<String> = names.iter().map(|it| it.replace('-', "_")).collect();
     format!("{}.slice", escaped.join("-"))

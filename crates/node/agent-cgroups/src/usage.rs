@@ -1,5 +1,5 @@
-//! Reads the resource usage of containers from their cgroups. The engine takes up to a second to
-//! answer for each container.
+//! Reads the resource usage of containers directly from their cgroups. Asking the engine instead
+//! takes up to a second for each container.
 
 use std::path::{Path, PathBuf};
 
@@ -18,9 +18,9 @@ pub fn of_container(container: &Container) -> Option<Stats> {
     stats(&hierarchy, &path)
 }
 
-/// The cgroup of a container, from the `/proc/PID/cgroup` of its first process. That process may be
-/// further down, in a cgroup that the container has created. The id also proves that the pid means
-/// the same process to the agent as to the engine.
+/// Finds the cgroup of a container in the `/proc/PID/cgroup` of the container's first process. That
+/// process may have moved to a child cgroup, so the path is cut after the container's id. Finding
+/// the id also proves that the agent and the engine mean the same process by that PID.
 pub(super) fn container_path(memberships: &str, id: &str) -> Option<PathBuf> {
     if id.len() != ID_DIGITS {
         return None;

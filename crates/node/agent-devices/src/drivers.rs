@@ -13,8 +13,8 @@ use super::{Error, PreparedClaim, PreparedDevice};
 
 #[derive(Default)]
 pub struct DraDrivers {
-    /// Keyed by registration socket, the newest last. A driver has two entries during a rolling
-    /// update.
+    /// The drivers with their registration sockets, newest last. A driver has two entries during a
+    /// rolling update.
     drivers: Mutex<Vec<(PathBuf, Driver)>>,
     /// The names of the drivers that have registered since the last call of `take_alive`.
     newly_registered: Mutex<BTreeSet<String>>,
@@ -146,8 +146,8 @@ impl DraDrivers {
         self.drivers.lock().iter().map(|(_, driver)| driver.clone()).collect()
     }
 
-    /// The names of the drivers that accept connections, or have registered since the last call. A
-    /// killed driver leaves its sockets behind, and so stays registered.
+    /// Returns the names of the drivers that accept connections, or have registered since the last
+    /// call. Being registered is not enough, because a killed driver leaves its sockets behind.
     pub(super) async fn take_alive(&self) -> BTreeSet<String> {
         let mut names = std::mem::take(&mut *self.newly_registered.lock());
         for driver in self.all() {

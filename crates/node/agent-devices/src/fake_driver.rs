@@ -1,5 +1,5 @@
-//! A DRA driver on a Unix socket and a claim of its devices, for the tests of this crate and of the
-//! agent.
+//! A fake DRA driver on a Unix socket, and a ResourceClaim for its devices. The tests of this crate
+//! and of the agent use them.
 
 use std::convert::Infallible;
 use std::path::Path;

@@ -45,8 +45,8 @@ pub use self::plugin_watcher::PluginWatcher;
 
 /// The file in a pod's directory that records its prepared claims.
 const RECORD_FILE: &str = "devices.json";
-/// The entry name for the claim of a pod's extended resources. No entry of `resourceClaims` can
-/// have this name.
+/// The name under which the claim for a pod's extended resources is recorded. No entry in the pod's
+/// `resourceClaims` can have this name.
 const EXTENDED_ENTRY: &str = "(extended resources)";
 
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +81,7 @@ pub enum Error {
 /// The part of a pod's ResourceClaim that one driver serves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PreparedClaim {
-    /// The pod's name for the claim.
+    /// The name of the claim's entry in the pod's `resourceClaims`.
     entry: String,
     driver: String,
     namespace: String,
@@ -92,7 +92,7 @@ struct PreparedClaim {
 }
 
 impl PreparedClaim {
-    /// Whether this claim was created under the name of another one that has been deleted.
+    /// Whether this claim has the name of a deleted claim `old`.
     fn replaces(&self, old: &Self) -> bool {
         self.namespace == old.namespace && self.name == old.name && self.uid != old.uid
     }
@@ -103,7 +103,7 @@ struct PreparedDevice {
     /// The requests of the claim that the device satisfies; empty means all.
     requests: Vec<String>,
     ids: Vec<String>,
-    /// Earlier releases recorded neither the pool nor the name.
+    /// The device's pool. Records of earlier releases have neither the pool nor the device's name.
     #[serde(default)]
     pool: String,
     #[serde(default)]
@@ -138,8 +138,8 @@ pub async fn prepare(
         prepared.extend(split_by_driver(pod, entry, &claim)?);
     }
     let _guard = devices.lock().await;
-    // A claim that is recorded for a missing driver could not be unprepared either, so its pod
-    // could never be removed.
+    // Check the drivers before recording anything. A claim that is recorded for a missing driver
+    // could not be unprepared, so the pod could never be removed.
     for part in &prepared {
         devices.require(&part.driver)?;
     }
@@ -149,8 +149,8 @@ pub async fn prepare(
             return Err(Error::OldClaim { name: old.name, uid: old.uid });
         }
     }
-    // Recorded before the drivers are called, so that a preparation that was interrupted is
-    // reverted too.
+    // Record the claims before calling the drivers, so that an interrupted preparation is also
+    // reverted later.
     write(node, pod.uid(), &prepared)?;
     for part in &mut prepared {
         part.devices = devices.prepare(part).await?;
@@ -187,7 +187,8 @@ fn split_by_driver(
     Ok(drivers.into_iter().map(part).collect())
 }
 
-/// The pod's names for the claims that a container uses, each with the request that it selects.
+/// The claims that a container uses, as pairs of the pod's name for the claim and the selected
+/// request, if any.
 fn container_claims<'a>(
     pod: &'a Pod,
     container: &'a Container,
@@ -226,7 +227,7 @@ impl PreparedDevice {
     }
 }
 
-/// Frees the devices that a pod has from device plugins, and unprepares those of its claims that no
+/// Frees the devices that a pod got from device plugins, and unprepares the pod's claims that no
 /// other pod uses.
 pub async fn unprepare(node: &NodeInfo, devices: &DraDrivers, pod_uid: &str) -> Result<(), Error> {
     plugins::release(node, pod_uid)?;

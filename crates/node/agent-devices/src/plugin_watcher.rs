@@ -55,8 +55,8 @@ pub struct PluginWatcher {
 }
 
 impl PluginWatcher {
-    /// Creates the kubelet's directories at once, so that the first pod finds them. The future
-    /// registers drivers until the agent stops.
+    /// Creates the kubelet's directories before returning, so that the first pod finds them. The
+    /// returned future registers drivers until the agent stops.
     pub fn run(self) -> impl Future<Output = ()> + Send + 'static {
         if let Err(error) = kubelet_dir::enter(self.csi.root(), &self.node) {
             tracing::warn!(%error, "failed to create the kubelet's directories; CSI drivers, device plugins and backup tools will not work");
@@ -134,7 +134,8 @@ impl PluginWatcher {
             match registered.remove(&socket) {
                 Some(Plugin::Volumes(name)) => {
                     self.csi.forget(&name);
-                    // Another socket of the same driver has to register it again.
+                    // If the driver has another socket, forget that too, so that it is registered
+                    // again.
                     registered
                         .retain(|_, it| !matches!(it, Plugin::Volumes(other) if *other == name));
                     any = true;

@@ -45,8 +45,8 @@ use self::messages::{DeviceIds, ListAndWatchResponse, Options};
 pub use self::record::{ContainerDevices, release};
 
 const VERSION: &str = "v1beta1";
-/// How long the devices of a plugin that is gone still count as capacity, and pods wait for it (the
-/// kubelet's `endpointStopGracePeriod`).
+/// How long the node waits for a plugin that is gone (the kubelet's `endpointStopGracePeriod`).
+/// Meanwhile, the plugin's devices still count as capacity, and pods wait for them.
 const GRACE: Duration = Duration::from_secs(300);
 /// How long a plugin has to answer after it has registered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl Error {
     pub fn is_temporary(&self) -> bool {
         match self {
             Self::NotRegistered(_) => true,
-            // A connection that breaks has no status of its own, only a source.
+            // A status that has a source comes from a broken connection, not from the plugin.
             Self::Call(kubelet_plugin::Error::Rpc(status)) => {
                 std::error::Error::source(status).is_some()
             }
@@ -108,7 +108,7 @@ impl From<Status> for Error {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceCounts {
     pub capacity: BTreeMap<String, usize>,
-    /// The healthy ones.
+    /// The number of healthy devices.
     pub allocatable: BTreeMap<String, usize>,
 }
 
@@ -205,8 +205,9 @@ impl DevicePlugins {
         }
     }
 
-    /// A resource whose plugin is gone stays with a count of zero, because the control plane keeps
-    /// extended resources that a node does not mention.
+    /// Counts the devices of each resource. A resource whose plugin is gone is reported with a
+    /// count of zero, because the control plane keeps the extended resources that a node does not
+    /// mention.
     pub fn counts(&self) -> DeviceCounts {
         let mut counts = DeviceCounts::default();
         for (name, resource) in self.resources.lock().iter() {

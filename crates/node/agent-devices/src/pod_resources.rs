@@ -1,7 +1,8 @@
-//! The pod resources API (`v1`), from which monitoring agents and network plugins learn which
-//! container has which device (upstream `pkg/kubelet/apis/podresources`).
+//! The pod resources API (`v1`), which tells monitoring agents and network plugins which container
+//! has which device (upstream `pkg/kubelet/apis/podresources`).
 //!
-//! A machine has one socket for it, which the agent that has the machine's device plugins serves.
+//! A machine has only one socket for this API. If several agents share a machine, the agent that
+//! serves device plugins also serves this socket.
 
 mod messages;
 #[cfg(test)]
@@ -111,7 +112,7 @@ fn allocatable(deps: &PodResourcesDeps, _: Empty) -> Result<AllocatableResponse,
 
 fn get(deps: &PodResourcesDeps, request: GetRequest) -> Result<GetResponse, Status> {
     let GetRequest { pod_name, pod_namespace } = request;
-    // The code and the message are a kubelet's.
+    // The status code and the message match the kubelet's.
     let pod = active_pods(deps)
         .find(|pod| pod.name() == pod_name && pod.namespace() == pod_namespace)
         .ok_or_else(|| {
@@ -125,7 +126,8 @@ fn active_pods(deps: &PodResourcesDeps) -> impl Iterator<Item = Arc<Pod>> {
     deps.cache.desired_pods().into_values().filter(|pod| (deps.is_admitted)(pod.uid()))
 }
 
-/// Init containers other than sidecars are left out, because they pass their devices on.
+/// Describes the devices of a pod. Init containers other than sidecars are left out, because later
+/// containers reuse their devices.
 fn pod_resources(node: &NodeInfo, pod: &Pod) -> PodResources {
     let prepared = super::read(node, pod.uid());
     let resources = |container: &Container| ContainerResources {

@@ -1,9 +1,9 @@
-//! Deletes the node's ResourceSlices of a DRA driver that is gone, so that the scheduler stops
-//! allocating devices which nobody can prepare.
+//! Deletes the node's ResourceSlices when their DRA driver is gone, so that the scheduler stops
+//! allocating devices that cannot be prepared.
 //!
 //! A kubelet deletes all slices of its node whenever it starts, and relies on the drivers to
-//! publish them again. The agent records the drivers that it has seen instead, so that its restart
-//! does not interrupt scheduling.
+//! publish them again. The agent instead records which drivers it has seen, so that restarting the
+//! agent does not interrupt scheduling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,7 +17,8 @@ use crate::list_file;
 
 /// The file in the data directory that names the drivers which may have slices.
 const FILE: &str = "dra-drivers.json";
-/// How long a driver may be away, for example while its pod is replaced. A kubelet waits as long.
+/// How long a driver may be unreachable before its slices are deleted, for example while its pod is
+/// replaced. A kubelet waits equally long.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 const COLLECTION: &str = "/apis/resource.k8s.io/v1/resourceslices";
 
@@ -40,12 +41,13 @@ pub struct StaleSlices {
     path: PathBuf,
     /// The drivers that may have slices, each with the time at which it was last reachable.
     last_seen: BTreeMap<String, Instant>,
-    /// The content of the file.
+    /// The driver names that are currently in the file.
     saved: Vec<String>,
 }
 
 impl StaleSlices {
-    /// The drivers of the agent's previous run get a whole grace period to register again.
+    /// Loads the drivers that the agent's previous run recorded. Each gets a full grace period to
+    /// register again.
     pub fn load(node: &NodeInfo) -> Self {
         let path = node.data_dir.join(FILE);
         let saved: Vec<String> = list_file::read(&path).unwrap_or_default();
@@ -53,8 +55,8 @@ impl StaleSlices {
         Self { node_name: node.name.clone(), path, last_seen, saved }
     }
 
-    /// Notes which drivers are reachable, and deletes the slices of those that have been away for
-    /// too long. The next call repeats whatever has failed.
+    /// Records which drivers are reachable, and deletes the slices of drivers that have been
+    /// unreachable for too long. The next call retries whatever has failed.
     pub async fn update(&mut self, reachable: BTreeSet<String>, api: &impl SliceApi) {
         let now = Instant::now();
         self.last_seen.extend(reachable.into_iter().map(|name| (name, now)));

@@ -1,4 +1,4 @@
-//! The drivers and plugins of an agent without a server, for unit tests.
+//! Builds the device state of an agent that has no control plane, for unit tests.
 
 use std::path::PathBuf;
 use std::sync::Arc;

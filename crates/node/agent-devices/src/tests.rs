@@ -81,7 +81,7 @@ async fn old_driver_serves_when_its_replacement_has_died() {
     served.await.unwrap_err();
     assert!(agent.devices.take_alive().await.is_empty());
 
-    // A driver may have published slices, however briefly it ran.
+    // A driver that registered is reported once, because it may have published slices.
     register(&agent.devices, &dir.join("new.sock"));
     assert_eq!(Vec::from_iter(agent.devices.take_alive().await), ["gpu.acme.com"]);
 }

@@ -29,7 +29,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Tells the versions of a file apart.
+/// The size and modification time of a file, which show whether it has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Version {
     size: u64,
@@ -39,7 +39,7 @@ struct Version {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Imported {
     version: Version,
-    /// Ids by reference.
+    /// The ids of the archive's images, by reference.
     images: BTreeMap<String, String>,
 }
 
@@ -70,7 +70,7 @@ pub async fn watch(images: Arc<ImageManager>) {
 struct Importer<'a> {
     images: &'a ImageManager,
     records: BTreeMap<String, Imported>,
-    /// The files at the previous scan. One that has changed since may still be being written.
+    /// The files at the previous scan. A file that has changed since may still be being written.
     previous: BTreeMap<String, Version>,
     /// The files that scans skip. A file that was refused is tried again at the given time.
     settled: BTreeMap<String, (Version, Option<Instant>)>,

@@ -1,8 +1,9 @@
-//! The images that this node holds for its cluster, and the requests of replicas for them.
+//! Stores the cluster's images on this node, and serves the replicas' requests for them.
 //!
-//! An image is held if the runtime has it under this node's tag, and the node has a record of it.
-//! The record is written last, so an image whose load was interrupted does not count. Only replicas
-//! remove these images, because only they know where the other copies are.
+//! The node *holds* an image if the runtime has the image under this node's tag, and the node has a
+//! record of it. The record is written last, so an image whose load was interrupted does not count.
+//! A held image is only removed at a replica's request, because only replicas know where the other
+//! copies are.
 
 mod export;
 mod pull;
@@ -29,7 +30,8 @@ pub use self::pull::Replica;
 use self::records::Records;
 use crate::ImageManager;
 
-/// How many images of one namespace a node receives at a time, and how many it exports.
+/// How many images of one namespace a node receives at a time. Exports have a separate limit of the
+/// same size.
 const TRANSFERS_PER_NAMESPACE: usize = 8;
 const MAX_IMAGES_PER_NAMESPACE: usize = 2048;
 
@@ -45,7 +47,7 @@ pub enum Error {
     WrongPlatform { image: String, node: String },
     #[error("this node already holds {MAX_IMAGES_PER_NAMESPACE} images of the namespace")]
     TooManyImages,
-    /// The fault is in the request.
+    /// The request is invalid.
     #[error(transparent)]
     Transfer(#[from] kontiki_image_transfer::Error),
     #[error("failed to export the image: {0}")]
@@ -83,13 +85,14 @@ impl State {
     }
 }
 
-/// Whether any node on this runtime holds an image for its cluster.
+/// Whether the image has the cluster tag of any node. Several nodes can share one runtime.
 pub(crate) fn is_held(image: &Image) -> bool {
     image.tags.iter().any(|tag| is_cluster_tag(tag))
 }
 
 impl ImageManager {
-    /// The images that the runtime really has, even after its store was rebuilt.
+    /// Lists the recorded images that the runtime still has. The runtime loses images when its
+    /// store is rebuilt.
     pub async fn held_images(&self) -> Result<HeldImages> {
         let mut items = self.cluster.records.all();
         if !items.is_empty() {
@@ -100,7 +103,8 @@ impl ImageManager {
         Ok(HeldImages { items })
     }
 
-    /// Removes this node's tag. An image that the node does not have is not an error.
+    /// Removes this node's tag and record of an image. Succeeds if the node does not have the
+    /// image.
     pub async fn release(&self, image: &ClusterImage) -> Result<()> {
         let records = &self.cluster.records;
         let tag = self.cluster.tags.tag(image);
@@ -117,8 +121,8 @@ impl ImageManager {
         records.set(image, None).await.map_err(Error::Record)
     }
 
-    /// Removes this node's tags that have no record. Replicas never learn of those images, whose
-    /// load was interrupted.
+    /// Removes this node's tags that have no record. An interrupted load leaves such a tag.
+    /// Replicas do not know these images, so they would never ask for their removal.
     pub(crate) async fn remove_unrecorded(&self) -> kontiki_runtime::Result<()> {
         for tag in self.runtime.images().await?.into_iter().flat_map(|it| it.tags) {
             if let Some(image) = self.cluster.tags.parse(&tag)
@@ -133,13 +137,14 @@ impl ImageManager {
         Ok(())
     }
 
-    /// The local image for a pod's reference, whose namespace has been checked.
+    /// Finds the local image for a pod's reference. The caller has checked the reference's
+    /// namespace.
     ///
-    /// A runtime also finds an image by its id or by a part of it. An image that only has the tags
-    /// of clusters is hidden from such references.
+    /// A runtime also finds an image by its id, or by a prefix of the id. That would bypass the
+    /// check, so an image that has only cluster tags is hidden from such references.
     pub(crate) async fn find(&self, reference: &str) -> kontiki_runtime::Result<Option<Image>> {
         if let Some(image) = self.cluster_image(reference) {
-            // The digests would name the node's tag, which is in no registry.
+            // Drop the digests, because they name this node's tag, which is in no registry.
             return Ok(self.held(&image).await?.map(|(_, it)| Image { digests: Vec::new(), ..it }));
         }
         let has_other_name =
@@ -147,7 +152,8 @@ impl ImageManager {
         Ok(self.runtime.image(reference).await?.filter(|it| !is_held(it) || has_other_name(it)))
     }
 
-    /// `None` for another reference, and on a hollow node, which simulates a pull of any image.
+    /// Parses a reference to a cluster image. Returns `None` for any other reference. Also returns
+    /// `None` on a hollow node, which simulates a pull of any image.
     pub(crate) fn cluster_image(&self, reference: &str) -> Option<ClusterImage> {
         if self.runtime.image_store().is_some() { ClusterImage::parse(reference) } else { None }
     }
@@ -167,7 +173,7 @@ impl ImageManager {
         self.runtime.image_store().ok_or(Error::Unsupported)
     }
 
-    /// The directory of the runtime's images, if this process can see it.
+    /// The directory of the runtime's images, or the data directory if this process cannot see it.
     async fn runtime_dir(&self) -> Result<PathBuf> {
         let root = PathBuf::from(self.runtime.info().await?.root_dir);
         Ok(if root.exists() { root } else { self.node.data_dir.clone() })

@@ -1,9 +1,13 @@
-//! Deletes unused images when the disk fills up, or when they reach their maximum age (kubelet's
-//! image garbage collection).
+//! Deletes unused images when the disk fills up, or when they reach their maximum age (the
+//! kubelet's image garbage collection).
 //!
-//! Only images that this node has pulled are removed, and those that it has loaded once a newer
-//! version has taken their tags. The engine's store may also contain images of the machine's users.
-//! Images that are held for a cluster are left to its replicas.
+//! The engine's store may also contain images of the machine's users, so only two kinds are
+//! removed:
+//!
+//! - images that this node has pulled;
+//! - images that this node has loaded, once a newer version has taken over their tags.
+//!
+//! Cluster images are left alone, because replicas decide when to remove them.
 
 mod age;
 
@@ -38,7 +42,8 @@ pub struct ImageCollector {
 }
 
 impl ImageCollector {
-    /// The time difference counts in both directions, because the clock may have been set back.
+    /// Whether a period has passed. A jump backwards counts too, because the clock may have been
+    /// set back.
     fn is_due(&self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.last_ms) >= PERIOD_MS
     }
@@ -101,8 +106,8 @@ impl ImageCollector {
     }
 }
 
-/// Removes the loaded images that were replaced and are unused. No new pod can get them by a tag,
-/// so this does not wait for the disk to fill up.
+/// Removes unused loaded images whose tags now point to a newer version. No new pod can name them
+/// by a tag, so this does not wait for the disk to fill up.
 pub async fn collect_replaced(images: &ImageManager) {
     if matches!(images.node.image_gc, ImageGc::Off) {
         return;

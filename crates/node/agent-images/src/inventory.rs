@@ -11,7 +11,8 @@ use kontiki_runtime::{Error, Image, Result};
 
 use super::{ImageManager, archives, cluster, gc};
 
-/// The length of an abbreviated id. Runtimes would also take a name such as `db` for an id.
+/// The length of an abbreviated image id. A shorter name such as `db` gets a tag, because runtimes
+/// would otherwise also match it against ids.
 const SHORT_ID_CHARS: usize = 12;
 const CLUSTER: &str = "the cluster";
 
@@ -21,7 +22,8 @@ impl ImageManager {
         let images = self.runtime.images().await?;
         let listed = |mut image: Image| {
             let held = cluster::is_held(&image).then(|| CLUSTER.to_owned());
-            // Users know the cluster's images by the references in their pods.
+            // Show cluster images under the references that pods use, not under the nodes' internal
+            // tags.
             let references = image.tags.iter().filter_map(|tag| self.cluster.tags.parse(tag));
             let references: BTreeSet<String> = references.map(String::from).collect();
             image.tags.retain(|tag| !is_cluster_tag(tag));
@@ -32,7 +34,8 @@ impl ImageManager {
         Ok(images.into_iter().map(listed).collect())
     }
 
-    /// Removes an image, or only this tag if it has others. `None` if the node does not have it.
+    /// Removes an image, or only the given tag if the image has other tags. Returns `None` if the
+    /// node does not have the image.
     pub async fn remove(&self, name: &str) -> Result<Option<NodeImage>> {
         if Reference::parse(name).is_none() {
             return Err(Error::Refused(format!("{name:?} is not the name or the id of an image")));
@@ -71,7 +74,8 @@ impl ImageManager {
         let mut candidates = self.pulled.unused(self.node.now_ms());
         candidates.extend(gc::replaced(self).await?);
         if self.is_on_containerd().await? {
-            // Unlike Docker's, this store has no images of the machine's users.
+            // Also remove nameless images. Unlike Docker, containerd has no images of the machine's
+            // users.
             let all = self.runtime.images().await?.into_iter();
             let nameless = all.filter(|it| it.tags.is_empty() && it.digests.is_empty());
             candidates.extend(nameless.map(|it| (it.id, [].into())));
@@ -79,8 +83,9 @@ impl ImageManager {
         Ok(gc::remove_unused(self, candidates).await?.into_iter().map(describe).collect())
     }
 
-    /// One user of each image that a pod names or the node needs, by id. The runtime itself
-    /// protects the image of a container whose tag has moved on.
+    /// Maps the id of each image that a pod names or the node needs to a description of one user.
+    /// If a container's tag now points to another image, the container is not listed, but the
+    /// runtime itself protects its image.
     pub(super) async fn users(&self) -> Result<BTreeMap<String, String>> {
         let mut by_reference = BTreeMap::from([(PAUSE_IMAGE.to_owned(), "sandboxes".to_owned())]);
         by_reference.extend(self.pods_by_image());
@@ -98,7 +103,7 @@ impl ImageManager {
         Ok(users)
     }
 
-    /// One pod for each reference that pods of this node name.
+    /// Maps each image reference in this node's pods to a description of one pod that uses it.
     pub(super) fn pods_by_image(&self) -> BTreeMap<String, String> {
         let mut by_reference = BTreeMap::new();
         for pod in self.cache.desired_pods().values() {

@@ -57,8 +57,8 @@ pub struct ImageManager {
 }
 
 impl ImageManager {
-    /// The records of pulled and loaded images are kept in `records_dir`. Without one, every pod
-    /// may use every image.
+    /// Creates the manager. It keeps the records of pulled and loaded images in `records_dir`. If
+    /// that is `None`, every pod may use every image.
     pub fn new(
         node: Arc<NodeInfo>,
         runtime: Arc<dyn Runtime>,
@@ -163,7 +163,7 @@ type PullLock = Arc<tokio::sync::Mutex<Option<PullError>>>;
 #[error("{cause}{notes}")]
 struct PullError {
     cause: RuntimeError,
-    /// The failures of the machine's sources of credentials, each after a semicolon.
+    /// Errors from the machine's credential sources, each preceded by a semicolon.
     notes: String,
 }
 
@@ -238,7 +238,8 @@ struct ImageRequest<'a> {
 }
 
 impl ImageRequest<'_> {
-    /// An image of the cluster is named by its content, so `Always` has nothing to check.
+    /// The effective pull policy. The name of a cluster image contains the hash of its content, so
+    /// `Always` is treated as `IfNotPresent`.
     fn policy(&self) -> &str {
         match self.container.image_pull_policy.as_deref() {
             Some("Always") if self.images.cluster_image(self.reference).is_some() => "IfNotPresent",
@@ -264,9 +265,9 @@ impl ImageRequest<'_> {
         events.warning(self.pod, container, reason, message);
     }
 
-    /// Pulls the image. If that fails, falls back to a preloaded image: one that was built or
-    /// loaded locally may not be in any registry, and an image without a tag has the pull policy
-    /// `Always` by default.
+    /// Pulls the image, and falls back to a preloaded image if the pull fails. The fallback is
+    /// needed because a locally built or loaded image may be in no registry, but has the pull
+    /// policy `Always` by default if it has no tag.
     async fn pull_or_use(&self, local: Option<Image>) -> Result<Image, ImageError> {
         let images = self.images;
         let pod = self.pod;

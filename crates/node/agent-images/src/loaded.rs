@@ -1,5 +1,6 @@
-//! Loads archives, and remembers their images, so that one whose tags have moved on to a newer
-//! version can be told from the untagged images of the machine's users.
+//! Loads image archives and records the IDs of the loaded images. An image loses its tag when a
+//! newer version is loaded. The record lets garbage collection remove it without touching untagged
+//! images that users built.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ const FILE: &str = "loaded-images.json";
 type Records = BTreeMap<String, BTreeSet<String>>;
 
 pub struct LoadRecords {
-    /// Without a file, nothing is recorded.
+    /// The file of the records. If `None`, nothing is recorded.
     path: Option<PathBuf>,
     /// Held while the file is changed.
     changing: Mutex<()>,
@@ -54,7 +55,7 @@ impl ImageManager {
     pub async fn load(&self, archive: Archive) -> Result<Vec<String>> {
         let loaded = self.runtime.load(archive).await?;
         for reference in &loaded {
-            // An image that comes without a tag cannot be replaced.
+            // An image without a tag is not recorded, because no newer version can replace it.
             if let Some(image) =
                 self.runtime.image(reference).await?.filter(|it| !it.tags.is_empty())
             {

@@ -28,8 +28,8 @@ pub(super) const MAX_IMAGES: usize = 4096;
 const SECRETS: usize = 100;
 const FILE: &str = "pulled-images.json";
 
-/// The key of a record that marks the earlier ones as lost. It is neither an image id nor a valid
-/// reference.
+/// The key of a marker record, which says that earlier records were lost. The key is neither an
+/// image id nor a valid reference.
 const LOST: &str = "<lost>";
 
 /// Keyed by image id. Records in the legacy format are keyed by reference.
@@ -39,15 +39,15 @@ type Images = BTreeMap<String, Record>;
 struct Record {
     /// The last use, in Unix milliseconds.
     used_ms: u64,
-    /// The references that it was pulled by. Later pulls may have moved them to other images.
+    /// The references by which the image was pulled. They may point to other images by now.
     references: BTreeSet<String>,
-    /// Who may use it, by repository.
+    /// Who may use the image, by repository.
     access: BTreeMap<String, Access>,
 }
 
 impl Record {
-    /// Merges a legacy record. That may describe an older image with the same reference, so it
-    /// never grants access to a repository that is recorded as private.
+    /// Merges a legacy record into this one. The legacy record may describe an older image with the
+    /// same reference, so it never grants access to a repository that is recorded as private.
     fn merge_legacy(&mut self, old: Self) {
         self.references.extend(old.references);
         for (repository, access) in old.access {
@@ -59,7 +59,7 @@ impl Record {
 /// Who may use an image; nobody by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Access {
-    /// It was pulled without credentials, or with those of the machine.
+    /// Whether the image was pulled anonymously, or with the machine's credentials.
     everyone: bool,
     secrets: Vec<PullSecret>,
 }
@@ -88,7 +88,7 @@ impl Access {
 }
 
 pub struct PullRecords {
-    /// Without a file, nothing is recorded.
+    /// The file of the records. If `None`, nothing is recorded.
     path: Option<PathBuf>,
     /// `None` until the file has been read.
     images: Mutex<Option<Images>>,
@@ -153,8 +153,8 @@ impl PullRecords {
             };
             let key = access.key(auths);
             is_allowed = access.everyone || key.is_some();
-            // Record a secret that matched only by content or only by identity, so that it still
-            // matches after the other changes.
+            // Record a secret that matched only by content or only by identity. It then still
+            // matches if the part that matched changes later.
             let new_secret = key.filter(|key| !access.everyone && !access.secrets.contains(key));
             if new_secret.is_none() {
                 return false;
@@ -237,7 +237,8 @@ fn read(path: &Path) -> Images {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Images::new(),
         Err(_) => {
             tracing::error!(path = %path.display(), "pods must pull all local images again; to trust them, remove this file and restart the agent");
-            // The latest possible use keeps the marker from being evicted or collected.
+            // The marker's time of last use is the maximum, so that it is never evicted or
+            // collected.
             let marker = Record { used_ms: u64::MAX, ..Record::default() };
             return [(LOST.to_owned(), marker)].into();
         }

@@ -1,14 +1,14 @@
-//! Limits the downloads of each namespace. There is no limit for the whole node, which one
-//! namespace could use up with a slow registry.
+//! Limits how many images each namespace pulls at a time. There is no limit for the whole node,
+//! because one namespace with a slow registry could use it up.
 
 use kontiki_base::keyed_semaphore::KeyedSemaphore;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// How many missing images the pods of one namespace may pull at a time.
 pub(super) const PULLS_PER_NAMESPACE: usize = 8;
-/// The same on an engine that downloads only a few layers at a time, usually three, for all pulls
-/// together. It serves them in order, so this also bounds the images that another namespace waits
-/// for.
+/// The limit on an engine that downloads only a few layers at a time (usually three) across all
+/// pulls. Such an engine serves pulls in order, so this limit also bounds how many images another
+/// namespace has to wait for.
 pub(super) const PULLS_WITH_FEW_DOWNLOADS: usize = 2;
 
 #[derive(Default)]
@@ -20,8 +20,9 @@ pub(super) struct PullSlots {
 }
 
 impl PullSlots {
-    /// Waits for a slot. Pods that need the same image queue for it first, so they take one slot.
-    /// `download_slots` are those of the engine.
+    /// Waits for a free slot of the namespace. Pods that need the same image first queue behind
+    /// each other, so that together they take one slot. `download_slots` is the engine's limit on
+    /// concurrent downloads, if it has one.
     pub(super) async fn acquire(
         &self,
         namespace: &str,

@@ -1,6 +1,7 @@
-//! Runs the probes of containers, each in its own task, which reports changes of the result.
+//! Runs the probes of containers. Each probe has its own task, which reports when the result
+//! changes.
 //!
-//! Thresholds, delays and periods are upstream's.
+//! Thresholds, delays and periods work as in the kubelet.
 
 pub mod check;
 mod grpc;
@@ -169,7 +170,7 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, on_change: impl
             is_success = Some(ok);
             let container_id = target.container_id.clone();
             on_change(ProbeResult { container_id, kind, is_success: ok });
-            // A startup probe has only one result, and so has a liveness probe that fails.
+            // A startup probe ends with its first result, and a liveness probe ends when it fails.
             if kind == ProbeKind::Startup || (kind == ProbeKind::Liveness && !ok) {
                 return;
             }
@@ -180,8 +181,9 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, on_change: impl
     }
 }
 
-/// The error of a probe that has timed out. A command says nothing about its container if the
-/// runtime does not answer either, as while it restarts behind a socket that systemd keeps open.
+/// Chooses the error for a probe that has timed out. For an exec probe, the container is only
+/// blamed if the runtime answers. The runtime hangs, for example, while it restarts behind a socket
+/// that systemd keeps open.
 async fn explain_timeout(target: &ProbeTarget, probe: &Probe, timeout: Duration) -> Error {
     let Some(action) = &probe.exec else {
         return Error::Timeout(timeout);

@@ -1,4 +1,5 @@
-//! Sends the probes and hooks that reach a pod over the network, and keeps `/metrics/probes`.
+//! Runs the probes and lifecycle hooks that reach a pod over the network, and maintains the metrics
+//! of `/metrics/probes`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

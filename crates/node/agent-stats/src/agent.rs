@@ -1,5 +1,5 @@
-//! The metrics of `/metrics` and `/metrics/slis` that describe the agent, and are computed for a
-//! scrape.
+//! The metrics that describe the agent itself, for `/metrics` and `/metrics/slis`. They are
+//! computed on each scrape.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +94,7 @@ pub fn workloads(cache: &ObjectCache, listed: &[Summary]) -> String {
     text.0
 }
 
-/// The uids of the pods in which one of these runs.
+/// The uids of the pods that have a running container in `listed`.
 fn running_pods<'a>(listed: &[&'a Summary]) -> BTreeSet<&'a String> {
     let running = listed.iter().copied().filter(|it| it.running);
     running.filter_map(|it| it.labels.get(labels::POD_UID)).collect()

@@ -1,5 +1,5 @@
-//! Runs the measurements of each namespace apart from the others', because pods decide how long it
-//! takes to measure them.
+//! Runs measurements in a separate queue for each namespace. A pod can make itself slow to measure,
+//! which must not delay other namespaces.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

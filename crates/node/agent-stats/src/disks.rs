@@ -24,7 +24,7 @@ use super::{Usage, by_namespace};
 /// Requests within this time share the same measurement.
 const CACHE_MS: u64 = 60_000;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for all containers of a namespace, after which the others' results are served.
+/// How long to wait for the containers of one namespace. After that, the results so far are served.
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many containers, and how many volumes, of one namespace are measured at once.
 const CONCURRENCY: usize = 8;
@@ -46,7 +46,7 @@ pub struct VolumeUsage {
     /// The volume's name in the pod's spec.
     pub name: String,
     pub claim: Option<String>,
-    /// Whether it is a directory on the node's own disk that ends with the pod.
+    /// Whether the volume is a directory on the node's own disk that is deleted with the pod.
     pub is_ephemeral: bool,
     pub space: Space,
 }
@@ -204,7 +204,7 @@ fn unmeasured(pod: &Pod, volume: &Volume) -> VolumeUsage {
 }
 
 /// Measures paths that may be on a file server. An unreachable server can block a measurement
-/// forever, so none starts while an earlier one of the same path still hangs.
+/// forever, so a path is skipped while an earlier measurement of it still hangs.
 #[derive(Default)]
 struct PathProbes {
     running: Arc<Mutex<BTreeSet<PathBuf>>>,

@@ -8,7 +8,8 @@ use k8s_openapi::api::core::v1::{
 use kontiki_base::exposition::Exposition;
 use parking_lot::Mutex;
 
-/// Exits with further combinations of labels share one series, as in the agent's other metrics.
+/// The maximum number of label combinations. Further exits share one series, as in the agent's
+/// other metrics.
 const MAX_SERIES: usize = 2048;
 const OTHERS: &str = r#"{container_type="others",exit_code="others",reason="others"}"#;
 
@@ -67,8 +68,8 @@ impl ExitCounts {
     }
 }
 
-/// The exits in a container's status, the latest first. That of a container which waits for its
-/// restart is only in the last state.
+/// The exits in a container's status, latest first. `lastState` is included, because a container
+/// that waits for its restart shows its exit only there.
 fn exits(status: &ContainerStatus) -> impl Iterator<Item = &ContainerStateTerminated> {
     let states = status.state.iter().chain(&status.last_state);
     states.filter_map(|state: &ContainerState| state.terminated.as_ref())

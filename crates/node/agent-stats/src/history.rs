@@ -20,7 +20,8 @@ pub use self::recorder::{record, workloads};
 const STEP_MS: u64 = 15_000;
 /// The samples of an hour.
 const N_SLOTS: u32 = 240;
-/// The most pods, and the most routes, that have samples. A full series takes 3 KiB.
+/// The maximum number of pods that have samples, and separately of routes. A full series takes 3
+/// KiB.
 const MAX_SERIES: usize = 1024;
 
 /// Cores and bytes, or requests and errors per second.
@@ -72,7 +73,8 @@ struct Sample {
     routes: Option<BTreeMap<Subject, Measurement>>,
 }
 
-/// Values by their slot, which is the Unix time in steps; oldest first.
+/// A time series, oldest point first. Each point has a slot number, which is the Unix time divided
+/// by `STEP_MS`.
 #[derive(Default)]
 struct Series {
     subjects: Vec<Subject>,
@@ -164,8 +166,8 @@ fn add(a: Values, b: Values) -> Values {
     [a[0] + b[0], a[1] + b[1]]
 }
 
-/// Adds a sample to its series. Beyond [`MAX_SERIES`], the namespace with the most series loses
-/// those that ended first.
+/// Appends each measurement to its series. If there are more than [`MAX_SERIES`] series, the
+/// namespace with the most series loses the ones that ended first.
 fn push_all<K: Ord + Clone>(
     all: &mut BTreeMap<K, Series>,
     slot: u32,

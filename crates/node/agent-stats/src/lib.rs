@@ -34,10 +34,10 @@ const CACHE_MS: u64 = 5_000;
 const STALE_MS: u64 = 120_000;
 /// Pause between two samples when there is no recent one to compare with.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How many containers of a namespace are sampled at once. The engine answers all waiting requests
-/// for usage together, about once a second.
+/// How many containers of a namespace are sampled at once. The limit is high because the engine
+/// answers all waiting usage requests together, about once a second.
 const CONCURRENCY: usize = 64;
-/// The time for all containers of a namespace, after which the others' results are served.
+/// How long to wait for the containers of one namespace. After that, the results so far are served.
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -107,7 +107,7 @@ pub struct Usage {
     pub links: Vec<Traffic>,
     /// Running containers, except for pause containers.
     pub containers: Vec<ContainerUsage>,
-    /// Pods with a network of their own.
+    /// The traffic of each pod that has its own network namespace.
     pub sent: Vec<PodTraffic>,
     /// Empty unless disk usage was requested.
     pub volumes: Vec<VolumeUsage>,
@@ -156,7 +156,7 @@ impl StatsSampler {
         let mut usage = measure(node, runtime, NAMESPACE_TIMEOUT).await?;
         match last.as_ref().filter(|usage| age(usage) <= STALE_MS) {
             Some(before) => compare(before, &mut usage),
-            // The API does not wait long enough for two slow measurements.
+            // The first measurement was slow, and the API would not wait for a second one.
             None if started.0.elapsed() >= SAMPLE_INTERVAL => {
                 let before = Usage { node: started.1, ..Usage::default() };
                 compare(&before, &mut usage);

@@ -1,9 +1,11 @@
-//! One node's part in the elections on one link, without I/O. `address` has the states.
+//! One node's side of the elections that decide which node holds each address on a link. This
+//! module does no I/O. The state machine for one address is in `address`.
 //!
 //! A node that holds or bids for addresses lists them in a periodic message. Other nodes are
-//! silent, except that one of them replies to a holder that has heard nobody. If that holder goes
-//! on asking, it cannot receive, and the others disregard its claims. It cannot find that out
-//! itself, because the last node on a link hears the same.
+//! silent, except that one of them replies when a holder says that it has heard nobody. A holder
+//! that keeps asking for replies is *deaf*: it cannot receive, so the other nodes disregard its
+//! claims. The holder cannot detect this itself, because the only node on a link hears nothing
+//! either.
 
 mod address;
 #[cfg(test)]
@@ -26,8 +28,9 @@ pub const TICK: Duration = Duration::from_millis(50);
 pub const INTERVAL: Duration = Duration::from_millis(300);
 /// A claim lapses when it has not been repeated for this long.
 const TIMEOUT: Duration = Duration::from_millis(1600);
-/// The time after which the kernel removes an address that is not renewed. Replicas take an
-/// address with more than their own five seconds for an administrator's.
+/// The time after which the kernel removes an address that is not renewed. It must not exceed five
+/// seconds, because replicas assume that an address with a longer lifetime was added by an
+/// administrator.
 pub const LIFETIME: Duration = Duration::from_secs(4);
 /// How long a holder that leaves waits for a successor.
 pub const HANDOVER_TIME: Duration = Duration::from_secs(1);
@@ -38,10 +41,10 @@ const UNHEARD_AFTER: Duration = Duration::from_secs(5);
 /// The most nodes whose requests for a reply are timed at once.
 const MAX_ASKERS: usize = 1024;
 
-/// What the node has to do after a poll, in the order of the fields.
+/// The actions that the node has to take after a poll, in the order of the fields.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// Addresses to add to the link now. All that are held also need periodic renewal.
+    /// Addresses to add to the link now. All held addresses also need periodic renewal.
     pub add: Vec<IpAddr>,
     pub remove: Vec<IpAddr>,
     pub message: Option<Message>,
@@ -67,9 +70,9 @@ pub struct Election {
     isolated_until: Instant,
     sent_at: Option<Instant>,
     sent_claims: Vec<(IpAddr, Claim, Penalty)>,
-    /// When to send a message out of turn, and for which node.
+    /// When to send an extra message as a reply, and which node asked for it.
     reply: Option<(Instant, u64)>,
-    /// The first and the last of each node's consecutive requests for a reply.
+    /// For each node that keeps asking for a reply, the times of its first and its latest request.
     askers: BTreeMap<u64, (Instant, Instant)>,
 }
 
@@ -85,8 +88,8 @@ fn score(node: u64, address: IpAddr) -> u64 {
     })
 }
 
-/// How long a node lets those with a higher score speak first. Each earlier tick has a quarter of
-/// the nodes of the next one, so few speak at once, however many there are.
+/// How long a node waits before it bids, so that nodes with a higher score bid first. Each tick has
+/// a quarter as many nodes as the next one, so few nodes bid at once even in a large cluster.
 fn backoff(score: u64) -> Duration {
     TICK * 5u32.saturating_sub(score.leading_ones() / 2)
 }
@@ -107,9 +110,9 @@ impl Election {
         }
     }
 
-    /// Sets the wanted addresses, and whether this node is eligible for each. The caller removes
-    /// from the kernel those that are no longer wanted. `unrouted` are the addresses for which the
-    /// machine has no default route.
+    /// Sets the wanted addresses, and whether this node is eligible for each. The caller must
+    /// remove addresses that are no longer wanted from the kernel. `unrouted` are the addresses for
+    /// which the machine has no default route.
     pub fn set_wanted(
         &mut self,
         wanted: &BTreeMap<IpAddr, Wanted>,
@@ -127,7 +130,7 @@ impl Election {
         }
     }
 
-    /// Goes on holding an address that the kernel has with this node's mark.
+    /// Resumes holding an address that the kernel still has with this node's mark.
     pub fn adopt(&mut self, ip: IpAddr, now: Instant) {
         if self.addresses.get_mut(&ip).is_some_and(|address| address.adopt(now)) {
             self.resumed_until = now + TIMEOUT;
@@ -180,7 +183,8 @@ impl Election {
 
     pub fn receive(&mut self, from: HardwareAddress, message: &Message, now: Instant) {
         let is_local = from == self.own.hardware_address;
-        // The node's own messages include those of a process that it replaces.
+        // Ignore other clusters and this node's own messages, including those from a process that
+        // this process replaces.
         if message.cluster != self.own.cluster || (is_local && message.node == self.own.node) {
             return;
         }

@@ -1,8 +1,9 @@
-//! Makes one healthy node hold and announce each address of the pool, without the control plane.
+//! Makes one healthy node hold and announce each address of the load balancer pool. This works
+//! without the control plane.
 //!
-//! The nodes on a link elect the holder by broadcasts (`election`, `message`), and `node` carries
-//! the result out in the kernel. The API's virtual IP can be in the pool too: a replica that holds
-//! it says so with a [`ReplicaClaim`], and nodes hold it while no replica does.
+//! The nodes on a link elect the holder by broadcasts (`election`, `message`), and `node` applies
+//! the result in the kernel. The API's virtual IP can be in the pool too. A replica that holds it
+//! says so with a [`ReplicaClaim`], and a node holds it while no replica does.
 
 mod election;
 mod message;
@@ -25,7 +26,8 @@ pub const MAX_ADDRESSES: usize = 4096;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Config {
-    /// Includes the generation, so that a restored copy of the cluster counts as foreign.
+    /// The cluster's id. It includes the generation, so that a restored copy of the cluster counts
+    /// as foreign.
     pub cluster_id: String,
     pub node_name: String,
     /// All addresses that some node should hold.
@@ -37,11 +39,11 @@ pub struct Config {
 pub struct Wanted {
     /// Whether this node can serve the address's traffic.
     pub is_eligible: bool,
-    /// Whether the node's state may be outdated. It then holds the address only while no eligible
-    /// node has a current one.
+    /// Whether the node's state may be outdated. A stale node only holds the address while no
+    /// eligible node is up to date.
     pub is_stale: bool,
-    /// Whether the node can serve only a part of the traffic. It then leaves the address to a node
-    /// that can serve all of it, unless that one is stale.
+    /// Whether the node can serve only a part of the traffic. A degraded node leaves the address to
+    /// a node that can serve all traffic, unless that node is stale.
     pub is_degraded: bool,
     /// Whether the node cannot reach the pods behind the address. Any other node is then better.
     pub is_cut_off: bool,
@@ -53,7 +55,7 @@ pub struct Wanted {
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
     pub held: BTreeSet<IpAddr>,
-    /// Those of `held` on whose link no other machine of the cluster is heard.
+    /// The held addresses on whose link no other machine of the cluster is heard.
     pub unheard: BTreeSet<IpAddr>,
     /// The addresses that the node held when it lost its default route, until the route is back.
     pub route_lost: BTreeSet<IpAddr>,
@@ -69,7 +71,7 @@ pub struct Status {
 /// within about two seconds. So a process that is being replaced drops its announcer, and only a
 /// node that stops serving calls [`Self::stop`].
 pub struct Announcer {
-    /// `None` tells the task to hand over.
+    /// The task's configuration. Sending `None` tells the task to hand over its addresses and stop.
     config: watch::Sender<Option<Config>>,
     status: watch::Receiver<Status>,
     task: JoinHandle<()>,
@@ -95,7 +97,8 @@ impl Announcer {
         self.status.clone()
     }
 
-    /// Returns when other nodes hold this node's addresses, or after about a second without them.
+    /// Hands this node's addresses to other nodes. Returns when they have taken over, or after
+    /// about a second if no node does.
     pub async fn stop(mut self) {
         self.config.send_replace(None);
         // The task only fails if the runtime is shutting down.

@@ -51,8 +51,8 @@ pub enum Claim {
     Yielded = 4,
 }
 
-/// Why a node is a poor holder of an address. The node with the smaller one is preferred, so the
-/// worst flag comes first.
+/// Why a node is a poor holder of an address. The node with the smaller penalty is preferred. The
+/// order is derived, so the fields are listed from the worst to the mildest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Penalty {
     pub is_cut_off: bool,
@@ -139,7 +139,8 @@ impl Message {
             claims.push((address, claim, Penalty::from_bits(bits)));
             rest = tail;
         }
-        // The padding of a short frame consists of zeros.
+        // If the flags are absent, these bytes may be the padding of a short frame, which is all
+        // zeros.
         let draining = rest.get(..claims.len()).unwrap_or_default();
         for ((.., penalty), byte) in claims.iter_mut().zip(draining) {
             penalty.is_draining = *byte == 1;

@@ -1,4 +1,5 @@
-//! Runs a node's elections, one for each link, and carries them out in the kernel.
+//! Runs a node's address elections, one for each link. Adds, announces and removes addresses
+//! according to the results.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +22,14 @@ use crate::{Config, MAX_ADDRESSES, Status, Wanted};
 
 /// How often links are inspected and addresses renewed.
 const REFRESH_PERIOD: Duration = Duration::from_secs(1);
-/// An address that lasts longer than a replica's virtual IP belongs to an administrator.
+/// The lifetime of a replica's virtual IP. An address with a longer lifetime was added by an
+/// administrator.
 const LONGEST_LIFETIME: Duration = Duration::from_secs(5);
 /// After failing to add an address, the node does not bid for it for this long.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Follows `configs` until it is `None` and the addresses are handed over.
+/// Runs the elections with the latest value of `configs`. When that becomes `None`, hands over the
+/// addresses and returns.
 pub async fn run(mut configs: watch::Receiver<Option<Config>>, status: watch::Sender<Status>) {
     let mut node = Node::default();
     loop {
@@ -73,9 +76,10 @@ struct Node {
     /// Why addresses could not be held at the last refresh.
     unusable: BTreeMap<IpAddr, String>,
     failures: BTreeMap<IpAddr, (String, Instant)>,
-    /// The addresses whose clients behind a router this machine could not answer.
+    /// The addresses for which this machine has no default route, so that it could not answer
+    /// clients behind a router.
     unrouted: BTreeSet<IpAddr>,
-    /// Those of `unrouted` that this node held when the route was lost.
+    /// The addresses in `unrouted` that this node held when the route was lost.
     route_lost: BTreeSet<IpAddr>,
 }
 
@@ -101,7 +105,8 @@ impl Participant {
         self.discovery.receive(|ip, user| self.election.observe_user(ip, user, now))
     }
 
-    /// Everything is sent repeatedly, and other nodes take over from one that cannot send.
+    /// Sends the messages, announcements and probes of `output`. Errors are only logged: everything
+    /// is sent repeatedly, and other nodes take over from a node that cannot send.
     fn send(&self, output: &Output) {
         let messages = output.message.iter().flat_map(Message::encode);
         let results = (messages.map(|bytes| self.broadcasts.send(&bytes)))
@@ -117,7 +122,8 @@ impl Node {
     fn configure(&mut self, config: Config) {
         let old = std::mem::replace(&mut self.config, config);
         if (&old.cluster_id, &old.node_name) != (&self.config.cluster_id, &self.config.node_name) {
-            // The addresses have the old mark, and expire.
+            // The addresses in the kernel have the old mark, so they are no longer renewed and
+            // expire.
             self.links.clear();
         }
         self.refreshed_at = None;
@@ -129,7 +135,7 @@ impl Node {
     }
 
     async fn step(&mut self, status: &watch::Sender<Status>) {
-        // A node without addresses asks nothing of the kernel.
+        // A node without addresses makes no calls to the kernel.
         if !(self.config.addresses.is_empty() && self.links.is_empty())
             && let Err(error) = self.elect().await
         {
@@ -245,8 +251,8 @@ impl Node {
         let owner = self.owner();
         let held: BTreeMap<_, _> = self.held().collect();
         let to_add: BTreeSet<_> = outputs.iter().flat_map(|(_, it)| &it.add).collect();
-        // An election only names the addresses that it has lost to another machine. Those that
-        // have left their election are removed too.
+        // An election only reports the addresses that it has lost to another machine. Also remove
+        // the addresses that no longer belong to their election.
         let orphans = self.added.iter().filter(|(ip, index)| {
             held.get(ip).is_some_and(|it| it != *index)
                 || !self.links.contains_key(index)
@@ -310,7 +316,7 @@ fn is_configured(leases: &Leases, ip: IpAddr) -> bool {
     leases.get(ip).is_some_and(|lease| lease.remaining > LONGEST_LIFETIME)
 }
 
-/// Returns the link's index.
+/// Starts an election on a link unless it has one, and returns the link's index.
 fn open(
     links: &mut BTreeMap<u32, Participant>,
     link: &Link,

@@ -256,7 +256,7 @@ fn addresses_leave_a_node_that_loses_its_default_routes() {
     until_holds(&first, &BOTH);
     change_routes(&machines[0], "delete");
     until(|| status(&first).route_lost.iter().eq(&BOTH).then_some(()));
-    // Alone, the node is still better than no holder.
+    // A node without a default route still holds the addresses while it is alone.
     until_holds(&first, &BOTH);
     let second = machines[1].start(config("b", &BOTH, true));
     until_holds(&second, &BOTH);

@@ -1,4 +1,5 @@
-//! Detects changes of the machine's certificate authorities, which containerd reads only once.
+//! Detects changes of the machine's CA certificates. containerd reads them only once, so it has to
+//! be restarted after a change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -7,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::{archive, paths};
 
-/// Where Go's `crypto/x509` looks, unless `SSL_CERT_FILE` is set.
+/// The bundles that Go's `crypto/x509` reads, unless `SSL_CERT_FILE` is set.
 const BUNDLES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -16,7 +17,7 @@ const BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// Where it also looks, unless `SSL_CERT_DIR` is set.
+/// The directories that Go's `crypto/x509` also reads, unless `SSL_CERT_DIR` is set.
 const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
 /// The hashes of the files that a containerd with this environment trusts. Like containerd, this

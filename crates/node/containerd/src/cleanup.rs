@@ -1,7 +1,9 @@
-//! Removes what a node's containerd has put on the machine, without its help.
+//! Removes the containers, shims, mounts and files that a node's containerd has left on the
+//! machine. This works without a running containerd.
 //!
-//! After the agent has removed its pods, only containerd and its files are left. The other steps
-//! are for a containerd that no longer starts, and for containers that others have created.
+//! Normally the agent has already removed its pods, so only containerd and its files are left. The
+//! other steps handle a containerd that no longer starts, and containers that other programs have
+//! created.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -24,7 +26,7 @@ use crate::{Containerd, daemon, leaks, programs, shims, standard_socket, store};
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 const MOUNTS: &str = "/proc/self/mounts";
 const NETWORK_NAMESPACE_DIR: &str = "/var/run/netns";
-/// How the network namespaces that containerd creates for sandboxes begin.
+/// The path prefix of the network namespaces that containerd creates for sandboxes.
 const NETWORK_NAMESPACE_PREFIX: &str = "/var/run/netns/cni-";
 
 /// The options that the shim of runc has saved in a bundle.
@@ -62,7 +64,8 @@ pub(crate) async fn run(containerd: &Containerd) -> Result<(), Error> {
     for shim in shims::list(paths) {
         shim.kill(paths, host).await?;
     }
-    // A sandbox that is starting or has exited has no bundle, but answers at its pod's address.
+    // A sandbox that is starting or has exited has no bundle, but its network namespace still
+    // answers at the pod's address. Look for those namespaces in the store.
     let mut namespaces = store::own_network_namespaces(paths, all_network_namespaces());
     for bundle in &bundles {
         shims::remove_socket(paths, host, bundle)?;
@@ -84,7 +87,7 @@ pub(crate) async fn run(containerd: &Containerd) -> Result<(), Error> {
     standard_socket::release(paths, host)?;
     paths::remove(&paths.socket_link())?;
     paths::remove(&paths.run)?;
-    // Folders that other nodes still use are not empty.
+    // A parent directory that other nodes still use is not empty, so its removal fails.
     let n_removed = paths.run_and_parents().skip(1).map_while(|it| fs::remove_dir(it).ok()).count();
     if n_removed > 0 && !host.has_own_containerd() {
         let dir = host.standard_dir();
@@ -103,7 +106,8 @@ pub(crate) async fn delete_container(paths: &Paths, bundle: &Path) -> io::Result
     };
     let options: ShimOptions = match fs::read(bundle.join("options.json")) {
         Ok(text) => serde_json::from_slice(&text)?,
-        // The shim has not got as far as creating the container, or is another runtime's.
+        // There are no options if the shim has not created the container yet, or is not runc's
+        // shim.
         Err(_) => ShimOptions::default(),
     };
     let program = options.binary_name.filter(|it| it.is_absolute());
@@ -111,7 +115,7 @@ pub(crate) async fn delete_container(paths: &Paths, bundle: &Path) -> io::Result
     delete_state(paths, program, &root.join(namespace).join(id)).await
 }
 
-/// Deletes the container whose state an OCI runtime keeps in the folder `state`. The default
+/// Deletes the container whose state an OCI runtime keeps in the directory `state`. The default
 /// `program` is runc.
 pub(crate) async fn delete_state(
     paths: &Paths,
@@ -151,7 +155,7 @@ fn network_namespaces(bundle: &Path) -> Vec<PathBuf> {
 
 pub(crate) fn unmount(point: &Path) -> Result<(), Error> {
     match umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-        // It has gone with a mount above it.
+        // The last two errors mean that the mount is already gone, together with a parent mount.
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
         Err(errno) => Err(cannot("unmount", point)(errno.into())),
     }
@@ -172,7 +176,8 @@ fn mount_points(table: &[u8]) -> Vec<PathBuf> {
     lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(1)).map(unescape).collect()
 }
 
-/// Deletes the node's folder. The id goes last, so that an interrupted purge can be repeated.
+/// Deletes containerd's directory in the data directory. The id file is deleted last, so that an
+/// interrupted purge can be repeated.
 pub(crate) fn remove_folder(paths: &Paths) -> Result<(), Error> {
     paths::list(&paths.root()).iter().try_for_each(|path| paths::remove(path))?;
     // This fails for a mount point, which stays.

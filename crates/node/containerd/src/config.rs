@@ -26,9 +26,9 @@ const MAX_DROP_IN_BYTES: u64 = 1 << 20;
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub pause_image: String,
-    /// The OCI spec that those of containers start from, in JSON.
+    /// The OCI spec on which the spec of every container is based, in JSON.
     pub base_runtime_spec: String,
-    /// The folder of the registries' `hosts.toml` files.
+    /// The directory of the registries' `hosts.toml` files.
     pub registry_dir: PathBuf,
     pub cni_config_dir: PathBuf,
     pub cni_bin_dir: PathBuf,
@@ -83,7 +83,7 @@ pub(crate) fn oci_handlers() -> impl Iterator<Item = &'static str> {
     OCI_RUNTIMES.into_iter().map(|(name, _)| name).chain([DEFAULT_HANDLER])
 }
 
-/// The machine's program for such a handler; `None` for the built-in runc.
+/// The path of the OCI runtime for a handler in [`oci_handlers`]. `None` for the built-in runc.
 pub(crate) fn oci_program(host: &Host, handler: &str) -> Option<PathBuf> {
     host.find_program(OCI_RUNTIMES.iter().find(|(name, _)| *name == handler)?.1)
 }
@@ -98,9 +98,9 @@ fn defaults(paths: &Paths, host: &Host, settings: &Settings) -> Table {
         version = 3
         root = (text(&paths.root()))
         state = (text(&paths.state()))
-        // Otherwise containerd would run on after CRI has failed to load.
+        // Without this, containerd would keep running after its CRI plugin has failed to load.
         required_plugins = ["io.containerd.grpc.v1.cri"]
-        // The first creates /opt/containerd, and the second polls for containers of nerdctl.
+        // The first plugin creates /opt/containerd, and the second polls for nerdctl's containers.
         disabled_plugins = [
             "io.containerd.internal.v1.opt",
             "io.containerd.monitor.container.v1.restart"
@@ -121,13 +121,15 @@ fn defaults(paths: &Paths, host: &Host, settings: &Settings) -> Table {
         // The agent measures disks itself.
         [plugins."io.containerd.cri.v1.images"]
         stats_collect_period = 600
-        // Otherwise a power cut leaves layers with empty files. The transfer service cannot sync.
+        // Without a sync, a power cut leaves layers with empty files. The transfer service cannot
+        // sync, so pulls must be local.
         image_pull_with_sync_fs = true
         use_local_image_pull = true
-        // One slow registry could take all of these slots. The agent limits each namespace's pulls.
+        // No limit, because one slow registry could take all slots. The agent limits the pulls of
+        // each namespace instead.
         max_concurrent_downloads = 0
 
-        // For the layers that CRI unpacks when it creates a container.
+        // Also sync the layers that CRI unpacks when it creates a container.
         [plugins."io.containerd.service.v1.diff-service"]
         sync_fs = true
 
@@ -165,8 +167,9 @@ fn handlers(paths: &Paths, host: &Host, settings: &Settings) -> Table {
         };
         (name.to_owned(), Value::from(handler))
     };
-    // containerd stores a pod's options, which must not name a folder that an upgrade removes. A
-    // shim finds the runc of its own folder on the `PATH`.
+    // Name runc without a path. containerd stores these options with each pod, so they must not
+    // name a directory that an upgrade removes. Each shim finds the runc of its own release on the
+    // `PATH`.
     let mut handlers = Table::from_iter([oci_runtime(DEFAULT_HANDLER, "runc".to_owned())]);
     for (name, program) in OCI_RUNTIMES {
         handlers.extend(host.find_program(program).map(|path| oci_runtime(name, text(&path))));

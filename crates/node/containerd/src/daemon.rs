@@ -39,7 +39,7 @@ const CONFIG_FLAG: &str = "--config";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESTART: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
-/// A process that has run for this long ends a row of failures.
+/// A process that has run for this long resets the restart backoff.
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
 /// How often containerd is checked, its log is rotated, and leaks and unused programs are removed.
 const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(20);
@@ -47,9 +47,9 @@ const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(20);
 const MAX_STORE_CRASHES: u32 = 2;
 /// Damage this soon after a replacement points to a failing disk, which a new store does not fix.
 const MIN_REBUILD_INTERVAL: Duration = Duration::from_secs(3600);
-/// The agent's environment variables that containerd gets too, in upper or lower case. Others would
-/// reach shims and runc: with `NOTIFY_SOCKET`, for example, runc waits for each container to
-/// report.
+/// The environment variables that containerd inherits from the agent, in upper or lower case. All
+/// others are dropped, because they would reach shims and runc. With `NOTIFY_SOCKET`, for example,
+/// runc would wait for each container to report readiness.
 const INHERITED_VARIABLES: [&str; 6] = [
     "DBUS_SYSTEM_BUS_ADDRESS",
     "HTTP_PROXY",
@@ -58,7 +58,7 @@ const INHERITED_VARIABLES: [&str; 6] = [
     "SSL_CERT_DIR",
     "SSL_CERT_FILE",
 ];
-/// containerd also gets the variables with this prefix, which can only be meant for it.
+/// containerd also inherits all variables with this prefix.
 const OWN_VARIABLES: &str = "CONTAINERD_";
 
 /// The calls by which a [`Daemon`] checks that its containerd works.
@@ -71,7 +71,7 @@ pub trait Client {
     fn check_sandbox(&self) -> impl Future<Output = Result<(), Self::Error>>;
 }
 
-/// The latest message of each kind for the node's administrator, by the reason of its event.
+/// Warnings for the node's administrator. Maps the reason of an Event to the latest message.
 pub type Warnings = BTreeMap<&'static str, String>;
 
 /// A containerd that is ready to be started.
@@ -92,20 +92,21 @@ pub struct Daemon {
 
 #[derive(Debug)]
 enum DropInState {
-    /// containerd has worked with these files, or there are none to go back to.
+    /// containerd has worked with the current drop-in files, or there are no earlier ones to go
+    /// back to.
     Accepted,
     Changed {
         previous: Table,
     },
-    /// The previous files are in use instead.
+    /// The current drop-in files failed with this error, so the previous ones are in use.
     Rejected(Error),
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Placement {
-    /// The agent's cgroup.
+    /// containerd runs in the agent's cgroup.
     Inherited,
-    /// A scope of systemd.
+    /// containerd runs in its own systemd scope.
     Scope,
 }
 
@@ -129,7 +130,8 @@ impl Daemon {
             .chain([("PATH".to_owned(), search_path)])
             .collect();
         let wanted = config::drop_ins(paths, host, settings);
-        // Earlier releases kept no record, but the config of their running process has worked.
+        // Earlier releases did not record the accepted drop-ins. If their containerd is running,
+        // its config is known to work, so use that as the fallback.
         let previous = config::read_drop_in(&paths.accepted_drop_ins()).ok().or_else(|| {
             let has_files = !wanted.as_ref().is_ok_and(Table::is_empty);
             if has_files && running(paths).is_some() {
@@ -164,7 +166,8 @@ impl Daemon {
         self.warnings.subscribe()
     }
 
-    /// Returns when a containerd with these programs serves, with this config or the last good one.
+    /// Starts or adopts a containerd with this daemon's programs, and returns when it serves. Falls
+    /// back to the last working drop-in files if the new ones fail.
     pub async fn start(&mut self, client: &impl Client) -> Result<(), Error> {
         let mut result = self.ensure_serving(client).await.map(drop);
         if let DropInState::Changed { previous } = &self.drop_in_state {
@@ -185,7 +188,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Saves accepted drop-ins for later agents, and reports those that have no effect.
+    /// Saves the accepted drop-in files for later runs of the agent, and reports files or keys that
+    /// have no effect.
     fn record_drop_ins(&self) -> Result<(), Error> {
         let paths = &self.containerd.paths;
         let dir = self.settings.drop_in_dir.display();
@@ -217,8 +221,9 @@ impl Daemon {
         self.warnings.send_modify(|all| drop(all.insert(reason, message)));
     }
 
-    /// Returns when any containerd of the node serves. This is for commands beside the agent:
-    /// their environment differs, so with [`Self::start`] each would replace the other's process.
+    /// Like [`Self::start`], but accepts any running containerd of the node. Commands that run
+    /// beside the agent use this. Their environment differs from the agent's, so with
+    /// [`Self::start`] the two would keep replacing each other's containerd.
     pub async fn start_unless_running(&mut self, client: &impl Client) -> Result<(), Error> {
         match running(&self.containerd.paths) {
             Some(process) => self.wait_until_serving(&process, client).await,
@@ -226,7 +231,7 @@ impl Daemon {
         }
     }
 
-    /// Starts containerd again whenever it ends. If the future is dropped, it keeps running.
+    /// Restarts containerd whenever it exits. Dropping the future leaves containerd running.
     pub async fn supervise(&mut self, client: &impl Client) -> Infallible {
         let mut backoff = RESTART;
         loop {
@@ -250,8 +255,8 @@ impl Daemon {
         }
     }
 
-    /// Does the housekeeping for a running containerd. Returns after ending one that needs a
-    /// restart.
+    /// Does periodic housekeeping while containerd runs. If containerd needs a restart, this stops
+    /// it and returns.
     async fn maintain(&self, process: &Process, client: &impl Client) -> Result<(), Error> {
         let paths = &self.containerd.paths;
         loop {
@@ -268,12 +273,14 @@ impl Daemon {
         }
     }
 
-    /// Repeats a failed start often enough for a damaged store to be detected and replaced.
+    /// Adopts or starts containerd. A failed start is repeated often enough for a damaged store to
+    /// be detected and replaced.
     async fn ensure_serving(&mut self, client: &impl Client) -> Result<Process, Error> {
         for n_failures in 0..2 * MAX_STORE_CRASHES {
             match self.adopt_or_launch(client).await {
                 Err(Error::Start { .. }) if n_failures < MAX_STORE_CRASHES => {}
-                // On a damaged store, another goroutine may crash first, which restarts the count.
+                // Allow extra attempts on a damaged store. Sometimes an unrelated goroutine crashes
+                // first, which resets `n_store_crashes`.
                 Err(Error::Start { .. }) if self.log.latest().shows_damaged_store() => {}
                 result => return result,
             }
@@ -364,7 +371,7 @@ impl Daemon {
     }
 
     fn fingerprint(&self, config: &str) -> io::Result<String> {
-        // The `PATH` names the programs.
+        // The environment's `PATH` contains the directory of the programs, so they are covered too.
         let all = (config, &self.settings.base_runtime_spec, &self.environment, &self.authorities);
         archive::sha256(format!("{all:?}").as_bytes())
     }
@@ -377,7 +384,7 @@ impl Daemon {
             Ok(process) => return Ok(process),
             Err(error) => error,
         };
-        // If containerd itself is at fault, it fails again.
+        // Try without systemd-run. If containerd itself is at fault, this fails too.
         let process = self.launch_in(Placement::Inherited, client).await?;
         tracing::warn!(%error, "systemd-run failed, so systemd will end all shims with the agent");
         Ok(process)
@@ -403,7 +410,8 @@ impl Daemon {
         Ok(process)
     }
 
-    /// After an error, the process has ended.
+    /// Waits until containerd answers. If it exits or does not answer in time, this makes sure that
+    /// the process has ended, and returns an error.
     async fn wait_until_serving(
         &self,
         process: &Process,
@@ -435,8 +443,9 @@ impl Daemon {
     }
 }
 
-/// `systemd-run` moves itself to a new scope, and then executes the program. The scope lasts until
-/// the last shim that this containerd has started ends, so each start needs another name.
+/// The command prefix that runs a program in a new systemd scope. `systemd-run` moves itself to the
+/// scope, and then executes the program. The scope lasts until the last shim of this containerd has
+/// ended, so each start needs a new unit name.
 fn scope_command(host: &Host) -> Result<Vec<OsString>, Error> {
     let missing = || cannot("run", Path::new("systemd-run"))(io::ErrorKind::NotFound.into());
     let program = host.find_program("systemd-run").ok_or_else(missing)?;
@@ -464,8 +473,8 @@ fn running(paths: &Paths) -> Option<Process> {
     let open = |pid| Process::with_flag(pid, CONFIG_FLAG, &config);
     let recorded = fs::read_to_string(paths.pid()).ok().and_then(|it| it.trim().parse().ok());
     recorded.and_then(open).or_else(|| {
-        // An agent may have been killed before it recorded its child. A subcommand such as
-        // `config dump` has further arguments.
+        // Search for the process, because an agent may have been killed before it recorded the PID.
+        // The config must be the last argument, which excludes subcommands such as `config dump`.
         let is_daemon =
             |pid: &i32| process::command_line(*pid).last().is_some_and(|it| *it == config);
         let found = process::named("containerd").into_iter().filter(is_daemon).find_map(open)?;

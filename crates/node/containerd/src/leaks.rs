@@ -1,7 +1,8 @@
-//! Finds and removes what containerd loses track of when it, a shim or the agent is killed.
+//! Finds and removes the shims, containers and network namespaces that containerd loses track of
+//! when containerd, a shim or the agent is killed.
 //!
-//! A pod that is starting or ending looks like a leak for a moment, so only what is found twice is
-//! removed. Whatever cannot be read counts as being in use.
+//! A pod that is starting or ending looks like a leak for a moment, so a leak is only removed if
+//! two searches find it. Anything that cannot be read is assumed to be in use.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -105,8 +106,9 @@ async fn has_dead_shim(bundle: &Path, shims: &[Shim]) -> bool {
         .is_err_and(|it| matches!(it.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound))
 }
 
-/// The namespaces of sandboxes in which not even the loopback interface is up. Their names do not
-/// tell which containerd has created them, but no runtime leaves a live sandbox in that state.
+/// The network namespaces of sandboxes in which not even the loopback interface is up. They may
+/// belong to another containerd, because their names do not show the owner. Removing them is still
+/// safe, because no runtime leaves a live sandbox in that state.
 fn unconnected_namespaces() -> Vec<PathBuf> {
     let mut found = cleanup::all_network_namespaces();
     let is_unconnected = |path: &PathBuf| {

@@ -53,13 +53,14 @@ pub struct Containerd {
 }
 
 impl Containerd {
-    /// Creates the node's folder unless it exists.
+    /// Creates containerd's directory in `data_dir`, unless it exists.
     pub fn create(data_dir: &Path) -> Result<Self, Error> {
         let host = Host::detect();
         Ok(Self { paths: Paths::create(data_dir, &host.run_dir)?, host })
     }
 
-    /// `None` if the node has no folder. Changes nothing.
+    /// Like [`Self::create`], but changes nothing, and returns `None` if the directory does not
+    /// exist.
     pub fn find(data_dir: &Path) -> Result<Option<Self>, Error> {
         let host = Host::detect();
         Ok(Paths::find(data_dir, &host.run_dir)?.map(|paths| Self { paths, host }))
@@ -94,7 +95,8 @@ impl Containerd {
         Daemon::new(self.clone(), programs, settings)
     }
 
-    /// Unpacks the archive and makes it the current one, for a binary that carries none.
+    /// Unpacks an archive and makes its programs the current ones. This is for a Kontiki binary
+    /// that has no built-in archive.
     pub fn select(&self, archive: &Archive) -> Result<(), Error> {
         programs::select(&self.paths, &programs::unpack(&self.paths, archive)?)
     }

@@ -1,7 +1,8 @@
-//! containerd's log: its rotation, and what it says about the latest process.
+//! Rotates containerd's log, and searches it for crashes and warnings of the latest process.
 //!
-//! Log lines can quote users' text, such as the name of an image. containerd escapes quotes and
-//! newlines in it, so each pattern here contains a quote or is matched at the start of a line.
+//! Log lines can include text from users, such as the name of an image. That text must not match a
+//! pattern here. containerd escapes quotes and newlines in it, so each pattern either contains a
+//! quote or is matched at the start of a line.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -67,8 +68,8 @@ impl Output {
         line.unwrap_or("it has exited without a message")
     }
 
-    /// Whether the process has exited because of the contents of its databases: it has crashed in
-    /// the database library, or has found two containers with the same name.
+    /// Whether the process exited because its databases are damaged. That is the case if it crashed
+    /// in the database library, or found two containers with the same name.
     pub fn shows_damaged_store(&self) -> bool {
         let is_callee = |line: &&str| {
             ["\t", "panic(", "runtime.", "bytes.", "internal/"]

@@ -1,4 +1,4 @@
-//! Where the files of a node's containerd are, and the operations on files that the crate shares.
+//! The paths of a node's containerd, and file operations that the whole crate uses.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind, Write as _};
@@ -16,16 +16,17 @@ pub(crate) const ID: &str = "id";
 pub(crate) const CRI_NAMESPACE: &str = "k8s.io";
 const TASKS: &str = "io.containerd.runtime.v2.task";
 const ID_DIGITS: usize = 16;
-/// Below `/run`, the folder with one folder for each node.
+/// The directory below `/run` that has a subdirectory for each node.
 const NODES: &str = "kontiki/containerd";
-/// Root in a user namespace is another user, and must reach its root file system below `state/`.
+/// The mode that lets all users traverse a directory. Root in a user namespace is an ordinary user
+/// on the host, and must reach the container's root file system below `state/`.
 const SEARCHABLE: u32 = 0o711;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Paths {
-    /// The real path of the folder in the data directory.
+    /// The real path of containerd's directory in the data directory.
     pub folder: PathBuf,
-    /// The node's folder in `/run`.
+    /// The node's directory in `/run`.
     pub run: PathBuf,
 }
 
@@ -35,7 +36,8 @@ impl Paths {
             return Ok(paths);
         }
         let folder = data_dir.join(FOLDER);
-        // A purge deletes the whole folder. An administrator may have mounted a disk for it.
+        // Refuse a directory with unknown files, because a purge deletes all of it. The exceptions
+        // allow for a disk that an administrator has mounted there.
         let is_expected =
             |path: &PathBuf| ["root", "lost+found", "id.new"].iter().any(|it| path.ends_with(it));
         if !list(&folder).iter().all(is_expected) {
@@ -56,7 +58,7 @@ impl Paths {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(cannot("read", &path))?,
         };
-        // The id becomes part of a path that a cleanup deletes.
+        // Validate the id, because it becomes part of a path that a cleanup deletes.
         let id = text.trim();
         if id.len() != ID_DIGITS || hex::decode(id).is_err() {
             let reason = format!("expected {ID_DIGITS} hexadecimal digits");
@@ -83,7 +85,7 @@ impl Paths {
         create().map_err(cannot("create", &self.run))
     }
 
-    /// The node's folder in `/run`, and those between it and `/run`.
+    /// The node's directory in `/run`, followed by its parents below `/run`.
     pub fn run_and_parents(&self) -> impl Iterator<Item = &Path> {
         self.run.ancestors().take(Path::new(NODES).components().count() + 1)
     }
@@ -125,7 +127,7 @@ impl Paths {
         self.run.join("containerd.pid")
     }
 
-    /// A hash of all that the running containerd was started with.
+    /// The file with a hash of the config, environment and CAs of the running containerd.
     pub fn fingerprint(&self) -> PathBuf {
         self.run.join("fingerprint")
     }
@@ -135,12 +137,13 @@ impl Paths {
         self.folder.join("accepted.toml")
     }
 
-    /// Why the drop-in files, or some of their keys, are not in effect. Absent if all are.
+    /// The file that says why the drop-in files, or some of their keys, are not in effect. It is
+    /// absent if there is no problem.
     pub fn config_problem(&self) -> PathBuf {
         self.run.join("config-problem")
     }
 
-    /// The keys of its config that the running containerd does not know.
+    /// The file that lists the config keys that the running containerd does not know.
     pub fn ignored_keys(&self) -> PathBuf {
         self.run.join("ignored-keys")
     }
@@ -154,12 +157,12 @@ impl Paths {
         self.run.join("state")
     }
 
-    /// The state of each OCI runtime is in a folder with the name of its handler.
+    /// The directory in which the OCI runtime of a handler keeps its state.
     pub fn handler_root(&self, handler: &str) -> PathBuf {
         self.run.join(handler)
     }
 
-    /// The folder with the bundles of pods' containers.
+    /// The directory with the bundles of pods' containers.
     pub fn cri_bundles(&self) -> PathBuf {
         self.state().join(TASKS).join(CRI_NAMESPACE)
     }
@@ -187,7 +190,7 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
 
 /// Replaces a symbolic link atomically.
 pub(crate) fn link(path: &Path, target: &Path) -> Result<(), Error> {
-    // A node with a full disk must still start.
+    // Leave a correct link alone, so that a node with a full disk can still start.
     if fs::read_link(path).is_ok_and(|it| it == target) {
         return Ok(());
     }

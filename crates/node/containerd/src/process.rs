@@ -1,5 +1,5 @@
-//! A process that need not be a child of this one. It is held by a pidfd, so no signal can reach
-//! another process that has got its id.
+//! Signals and waits for a process that need not be our child. The process is held by a pidfd, so a
+//! signal can never reach another process that has reused the PID.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -23,7 +23,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub(crate) struct Process {
     pid: Pid,
-    /// Only used to wait until the pidfd is readable, which `AsyncFd` needs unsafe code for.
+    /// The pidfd. It is wrapped in a pipe receiver only to wait until it is readable, because
+    /// `AsyncFd` would need unsafe code.
     fd: Receiver,
 }
 
@@ -34,7 +35,7 @@ impl Process {
         Ok(Self { pid, fd: Receiver::from_owned_fd_unchecked(fd)? })
     }
 
-    /// The process with this id, if it runs with a flag that has this value.
+    /// Opens the process with this PID, if its command line has `flag` with `value`.
     pub fn with_flag(pid: i32, flag: &str, value: &Path) -> Option<Self> {
         let has_flag = || flag_value(&command_line(pid), flag).is_some_and(|it| it == value);
         if !has_flag() {
@@ -49,7 +50,8 @@ impl Process {
         self.pid.as_raw_nonzero().get()
     }
 
-    /// Returns when the process has ended. A child is reaped, also one from before an `exec`.
+    /// Waits until the process has ended. Reaps the process if it is our child, which includes
+    /// children from before the agent's last `exec`.
     pub async fn exited(&self) {
         // This only fails while the runtime shuts down.
         let _ = self.fd.readable().await;
@@ -74,8 +76,8 @@ impl Process {
     }
 }
 
-/// The processes with this name, of which the kernel keeps 15 bytes. Those of other users and of
-/// containers are left out, because anybody can choose a name.
+/// The PIDs of the processes with this name. The kernel keeps only 15 bytes of a name. Processes of
+/// other users and in containers are left out, because anybody can choose any name.
 pub(crate) fn named(name: &str) -> Vec<i32> {
     let own_uid = nix::unistd::geteuid().as_raw();
     let own_namespace = fs::read_link("/proc/self/ns/pid").ok();
@@ -89,7 +91,7 @@ pub(crate) fn named(name: &str) -> Vec<i32> {
     paths::list(Path::new("/proc")).iter().filter_map(matching).collect()
 }
 
-/// Empty if the process has ended.
+/// The arguments of a process. Empty if the process has ended.
 pub(crate) fn command_line(pid: i32) -> Vec<OsString> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let words = line.split(|it| *it == 0).filter(|word| !word.is_empty());
@@ -100,7 +102,8 @@ pub(crate) fn flag_value<'a>(words: &'a [OsString], flag: &str) -> Option<&'a Pa
     words.windows(2).find(|pair| pair[0] == flag).map(|pair| Path::new(&pair[1]))
 }
 
-/// The processes that have children. Not every kernel has `/proc/PID/task/TID/children`.
+/// The PIDs of all processes that have children. This reads the parent of every process, because
+/// not every kernel has `/proc/PID/task/TID/children`.
 pub(crate) fn parents() -> io::Result<BTreeSet<i32>> {
     // The format is `pid (name) state parent ...`, and the name can contain any bytes.
     let parent = |stat: &[u8]| -> Option<i32> {

@@ -1,5 +1,5 @@
-//! Unpacks an archive into a folder that is named by its hash, and removes the folders that nothing
-//! uses any more.
+//! Unpacks the archive of containerd and runc into a directory that is named after the archive's
+//! hash. Also removes the directories of versions that are no longer used.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -13,22 +13,24 @@ use crate::paths::{self, Paths};
 
 pub(crate) const CONTAINERD: &str = "bin/containerd";
 pub(crate) const RUNC: &str = "bin/runc";
-/// Written last, with the folder's path: runc names that path, so a moved folder is unpacked again.
+/// The file that marks a directory as completely unpacked. It contains the directory's path. That
+/// path is also patched into runc, so a directory that was moved must be unpacked again.
 const COMPLETE: &str = "complete";
 const NAME_DIGITS: usize = 16;
 
-/// Returns the folder of the archive's programs.
+/// Unpacks an archive if necessary, and returns the directory of its programs.
 pub(crate) fn unpack(paths: &Paths, archive: &Archive) -> Result<PathBuf, Error> {
     let folder = paths.programs().join(&archive.sha256()?[..NAME_DIGITS]);
     let location = folder.to_string_lossy();
-    // A new binary's rehearsal unpacks while the running agent removes unused folders.
+    // The lock is needed during an upgrade, when the trial run of the new binary unpacks its
+    // archive while the running agent removes unused directories.
     let lock = open_lock(paths)?;
     lock.lock().map_err(cannot("lock", &paths.programs()))?;
     if fs::read_to_string(folder.join(COMPLETE)).is_ok_and(|it| it == location) {
         return Ok(folder);
     }
     paths::remove(&folder)?;
-    // A failure must not leave a full disk full.
+    // Remove a partly unpacked directory, because it may have filled the disk.
     fill(&folder, archive).inspect_err(|_| drop(paths::remove(&folder)))?;
     paths::write(&folder.join(COMPLETE), &location)?;
     Ok(folder)
@@ -62,8 +64,8 @@ fn fill(folder: &Path, archive: &Archive) -> Result<(), Error> {
     [CONTAINERD, RUNC].iter().try_for_each(|program| check_runs(&folder.join(program)))
 }
 
-/// Points runc to the folder's libseccomp. runc starts a copy of itself that has no path and no
-/// environment, so neither `$ORIGIN` nor `LD_LIBRARY_PATH` would work.
+/// Patches runc's library path to point to the bundled libseccomp. runc starts a copy of itself
+/// that has no path and no environment, so neither `$ORIGIN` nor `LD_LIBRARY_PATH` would work.
 fn set_library_path(folder: &Path, placeholder: &str, archive: &Archive) -> Result<(), Error> {
     // A statically linked runc has no search path.
     if placeholder.is_empty() {
@@ -110,13 +112,14 @@ pub(crate) fn manifest(folder: &Path) -> Result<Manifest, Error> {
         .map_err(cannot("read", &path))
 }
 
-/// Makes a folder the current one.
+/// Points the link `current` to a directory of programs.
 pub(crate) fn select(paths: &Paths, folder: &Path) -> Result<(), Error> {
     paths::link(&paths.current(), folder.strip_prefix(&paths.folder).unwrap_or(folder))
 }
 
-/// Removes all folders but the current one, `running`, and those of shims. A shim needs its folder
-/// for runc, and containerd runs it once more after it has died.
+/// Removes all directories of programs except the current one, `running`, and those that shims were
+/// started from. A shim needs the runc in its directory, and containerd runs the shim's binary once
+/// more to clean up after the shim has died.
 pub(crate) fn remove_unused(paths: &Paths, running: &Path) -> Result<(), Error> {
     let lock = open_lock(paths)?;
     if lock.try_lock().is_err() {

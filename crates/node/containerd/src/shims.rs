@@ -1,4 +1,5 @@
-//! The shims that a node's containerd has started: one process for each sandbox.
+//! Finds and kills the shims that a node's containerd has started. A shim is the process that runs
+//! the containers of one sandbox.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,7 +17,7 @@ const ADDRESS_FLAG: &str = "-address";
 pub(crate) struct Shim {
     pid: i32,
     namespace: String,
-    /// The id of its sandbox.
+    /// The id of the shim's sandbox.
     pub id: String,
     is_runc: bool,
 }
@@ -37,8 +38,9 @@ pub(crate) fn list(paths: &Paths) -> Vec<Shim> {
 }
 
 impl Shim {
-    /// Whether this is the shim of a pod and runs nothing. The containers of runc's shim are its
-    /// children; other shims may keep theirs elsewhere.
+    /// Whether this is a pod's shim that runs no container. Only runc's shim can be checked,
+    /// because its containers are its child processes. Other shims may run their containers
+    /// elsewhere.
     pub fn is_idle(&self, parents: &BTreeSet<i32>) -> bool {
         self.is_runc && self.namespace == paths::CRI_NAMESPACE && !parents.contains(&self.pid)
     }
@@ -51,8 +53,8 @@ impl Shim {
     }
 }
 
-/// Removes the socket of a dead shim, which is named as in containerd's `shim.SocketAddress`.
-/// `bundle` ends with `NAMESPACE/ID`.
+/// Removes the socket of a dead shim. The socket's name is computed as in containerd's
+/// `shim.SocketAddress`. `bundle` ends with `NAMESPACE/ID`.
 pub(crate) fn remove_socket(paths: &Paths, host: &Host, bundle: &Path) -> Result<(), Error> {
     let mut name = paths.socket();
     name.extend(bundle.parent().and_then(Path::file_name).into_iter().chain(bundle.file_name()));

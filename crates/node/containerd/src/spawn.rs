@@ -1,8 +1,10 @@
-//! Starts containerd in the state of a fresh system service, whoever has started the agent.
+//! Starts containerd with the process attributes of a fresh system service, however the agent was
+//! started.
 //!
-//! Shims and containers inherit that state in turn. An agent under `nohup` or `nice` would
-//! otherwise give every pod an ignored SIGHUP or a low priority. `std::process::Command` needs
-//! unsafe code to reset these, so this module calls `posix_spawn` from a thread of its own.
+//! Shims and containers inherit these attributes from containerd. An agent under `nohup` or `nice`
+//! would otherwise give every pod an ignored SIGHUP or a low priority. `std::process::Command`
+//! needs unsafe code to reset the attributes, so this module calls `posix_spawn` from a dedicated
+//! thread.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
@@ -56,7 +58,8 @@ pub(crate) fn spawn(
         })?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })?;
-    // These belong to a whole process, so they are set on the child. It has no shims yet.
+    // Limits and the OOM score apply to a whole process, so they are set on the child after the
+    // spawn. The child has not started any shims yet.
     reset_limits(pid);
     reset_oom_score(pid);
     Process::open(pid.as_raw_nonzero().get())
@@ -112,7 +115,8 @@ fn spawn_from_this_thread(
     Pid::from_raw(pid.as_raw()).ok_or_else(|| io::Error::other("no process was created"))
 }
 
-/// Hard limits are never lowered: they are the ceiling of the `ulimits` that containers ask for.
+/// Sets the resource limits of a process to `LIMITS`. Hard limits are never lowered, because they
+/// cap the `ulimits` that containers can ask for.
 fn reset_limits(pid: Pid) {
     for (resource, soft, hard) in LIMITS.into_iter().chain(pending_signals_limit()) {
         let inherited = getrlimit(resource).maximum.unwrap_or(UNLIMITED);
@@ -127,14 +131,15 @@ fn reset_limits(pid: Pid) {
     }
 }
 
-/// The kernel's default, which depends on the machine's memory.
+/// The kernel's default limit of pending signals, which depends on the machine's memory.
 fn pending_signals_limit() -> Option<(Resource, u64, u64)> {
     let text = fs::read_to_string("/proc/sys/kernel/threads-max").ok()?;
     let limit = text.trim().parse::<u64>().ok()? / 2;
     Some((Resource::Sigpending, limit, limit))
 }
 
-/// Without `CAP_SYS_RESOURCE`, containerd gives no container a lower adjustment than its own.
+/// Resets a positive OOM score adjustment to 0. Without `CAP_SYS_RESOURCE`, containerd cannot give
+/// a container a lower adjustment than it has itself.
 fn reset_oom_score(pid: Pid) {
     let file = format!("/proc/{}/oom_score_adj", pid.as_raw_nonzero());
     let inherited = fs::read_to_string(&file).ok().and_then(|it| it.trim().parse::<i32>().ok());

@@ -1,5 +1,6 @@
-//! containerd's store of images and containers in `root/`: whether it is usable, its replacement
-//! when it is damaged, and the space that containerd needs to start.
+//! Looks after containerd's store of images and containers in `root/`. Checks whether the store is
+//! usable, replaces it when it is damaged, and reserves the disk space that containerd needs to
+//! start.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
@@ -15,11 +16,12 @@ use crate::paths::{self, Paths};
 const SNAPSHOTS: &str = "io.containerd.snapshotter.v1.overlayfs/snapshots";
 const METADATA: &str = "io.containerd.metadata.v1.bolt/meta.db";
 const DATABASES: [&str; 2] = [METADATA, "io.containerd.snapshotter.v1.overlayfs/metadata.db"];
-/// The last store that was set aside. It is inside of `root/`, which may be a disk of its own.
+/// The directory of the last damaged store. It is inside `root/`, because `root/` may be a separate
+/// disk.
 const DAMAGED: &str = "damaged";
-/// The same folder while it is being filled.
+/// The name of `DAMAGED` while the store is being moved into it.
 const INCOMPLETE: &str = "damaged.new";
-/// A file that holds free space for a start on a full disk.
+/// A file that reserves disk space. It is deleted to let containerd start on a full disk.
 const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 << 20;
 const MAX_SEARCHED_BYTES: u64 = 256 << 20;
@@ -36,8 +38,9 @@ pub(crate) fn check_file_system(paths: &Paths) -> Result<(), Error> {
     Err(Error::FileSystem { path: paths.root(), kind })
 }
 
-/// Describes damage that is visible without containerd, which must not be running. containerd would
-/// start with some of it, and then fail every container.
+/// Checks the store's files for damage, and describes what it finds. containerd must not be
+/// running. This check is needed because containerd starts despite some kinds of damage, and then
+/// fails every container.
 pub(crate) fn find_damage(paths: &Paths) -> Option<String> {
     let root = paths.root();
     if root.join(INCOMPLETE).exists() {
@@ -57,7 +60,8 @@ pub(crate) fn find_damage(paths: &Paths) -> Option<String> {
     })
 }
 
-/// A header has 56 bytes at offset 16 of its page, followed by their FNV-1a hash.
+/// Whether a bbolt database has a valid header. A header has 56 bytes at offset 16 of its page,
+/// followed by their FNV-1a hash.
 fn has_valid_header(database: &Path) -> io::Result<bool> {
     let file = File::open(database)?;
     if file.metadata()?.len() < 2 * PAGE_SIZES[0] {
@@ -80,8 +84,9 @@ fn has_valid_header(database: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Those of `namespaces` that belong to sandboxes of this store. The database may be damaged, so
-/// its bytes are searched for the JSON of sandboxes. The names of namespaces are random.
+/// Returns the network `namespaces` that belong to sandboxes of this store. The database may be
+/// damaged, so this searches its raw bytes for each path. The paths are random, so they do not
+/// match by accident.
 pub(crate) fn own_network_namespaces(paths: &Paths, mut namespaces: Vec<PathBuf>) -> Vec<PathBuf> {
     let mut bytes = Vec::new();
     if let Ok(file) = File::open(paths.root().join(METADATA)) {
@@ -95,9 +100,10 @@ pub(crate) fn own_network_namespaces(paths: &Paths, mut namespaces: Vec<PathBuf>
     namespaces
 }
 
-/// Leaves an empty store, and returns the folder with the old one. No container may be running.
+/// Moves the store aside, and returns the directory that now contains it. No container may be
+/// running.
 ///
-/// The old store keeps the blobs of images, which may exist nowhere else. Its unpacked layers are
+/// The old store keeps the blobs of images, which may exist nowhere else. The unpacked layers are
 /// deleted, so that the disk has room for the same images again.
 pub(crate) fn set_aside(paths: &Paths) -> Result<PathBuf, Error> {
     let root = paths.root();
@@ -126,13 +132,13 @@ pub(crate) fn is_full(paths: &Paths) -> bool {
     has_less_than(paths, RESERVE_BYTES)
 }
 
-/// A starting containerd rewrites the status file of each container, and forgets the container if
-/// that fails.
+/// Frees the reserved disk space. When containerd starts, it rewrites the status file of each
+/// container, and forgets the container if that write fails.
 pub(crate) fn release_reserve(paths: &Paths) -> Result<(), Error> {
     paths::remove(&paths.root().join(RESERVE))
 }
 
-/// Allocates the reserve if the disk has room for it, and returns whether it has.
+/// Reserves disk space again if the disk has enough room. Returns whether there was enough room.
 pub(crate) fn restore_reserve(paths: &Paths) -> bool {
     if has_less_than(paths, 4 * RESERVE_BYTES) {
         return false;

@@ -1,4 +1,5 @@
-//! Tests with archives whose programs are shell scripts, on a machine that is a temporary folder.
+//! Tests that replace containerd and runc with shell scripts, and the machine's directories with a
+//! temporary directory.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -12,7 +13,8 @@ use super::*;
 use crate::archive::{MAGIC, MANIFEST, sha256};
 use crate::process::Process;
 
-/// Stays until it is ended or the test's folder is removed. The test listens in its place.
+/// A fake containerd that runs until it is killed or the test's directory is removed. The test
+/// itself listens on the socket.
 const IDLE: &str = r#"while [ -e "$0" ]; do sleep 0.05; done"#;
 const RUNTIME: &str = "io.containerd.cri.v1.runtime";
 
@@ -100,7 +102,7 @@ fn binary_with(archive: &[u8]) -> Vec<u8> {
     [b"program", archive, trailer.as_bytes()].concat()
 }
 
-/// Stands for the CRI client. Keys in the config make its checks fail.
+/// A fake CRI client. Special keys in containerd's config make its checks fail.
 struct Probe<'a>(&'a Containerd);
 
 impl Probe<'_> {
@@ -145,7 +147,8 @@ async fn eventually(mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Unlike the real containerd, a script is not yet running when its socket answers.
+/// Starts the daemon, and waits for the script to run. The test serves the socket, so the socket
+/// can answer before the script has started.
 async fn start(node: &Containerd, daemon: &mut Daemon) -> i32 {
     daemon.start(&Probe(node)).await.unwrap();
     eventually(|| is_running(node, pid(node))).await;

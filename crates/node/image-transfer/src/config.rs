@@ -31,8 +31,8 @@ struct RootFs {
 /// The description of an image, without its size.
 pub(crate) fn describe(config: &[u8]) -> Result<Description> {
     let Config { os, architecture, rootfs, others } = decode("the image's config", config)?;
-    // Go ignores the case of field names. With a second spelling, the runtime would use other
-    // layers than those that were verified, such as another namespace's.
+    // Go ignores the case of JSON field names. If a field appeared in a second spelling, the
+    // runtime could use layers that were not verified, such as another namespace's.
     let is_ambiguous = |name: &&String| {
         ["OS", "ARCHITECTURE", "ROOTFS", "DIFF_IDS"].contains(&name.to_uppercase().as_str())
     };
@@ -60,7 +60,7 @@ pub(crate) fn decode<T: DeserializeOwned>(name: &str, json: &[u8]) -> Result<T> 
     serde_json::from_slice(json).map_err(|source| Error::Json { name: name.to_owned(), source })
 }
 
-/// Whether a text has the form `sha256:HEX`.
+/// Whether `text` has the form `sha256:HEX`.
 pub fn is_digest(text: &str) -> bool {
     let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     text.strip_prefix("sha256:").is_some_and(|hex| hex.len() == 64 && hex.bytes().all(is_hex))

@@ -1,4 +1,4 @@
-//! Writes the entries of a transfer.
+//! Encodes a blob as one entry of a transfer: a tar entry that is compressed as one zstd frame.
 
 use std::io::{self, Write as _};
 
@@ -12,10 +12,10 @@ use crate::{ByteStream, Error, oci};
 /// zstd's default, which is faster than most networks.
 const COMPRESSION_LEVEL: i32 = 3;
 
-/// One entry of a transfer: a config, or an uncompressed layer.
+/// Encodes a config or an uncompressed layer as one entry of a transfer.
 ///
 /// If the content does not match the digest, the stream fails before the entry is complete. A
-/// backup stores entries without decoding them, and would otherwise keep a damaged one.
+/// backup stores entries without decoding them, and would otherwise keep a damaged entry.
 pub fn encode_blob(digest: &str, size: u64, content: ByteStream) -> ByteStream {
     let entry = Entry::begin(digest, size, content);
     let chunks = stream::try_unfold(Some(entry), |entry| async move {
@@ -48,12 +48,12 @@ impl Entry {
         Ok(Self { digest: digest.into(), size, content, hash: Context::new(&SHA256), encoder })
     }
 
-    /// The next compressed bytes, and the entry unless these were its last.
+    /// Returns the next compressed bytes, together with `self` if more bytes follow.
     async fn next(mut self) -> io::Result<(Bytes, Option<Self>)> {
         while let Some(chunk) = self.content.try_next().await? {
             self.hash.update(&chunk);
             self.encoder.write_all(&chunk)?;
-            // The content may always be ready, and other tasks need the thread too.
+            // Yield to other tasks, because the content stream may never be pending.
             tokio::task::yield_now().await;
             if !self.encoder.get_ref().is_empty() {
                 return Ok((std::mem::take(self.encoder.get_mut()).into(), Some(self)));

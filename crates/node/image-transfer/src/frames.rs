@@ -11,9 +11,10 @@ const MAX_WINDOW_LOG: u32 = 23;
 
 pub(crate) struct Frames {
     input: ByteStream,
-    /// What the decoder has not consumed yet.
+    /// The input that the decoder has not consumed yet.
     pending: Bytes,
-    /// Frames can be empty, so the limit on the output does not bound the input.
+    /// The size of the input so far. It needs its own limit, because empty frames produce no
+    /// output.
     n_received: u64,
     decoder: Decoder<'static>,
     is_in_frame: bool,
@@ -26,7 +27,7 @@ impl Frames {
         Ok(Self { input, pending: Bytes::new(), n_received: 0, decoder, is_in_frame: false })
     }
 
-    /// The next `size` bytes; `None` if the transfer ends before the first of them.
+    /// Reads the next `size` bytes. Returns `None` if the transfer has already ended.
     pub async fn read(&mut self, size: usize) -> Result<Option<Bytes>> {
         let mut output = vec![0; size];
         let mut n_filled = 0;
@@ -48,7 +49,7 @@ impl Frames {
                 return if is_complete { Ok(None) } else { Err(Error::Truncated) };
             }
         }
-        // Little input can give much output, and other tasks need the thread too.
+        // Yield to other tasks, because a little input can decompress to a lot of output.
         tokio::task::yield_now().await;
         Ok(Some(output.into()))
     }
@@ -57,7 +58,7 @@ impl Frames {
         self.read(size).await?.ok_or(Error::Truncated)
     }
 
-    /// Returns whether there was more input.
+    /// Waits for the next chunk of input. Returns false at the end of the input.
     async fn receive(&mut self) -> Result<bool> {
         let next = tokio::time::timeout(IDLE_TIMEOUT, self.input.try_next()).await;
         let Some(chunk) = next.map_err(|_| Error::Stalled)?? else {

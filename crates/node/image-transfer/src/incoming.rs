@@ -1,7 +1,8 @@
 //! Verifies a transfer, and turns it into an archive that a runtime can load.
 //!
-//! Layers pass through as they arrive. The files that make an image of them come last, once all is
-//! verified, so a runtime creates no image from a bad or incomplete transfer.
+//! Layers are passed to the runtime as they arrive. The config and the manifests are written last,
+//! after all layers are verified. A runtime therefore never creates an image from a bad or
+//! incomplete transfer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +28,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Reads the config of the image with this id, which is in hex.
+    /// Reads the config at the start of a transfer, and verifies it against the image's hex `id`.
     pub async fn open(transfer: ByteStream, id: &str) -> Result<Self> {
         let mut frames = Frames::new(transfer)?;
         let (name, size) = read_header(&mut frames).await?.ok_or(Error::Truncated)?;
@@ -45,16 +46,17 @@ impl Incoming {
         Ok(Self { frames, description: describe(&config)?, config })
     }
 
-    /// The size is not known yet.
+    /// The image's description. Its size is not set, because the layers have not arrived yet.
     pub fn description(&self) -> &Description {
         &self.description
     }
 
-    /// Returns an archive of the image under the name `tag`, and the future that fills it. The
-    /// caller polls that together with the runtime's load. Its output is the image's layers.
+    /// Returns an archive of the image under the name `tag`, and a future that fills the archive.
+    /// The caller must poll the future while the runtime loads the archive. The future returns the
+    /// image's layers.
     ///
-    /// The transfer may lack the layers in `present`, which are the runtime's by diff id. Those
-    /// that it contains may take `room_bytes`.
+    /// `present` lists the layers that the runtime already has, by diff id. The transfer may omit
+    /// them. The layers in the transfer may take up to `room_bytes` in total.
     pub fn into_archive(
         self,
         tag: String,
@@ -65,8 +67,9 @@ impl Incoming {
         let fill = async move {
             let copied = self.copy(&mut archive, &tag, present, room_bytes).await;
             if let Err(error) = &copied {
-                // A runtime would take the end of the stream for the end of the archive. A new
-                // sender has a slot of its own, so this only fails if the load has ended.
+                // Pass the error on, or the runtime would mistake the end of the stream for the end
+                // of the archive. A cloned sender always has room for one message, so this only
+                // fails if the load has ended.
                 let _ = archive.clone().try_send(Err(io::Error::other(error.to_string())));
             }
             copied
@@ -107,8 +110,9 @@ impl Incoming {
     }
 
     async fn copy_layer(&mut self, archive: &mut Sender, diff_id: &str, size: u64) -> Result<()> {
-        // Runtimes name a stack of layers by the digest of a short text. With that text as its
-        // "layer", an image would get the unpacked files of another namespace.
+        // Reject a layer that is too short for a tar archive. Runtimes identify a stack of layers
+        // by the digest of a short text. An image with that text as its "layer" would get the
+        // unpacked files of another namespace.
         if (1..BLOCK_BYTES as u64).contains(&size) {
             return Err(Error::Invalid(format!("its layer {diff_id} is not a tar archive")));
         }

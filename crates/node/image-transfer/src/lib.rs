@@ -1,8 +1,10 @@
-//! Converts between image archives and the transfers that `kontiki_cluster_images` defines.
+//! Converts between image archives and *transfers*, the streams in which images travel between the
+//! machines of a cluster. `kontiki_cluster_images` defines their format.
 //!
 //! ```text
 //! docker save ─▶ SavedImage ─▶ transfer ─▶ Incoming ─▶ an archive for the runtime's load
 //! ```
+//!
 //! The receiver trusts nothing: it checks the config against the image's id, and each layer against
 //! the config.
 
@@ -30,7 +32,7 @@ pub use self::saved::{SavedImage, Selector};
 
 /// The largest config or manifest. Registries have the same limit.
 pub const MAX_CONFIG_BYTES: u64 = 4 << 20;
-/// The most bytes of an image's uncompressed layers, and so of each one.
+/// The maximum total size of an image's uncompressed layers. This also limits a single layer.
 pub const MAX_IMAGE_BYTES: u64 = 128 << 30;
 /// How long a receiver waits for the next bytes. A sender may first have to save a large image.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

@@ -1,4 +1,4 @@
-//! The parts of image archives: tar entries, descriptors and the lists of images.
+//! Building blocks of OCI and Docker image archives: tar entries, descriptors and manifests.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -72,10 +72,11 @@ pub(crate) fn file(name: &str, content: &[u8]) -> Vec<u8> {
     [&header(name, size)[..], content, &padding(size)[..]].concat()
 }
 
-/// Everything in an archive but the layers.
+/// The end of an archive, with everything except the layers.
 ///
-/// Docker's classic store reads `manifest.json`. containerd prefers the OCI layout, the only format
-/// in which it accepts a layer that is in its content store instead of the archive.
+/// It describes the image in two formats. Docker's classic store reads `manifest.json`. containerd
+/// prefers the OCI layout, and only in that format does it accept an archive that omits layers from
+/// its content store.
 pub(crate) fn trailer(tag: &str, config: &[u8], layers: &[Descriptor]) -> Bytes {
     let config_digest = digest(config);
     let manifest = json!({

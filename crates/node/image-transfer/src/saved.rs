@@ -1,7 +1,7 @@
 //! Reads an image from the output of `docker save`, or from an OCI archive.
 //!
-//! An archive's entries come in any order, so it is first written to a file. The file has no name,
-//! and so disappears even if the process is killed.
+//! The entries of an archive come in any order, so the archive is first written to a temporary
+//! file. The file has no name, and so disappears even if the process is killed.
 
 mod index;
 
@@ -25,8 +25,8 @@ use crate::{ByteStream, CHUNK_BYTES, Error, MAX_IMAGE_BYTES, Result};
 pub enum Selector {
     /// The image with this id, in hex.
     Id(String),
-    /// The image for Linux on the first of these architectures that has one. Without a match, it is
-    /// the archive's first image, whose description tells the caller what was built instead.
+    /// The Linux image for the first of these architectures that the archive has. If none matches,
+    /// the archive's first image is chosen, so that the caller can report what was built instead.
     Architectures(Vec<String>),
 }
 
@@ -35,7 +35,7 @@ pub struct SavedImage {
     id: String,
     description: Description,
     config: Bytes,
-    /// By diff id. A layer may be compressed.
+    /// The layers, by diff id. A layer may be compressed.
     layers: BTreeMap<String, Section>,
 }
 
@@ -67,7 +67,8 @@ impl SavedImage {
         &self.id
     }
 
-    /// Its size counts each layer as the archive stores it, which may be compressed.
+    /// The image's description. The size counts each layer as the archive stores it, which may be
+    /// compressed.
     pub fn description(&self) -> &Description {
         &self.description
     }
@@ -133,7 +134,8 @@ impl Section {
         Ok((size, second))
     }
 
-    /// `None` for uncompressed content. `manifest.json` has no media types, so the content decides.
+    /// Returns a decoder for compressed content, or `None` for uncompressed content. The format is
+    /// detected from the first bytes, because `manifest.json` has no media types.
     fn decoder(&self) -> io::Result<Option<Reader>> {
         let mut magic = Vec::new();
         self.clone().take(4).read_to_end(&mut magic)?;

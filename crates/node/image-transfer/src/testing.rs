@@ -1,4 +1,4 @@
-//! Small images for the tests of this crate and of those that pass images on.
+//! Builds small images for the tests of this crate, and of other crates that transfer images.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -17,7 +17,8 @@ pub struct TestImage {
 }
 
 impl TestImage {
-    /// An image for Linux with a layer for each of `files`, which is its file's name and content.
+    /// A Linux image with one layer for each string in `files`. The layer has one file, with that
+    /// string as its name and content.
     pub fn new(architecture: &str, files: &[&str]) -> Self {
         let layer = |file: &&str| {
             Bytes::from([oci::file(file, file.as_bytes()), vec![0; 2 * BLOCK_BYTES]].concat())

@@ -1,4 +1,5 @@
-//! Reads the archives of each image store, and receives good and bad transfers.
+//! Tests that read the archives of each kind of image store, and receive valid and invalid
+//! transfers.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -45,7 +46,8 @@ async fn receive(
     }
 }
 
-/// The error of a transfer, which must not have left an image in the archive.
+/// Returns the error with which a transfer is refused. Also asserts that the archive contains no
+/// image.
 async fn refusal(id: &str, transfer: ByteStream) -> String {
     let (result, archive) = receive(id, transfer, BTreeMap::new(), 1 << 20).await;
     assert!(archive.last().is_none_or(|last| last.is_err()));

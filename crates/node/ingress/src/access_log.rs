@@ -1,9 +1,10 @@
-//! The access log: one line of JSON for each request or session. A thread writes the lines, and
-//! nothing waits for it: if a namespace has used its share of the queue, its line is dropped and
-//! counted.
+//! The access log, with one line of JSON for each request or session.
 //!
-//! The log has no query and no header but `User-Agent` and `X-Request-ID`, because tokens and
-//! signatures travel in both.
+//! A separate thread writes the lines, and requests never wait for it. If a namespace has used up
+//! its share of the queue, its further lines are dropped and counted.
+//!
+//! The log omits the query string, and all headers except `User-Agent` and `X-Request-ID`, because
+//! they may contain tokens and signatures.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -32,7 +33,7 @@ const MAX_PATH_BYTES: usize = 1024;
 const MAX_TEXT_BYTES: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A line with its place in the queue, which it keeps until it has been written.
+/// A queued line, and its share of the quota. The share is held until the line has been written.
 type Queued = (Vec<u8>, Share);
 
 pub struct AccessLog {
@@ -44,7 +45,8 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Starts the thread. Once the log is dropped, it writes the remaining lines and drops `sink`.
+    /// Starts the writer thread. When the log is dropped, the thread writes the remaining lines and
+    /// drops `sink`.
     pub fn start(sink: Box<dyn Write + Send>, max_lines: u64) -> io::Result<Self> {
         let (queue, lines) = channel();
         let dropped = FAMILIES.proxy_access_log_dropped.with_labels(&[]);
@@ -63,7 +65,7 @@ impl AccessLog {
         Some(now.to_rfc3339_opts(SecondsFormat::Millis, true))
     }
 
-    /// The lines without a route count as those of one namespace without a name.
+    /// Queues a line. All lines without a route count against the namespace with the empty name.
     fn write(&self, route: Option<&RouteName>, line: &impl Serialize) {
         let mut share = self.quota.share(None).of(route.map_or("", |it| &it.namespace));
         let is_queued = share.resize(1).is_ok() && {
@@ -99,7 +101,7 @@ pub struct SessionLine<'a> {
     /// The server name of a TLS session, which rustls has validated.
     pub host: &'a str,
     pub protocol: &'static str,
-    /// The bytes for the client.
+    /// The number of bytes sent to the client.
     pub bytes: u64,
     pub bytes_received: u64,
     pub duration_ms: f64,
@@ -116,7 +118,7 @@ struct Timed<'a> {
     session: SessionLine<'a>,
 }
 
-/// The request's part of a line.
+/// The part of a log line that is known when the request arrives.
 pub struct Entry {
     log: Arc<AccessLog>,
     pub client: IpAddr,
@@ -192,7 +194,8 @@ impl Entry {
     }
 }
 
-/// Cuts a client's text, and replaces control characters. JSON would leave some of them unescaped.
+/// Truncates text from a client, and replaces control characters, because JSON would leave some of
+/// them unescaped.
 fn text(bytes: &[u8], max_bytes: usize) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(max_bytes)])
         .replace(char::is_control, "\u{fffd}")

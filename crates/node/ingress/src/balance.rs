@@ -17,8 +17,9 @@ const MAX_RANDOM_PICKS: usize = 8;
 #[derive(Debug, Default)]
 pub struct Endpoints {
     pub ready: Vec<SocketAddr>,
-    /// Those of `ready` that are pods on this machine in the Service's namespace. NetworkPolicies
-    /// apply to the others, because an EndpointSlice can list any address.
+    /// The addresses in `ready` that belong to pods on this machine in the Service's namespace.
+    /// Connections to all other addresses are subject to NetworkPolicies, because an EndpointSlice
+    /// can list any address.
     pub local: HashSet<SocketAddr>,
     /// Whether the endpoints speak HTTP/2 without TLS (`appProtocol: kubernetes.io/h2c`).
     pub is_h2c: bool,
@@ -53,15 +54,16 @@ impl Endpoints {
         self.attached.iter().find(|endpoint| endpoint.address == address)
     }
 
-    /// Picks an endpoint that has not been tried. An ejected one is only picked for its trial, or
-    /// if no other is left.
+    /// Picks an endpoint that is not in `tried`. An ejected endpoint is only picked when its next
+    /// trial is due, or if no other endpoint is left.
     pub(crate) fn next(&self, tried: &[SocketAddr]) -> Option<&Arc<Endpoint>> {
         let n_ready = self.attached.len();
         if n_ready == 0 {
             return None;
         }
         let turn = tried.is_empty().then(|| self.cursor.fetch_add(1, Ordering::Relaxed) % n_ready);
-        // Substitutes are random, because neighbours in the list are likely to share a machine.
+        // If the endpoint in turn is unusable, try random ones, because its neighbours in the list
+        // are likely to be on the same machine.
         let random = || SystemRandom.below(n_ready as u64) as usize;
         let mut candidates = turn
             .into_iter()
@@ -93,7 +95,7 @@ impl Backends {
         self.0.get(&backend.namespace)?.get(&backend.service)?.get(&backend.port).cloned()
     }
 
-    /// Must not be called after `get`.
+    /// All endpoint lists, for modification. Panics if a result of `get` is still in use.
     pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Endpoints> {
         self.0
             .values_mut()

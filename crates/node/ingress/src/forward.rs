@@ -54,7 +54,8 @@ pub async fn handle(
     response
 }
 
-/// Finds the rule for a request, and follows it. A subrequest has no `client`.
+/// Finds the rule for a request, and handles the request accordingly. `client` is `None` for an
+/// authentication subrequest.
 pub async fn route(
     proxy: &Proxy,
     client: Option<&Client>,
@@ -104,8 +105,8 @@ pub async fn route(
     response
 }
 
-/// Counts a request's connection and HTTP/2 stream against a namespace, and returns whether that
-/// has room for them.
+/// Counts a request's connection and HTTP/2 stream against the quotas of a namespace. Returns false
+/// if the namespace has no room for them.
 fn admit(client: &Client, namespace: &str, outcome: &mut Outcome) -> bool {
     if !client.assign(namespace) {
         return false;
@@ -246,7 +247,8 @@ fn endpoints(
 
 /// Whether an HTTP/1 pod must be told the length of the request's body.
 fn needs_length(matched: &MatchedRule, head: &Head) -> bool {
-    // Some HTTP/2 clients end even these with an empty frame, and few servers expect chunks there.
+    // Some HTTP/2 clients end even a GET or HEAD request with an empty data frame. Few servers
+    // expect a chunked body with these methods.
     let is_usually_empty = matches!(head.parts.method, Method::GET | Method::HEAD);
     head.upgrade.is_none() && (is_usually_empty || nginx::buffers_requests(matched))
 }

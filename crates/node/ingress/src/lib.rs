@@ -76,7 +76,8 @@ use self::tls::{BackendConnectors, Certificates, ServerConfigs};
 
 /// How often idle connections to pods are checked for expiry.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(2);
-/// Unused series of metrics and TLS configurations are dropped after this many of those checks.
+/// Unused metric series and TLS configurations are dropped once in this many housekeeping
+/// intervals.
 const CHECKS_PER_METRICS_SWEEP: usize = 15;
 
 /// A handle to the proxy. Clones share their state.
@@ -94,7 +95,7 @@ struct Shared {
     udp_sessions: UdpSessions,
     pool: Pool,
     trusted_proxies: Vec<IpNet>,
-    /// The peers whose PROXY protocol headers are believed.
+    /// The load balancers whose PROXY protocol headers are trusted.
     balancers: ArcSwap<Vec<IpNet>>,
     /// The namespaces of the node's pods, by address.
     local_pods: ArcSwap<HashMap<IpAddr, Arc<str>>>,
@@ -112,8 +113,8 @@ struct Shared {
 struct Capacities {
     /// The connections of a port.
     connections: u64,
-    /// The HTTP/2 streams of a port, without the first few of each connection. Each one may hold a
-    /// connection to a pod.
+    /// The HTTP/2 streams of a port, not counting the first few of each connection. Streams are
+    /// limited because each may hold a connection to a pod.
     streams: u64,
     /// The lines that wait for the access log's sink.
     log_lines: u64,
@@ -141,7 +142,8 @@ impl Proxy {
         self.0.certificates.set_default(chain_pem, key_pem)
     }
 
-    /// Replaces the load balancers whose future connections may begin with a PROXY protocol header.
+    /// Sets the networks of the load balancers that may begin a connection with a PROXY protocol
+    /// header. This only affects new connections.
     pub fn set_balancers(&self, networks: &[IpNet]) {
         if self.0.balancers.load().as_slice() != networks {
             self.0.balancers.store(Arc::new(networks.to_vec()));
@@ -153,15 +155,16 @@ impl Proxy {
         self.0.table.store(Arc::new(table));
     }
 
-    /// Replaces the endpoints for future requests. Endpoints that remain keep their connections and
-    /// their ejection. Requests to a removed endpoint go on, unless it does not respond.
+    /// Replaces the endpoints for future requests. An endpoint that is still listed keeps its idle
+    /// connections, and stays ejected if it was. Running requests to a removed endpoint continue,
+    /// unless the endpoint stops responding.
     pub fn set_backends(&self, mut backends: Backends) {
         self.0.pool.update(&mut backends);
         self.0.backends.store(Arc::new(backends));
     }
 
-    /// Replaces the namespaces of the node's pods, by address. Until their connections have a
-    /// route, the pods of a namespace count as one client.
+    /// Sets the namespace of each of the node's pods, by address. The limits on connections that
+    /// have no route yet treat all pods of a namespace as one client.
     pub fn set_local_pods(&self, namespaces: HashMap<IpAddr, Arc<str>>) {
         self.0.local_pods.store(Arc::new(namespaces));
     }

@@ -1,6 +1,8 @@
-//! A TCP port of the node: accepts connections for HTTP, TLS or plain TCP, and ends gracefully.
+//! Serves one TCP port of the proxy: accepts connections for HTTP, TLS or plain TCP, and shuts down
+//! gracefully.
 //!
-//! Each connection has one task, which also handles its requests and speaks to the pods.
+//! Each connection has one task, which also handles the connection's requests and talks to the
+//! pods.
 
 mod batch;
 mod handshake;
@@ -40,8 +42,8 @@ use crate::{Proxy, proxy_protocol};
 
 /// A connection without a request is closed after this time (nginx's `keepalive_timeout`).
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// The same after the shutdown has begun. A client that has paused for so long is unlikely to send
-/// a request just as its connection closes.
+/// The idle timeout during a shutdown. A client that has paused for this long is unlikely to send a
+/// request just as its connection closes.
 const DRAINING_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a closing connection waits for more input, and how long it reads at most (nginx's
 /// `lingering_timeout` and `lingering_time`).
@@ -50,15 +52,16 @@ const LINGER_TIME: Duration = Duration::from_secs(30);
 /// The pause after an accept error such as running out of file descriptors, so that the loop does
 /// not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a load balancer's connection to a TCP route may be silent before it is taken to have no
-/// PROXY protocol header. In some protocols, the server speaks first.
+/// How long to wait for a PROXY protocol header on a load balancer's connection to a TCP route.
+/// After that, the connection is assumed to have no header, because in some protocols the server
+/// speaks first.
 const SERVER_FIRST_DELAY: Duration = Duration::from_secs(3);
-/// The most connections that are taken from the kernel's queue at the shutdown.
+/// The maximum number of connections to accept from the kernel's queue at shutdown.
 const MAX_LAST_ACCEPTS: usize = 4096;
-/// Maximum size of a request's line and headers. With HTTP/2 this also keeps their number below
-/// 6,554, from where a `HeaderMap` may panic.
+/// Maximum size of a request's line and headers. With HTTP/2, this also keeps the number of headers
+/// below 6,554, above which a `HeaderMap` may panic.
 const MAX_HEADER_BYTES: usize = 64 * 1024;
-/// Ends the quiet responses and tunnels of a client that has vanished, after two minutes.
+/// Detects a vanished client after two minutes, so that its idle responses and tunnels end.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(10))
@@ -72,12 +75,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 /// read.
 type ClientIo = GuardedIo<Box<dyn Io>>;
 
-/// Serves a port until `shutdown` completes, and then until all of its connections have ended,
-/// including upgraded ones. That may take any time, so the caller should set a limit.
+/// Serves a port until `shutdown` completes, and then until all connections have ended, including
+/// upgraded ones. That can take indefinitely, so the caller should set a time limit.
 ///
-/// At the shared addresses, the socket serves the routes of `shared_port`, whichever port it is
-/// bound to. At a Gateway's dedicated address, it serves those of its real port. The routes also
-/// decide the protocol.
+/// The destination address of a connection selects the routes, which also decide the protocol:
+///
+/// - At a shared address, the routes of `shared_port` apply, whichever port the socket is bound to.
+/// - At a Gateway's dedicated address, the routes of the socket's real port apply.
 ///
 /// After `shutdown`, HTTP/1 responses close their connections, HTTP/2 clients get a GOAWAY, and
 /// connections that have been idle for some seconds are closed.
@@ -90,8 +94,8 @@ pub fn serve<'a>(
     serve_boxed(proxy, listener, shared_port, Box::pin(shutdown))
 }
 
-/// Neither generic nor inlined, so that the proxy is compiled with this crate's optimizations and
-/// not with the caller's.
+/// The body of [`serve`]. It is neither generic nor inlined, so that the proxy is compiled with
+/// this crate's optimization level instead of the caller's.
 #[inline(never)]
 fn serve_boxed(
     proxy: Proxy,
@@ -162,7 +166,8 @@ impl Port {
         let port = if is_dedicated { bound.port() } else { self.shared_port };
         let local = Local { address: bound.ip(), port };
         let peer = peer.ip().to_canonical();
-        // The balancers' private network may well include the addresses of pods.
+        // Never treat a local pod as a load balancer, even if the balancers' network includes its
+        // address.
         if contains(&self.proxy.0.balancers.load(), peer)
             && !self.proxy.0.local_pods.load().contains_key(&peer)
         {
@@ -201,7 +206,8 @@ impl Port {
         self.unrouted.set_task(&key, task.abort_handle());
     }
 
-    /// Starts the task of a connection. At a limit, closing it is the cheapest response.
+    /// Starts the task of a connection. If a limit is exceeded, the connection is simply closed,
+    /// which is the cheapest response.
     fn admit_client(self: &Arc<Self>, stream: TcpStream, address: IpAddr, local: Local) {
         let mut client = Client::new(address, local, &self.proxy.0.trusted_proxies);
         let holder = match self.proxy.0.local_pods.load().get(&client.address) {
@@ -213,7 +219,8 @@ impl Port {
             Err(exceeded) => return count_excess(exceeded),
         };
         let key = ticket.key.clone();
-        // A child token has its own lock, which each poll of the connection takes.
+        // Use a child token, because each poll of the connection locks the token, and a child has
+        // its own lock.
         let slot = Arc::new(Slot::new(ticket, self.draining.child_token()));
         client.slot = Some(Arc::clone(&slot));
         let port = Arc::clone(self);
@@ -226,8 +233,9 @@ impl Port {
         self.unrouted.set_task(&key, task.abort_handle());
     }
 
-    /// Closes the listener. The kernel would reset the connections in its queue, whose clients may
-    /// have sent their requests already.
+    /// Accepts the connections that are still in the kernel's queue, and closes the listener.
+    /// Otherwise the kernel would reset them, although their clients may have sent requests
+    /// already.
     fn admit_queued(self: &Arc<Self>, listener: TcpListener) -> std::io::Result<()> {
         let listener = listener.into_std()?;
         for _ in 0..MAX_LAST_ACCEPTS {
@@ -291,8 +299,9 @@ impl Drop for OpenConnection<'_> {
     }
 }
 
-/// Closes a connection after its client. Closing it with unread input would send a reset, which
-/// destroys the response that the client has not read yet.
+/// Waits for the client to close a connection, and discards its input meanwhile. Closing a socket
+/// with unread input would send a reset, which destroys the response if the client has not read it
+/// yet.
 async fn linger(mut io: impl Io) {
     let discard = async {
         if io.shutdown().await.is_err() {

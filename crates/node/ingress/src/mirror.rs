@@ -54,7 +54,8 @@ impl Mirrors {
     }
 }
 
-/// Starts a copy of a request whose body has not been read yet, if it is among the mirror's share.
+/// Starts to mirror a request, if it falls within the fraction of requests that the mirror asks
+/// for. The request's body must not have been read yet.
 pub fn start(
     proxy: &Proxy,
     mirror: &Mirror,
@@ -105,7 +106,8 @@ async fn send(
 /// A frame with the memory that it holds, or `None` for the end of the body.
 type Queued = Option<(Frame<Bytes>, Share)>;
 
-/// Creates the queue between a body and its copy. Each frame takes a sibling of `bytes`.
+/// Creates the queue between a request's body and its copy. The size of each queued frame counts
+/// against the same quota as `bytes`.
 pub fn queue(bytes: Share) -> (CopySender, CopyReceiver) {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_FRAMES);
     (CopySender { sender, bytes }, CopyReceiver(receiver))
@@ -118,7 +120,7 @@ pub struct CopySender {
 }
 
 impl CopySender {
-    /// Returns whether the mirror keeps up.
+    /// Queues a copy of a frame. Returns false if the mirror has fallen behind.
     pub fn send(&self, frame: &Frame<Bytes>) -> bool {
         let mut share = self.bytes.sibling();
         let copy = match (frame.data_ref(), frame.trailers_ref()) {

@@ -70,7 +70,8 @@ impl Client {
         }
     }
 
-    /// Counts the connection against a namespace, and returns whether that has room for it.
+    /// Counts the connection against a namespace. Returns false if the namespace has no room for
+    /// it.
     pub fn assign(&self, namespace: &str) -> bool {
         self.slot.as_ref().is_none_or(|slot| slot.assign(namespace))
     }
@@ -126,8 +127,9 @@ impl Origin {
         origin
     }
 
-    /// Each proxy appends its peer, so the last address that is not a trusted proxy is the earliest
-    /// one that cannot be forged.
+    /// Finds the client's address in `X-Forwarded-For`. Each proxy appends the address of its peer,
+    /// so this walks the list backwards to the first address that is not a trusted proxy. Earlier
+    /// entries could be forged.
     fn follow_hops(&mut self, fields: &HeaderMap, trusted: &[IpNet]) {
         let hops: Vec<&[u8]> = headers::items(fields, X_FORWARDED_FOR).collect();
         let mut forwarded_for = self.address.to_string();
@@ -166,7 +168,7 @@ fn header_value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).expect("addresses and authorities have no control characters")
 }
 
-/// Some load balancers add the client's port.
+/// Parses an item of `X-Forwarded-For`. Some load balancers add the client's port to the address.
 fn parse_address(item: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(item).ok()?;
     let with_port = || text.parse::<SocketAddr>().ok().map(|it| it.ip());

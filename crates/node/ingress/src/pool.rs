@@ -31,7 +31,8 @@ use crate::upstream::{Connection, Transport, is_unresponsive};
 /// How long an idle connection is used. It is shorter than the timeout of most servers (Node.js:
 /// 5 s), so that a request is rarely sent on a connection that the server is closing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
-/// With fewer idle connections than a burst has requests, each burst would open new ones.
+/// The limit is high, because a burst with more requests than idle connections opens new
+/// connections each time.
 const MAX_IDLE_PER_ENDPOINT: usize = 1024;
 /// The pauses between the trials of an ejected endpoint.
 const EJECTION: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
@@ -45,7 +46,8 @@ pub enum Identity {
     Proxy,
 }
 
-/// The identities share no state, or one could use the other's connections or eject its endpoints.
+/// Endpoints are kept separately for each identity. Otherwise one identity could use the other's
+/// connections, or eject its endpoints.
 type ByAddress = HashMap<(SocketAddr, Identity), Arc<Endpoint>>;
 
 #[derive(Default)]
@@ -57,7 +59,8 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Attaches their state to new backends, and retires the endpoints that these lack.
+    /// Attaches the state of each endpoint to the new `backends`, and retires the endpoints that
+    /// are no longer listed.
     pub fn update(&self, backends: &mut Backends) {
         let mut listed = self.listed.lock();
         let mut previous = std::mem::take(&mut *listed);
@@ -164,13 +167,15 @@ impl Endpoint {
         let n_expired = idle.iter().take_while(|it| it.until <= now).count();
         let expired: Vec<IdleConnection> = idle.drain(..n_expired).collect();
         let n_remaining = idle.len();
-        // Closing takes system calls, for which no request should wait.
+        // Close the connections after releasing the lock, so that no request waits for the system
+        // calls.
         drop(guard);
         drop(expired);
         n_remaining
     }
 
-    /// Whether a request may go to the endpoint. For an ejected one, this starts a trial.
+    /// Whether a request may go to the endpoint. If the endpoint is ejected and its trial is due,
+    /// this request becomes the trial.
     pub fn admits_request(&self) -> bool {
         if !self.is_ejected.load(Ordering::Relaxed) {
             return true;
@@ -215,8 +220,9 @@ impl Endpoint {
         self.removed.cancelled().await;
     }
 
-    /// A pod that terminates is removed too, and must be able to finish its requests. So the
-    /// requests that wait for a removed endpoint share one probe, which tells the two apart.
+    /// Returns a future that completes when the endpoint has been removed and does not respond.
+    /// Removal alone is not enough, because a terminating pod is removed too, and must be able to
+    /// finish its requests. All waiting requests share one probe of the endpoint.
     pub fn gone(&self) -> Gone {
         let create = || {
             let address = self.address;

@@ -1,7 +1,7 @@
 //! Reads the header of the PROXY protocol, version 1 or 2, in which a load balancer names the
 //! client of a connection.
 //!
-//! Only the header is taken from the socket, so whoever serves the connection next needs no buffer.
+//! No bytes beyond the header are consumed, so the caller can go on using the plain socket.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,11 +14,13 @@ use tokio::time::{sleep, timeout};
 
 /// How the headers of the versions 1 and 2 begin.
 const SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
-/// Far more than the extensions of version 2 that load balancers send.
+/// The maximum size of a header. This leaves ample room for the version 2 extensions that load
+/// balancers send.
 const MAX_HEADER_BYTES: usize = 4096;
 /// How long a header may take from its first byte.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A socket with unread bytes is always readable, so the rest of a signature has to be polled for.
+/// How often to check for the rest of a partly received signature. Waiting for readiness would not
+/// work, because a socket with peeked bytes is always readable.
 const SIGNATURE_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, thiserror::Error)]
@@ -33,9 +35,10 @@ pub enum Error {
     Io(#[from] io::Error),
 }
 
-/// Removes the header from a connection, and returns the client that it names. Returns `None` if
-/// the connection is the balancer's own, such as a health check: its header says so, it begins with
-/// something else, or it stays silent for `max_silence`.
+/// Consumes the header of a connection, and returns the client that it names.
+///
+/// Returns `None` for the balancer's own connections, such as health checks. That is the case if
+/// the header says so, if there is no header, or if the connection stays silent for `max_silence`.
 pub async fn read_header(
     stream: &mut TcpStream,
     max_silence: Duration,

@@ -73,7 +73,8 @@ impl Drop for HealthChecks {
     }
 }
 
-/// A node's address may be that of a NAT router. Checks then arrive at one of the machine's own.
+/// Binds to the node's address, or to all addresses if the machine does not have it. The node's
+/// address may belong to a NAT router, which forwards the checks to a local address.
 async fn bind(address: SocketAddrV4) -> io::Result<TcpListener> {
     match TcpListener::bind(address).await {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {

@@ -1,17 +1,22 @@
-//! Translates NetworkPolicies into nftables rules. The chain of an isolated pod jumps to one chain
-//! for each of its policies, and a policy's chain jumps to one for each of its rules. A rule's
-//! chain first returns if the peer does not match, and then accepts the rule's ports, so its size
-//! is the sum of peers and ports, not their product.
+//! Translates NetworkPolicies into nftables rules.
 //!
-//! The rules apply after the translation of service addresses, and only to packets that open a
+//! There are three levels of chains: the chain of an isolated pod jumps to a chain for each policy,
+//! which jumps to a chain for each rule. A rule's chain returns if the peer does not match, and
+//! then accepts the rule's ports. Its size is therefore the sum of peers and ports, not their
+//! product.
+//!
+//! The rules apply after Service addresses have been translated, and only to packets that open a
 //! connection, so existing connections are not interrupted. A pod can always be reached from its
 //! own node, and can always reach itself and the node's DNS.
 //!
-//! The proxies of other nodes share their source addresses with masqueraded traffic. They are told
-//! apart as in RFC 5082: they send with a TTL of 255, which no forwarded packet has.
+//! The Ingress proxy needs special handling:
 //!
-//! Any namespace can direct this node's proxy at an address, so it only counts as the node when it
-//! connects to a Service's own pods. Its other sockets have [`PROXY_PRIORITY`], and policies apply.
+//! - The proxy of another node has the same source address as that node's masqueraded traffic. As
+//!   in RFC 5082, the proxy is recognized by sending with a TTL of 255, which no forwarded packet
+//!   has.
+//! - Any namespace can point this node's proxy at any address. The proxy therefore only counts as
+//!   the node when it connects to a Service's own pods. Its other sockets are marked with
+//!   [`PROXY_PRIORITY`], and policies apply to them.
 
 mod ranges;
 #[cfg(test)]
@@ -30,19 +35,20 @@ use crate::{Address, Protocol, Warning, short_hash};
 
 /// The maximum number of addresses and ports that one policy may put into the kernel.
 const MAX_ENTRIES: usize = 500_000;
-/// The number of entries that a rule counts as, because its chain costs the kernel much more than
-/// an address.
+/// How many entries one rule counts as. A rule's chain costs the kernel much more than an address.
 const ENTRIES_PER_RULE: usize = 32;
 /// Lists of up to this length are written without a set. The kernel's time for creating a set grows
 /// with the number of sets.
 const MAX_INLINE: usize = 16;
 /// The set of the addresses from which the proxies of other nodes connect. All policies share it.
 const PROXIES: &str = "proxies";
-/// The TTL of another node's proxy's packets, while this node forwards them.
+/// The TTL that packets from another node's proxy have when this node forwards them.
 const PROXY_TTL: u8 = u8::MAX - 1;
-/// The `SO_PRIORITY` of the local sockets to which policies apply. A packet mark would not do,
-/// because the choice of a Service's endpoint overwrites it. Queueing disciplines read the low
-/// bits, which mean best effort, and the kernel clears the priority of packets that leave a pod.
+/// The `SO_PRIORITY` that marks the local sockets to which policies apply.
+///
+/// A packet mark cannot be used, because choosing a Service's endpoint overwrites the mark. The
+/// value does not affect queueing, because its low bits mean best effort. Pods cannot forge it,
+/// because the kernel clears the priority of packets that leave a pod.
 pub const PROXY_PRIORITY: i32 = 0x6b74_0000;
 
 /// [`PROXY_PRIORITY`] in the syntax of nftables.
@@ -97,13 +103,15 @@ pub struct Addresses<'a, A> {
     pub pod: &'a dyn Fn(&str) -> Option<A>,
     /// Translates the IPv4 address by which policies identify a peer.
     pub peer: &'a dyn Fn(Ipv4Addr) -> Option<A>,
-    /// The address of each other node, sorted, with the node's source address in tunnels (as a
-    /// peer's IPv4 address). The Ingress proxy, NodePorts and pods on the host network connect from
-    /// the tunnel address, so an `ipBlock` that allows a node has to allow that address too.
-    /// This node is listed with its bridge's address, from which its own proxy connects.
+    /// Pairs of each other node's address and its source address in tunnels, sorted. The second is
+    /// an IPv4 address, as for peers.
+    ///
+    /// The Ingress proxy, NodePorts and pods on the host network connect from the tunnel address,
+    /// so an `ipBlock` that allows a node has to allow that address too. This node is listed with
+    /// the address of its bridge, from which the local proxy connects.
     pub tunnels: Vec<(A, Ipv4Addr)>,
-    /// Whether packets from other nodes to pods pass no router, or only within a tunnel. That is
-    /// unknown with CNI plugins.
+    /// Whether packets from other nodes reach pods without passing a router, except inside a
+    /// tunnel. That is unknown with CNI plugins.
     pub are_nodes_adjacent: bool,
 }
 
@@ -266,7 +274,7 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
         Ok(jump)
     }
 
-    /// The lines that return unless a packet is from the proxy of this or another node.
+    /// The nftables lines that leave the chain unless the packet comes from the proxy of some node.
     fn other_than_proxy(&self) -> Vec<String> {
         let ip = A::NFT_FAMILY;
         let is_remote = format!("meta priority != {}", proxy_class());
@@ -368,7 +376,7 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
     }
 }
 
-/// The values themselves if they are few, and otherwise one set with all of them.
+/// Returns a short list of values unchanged, and combines a long list into one nftables set.
 fn alternatives(values: Vec<String>) -> Vec<String> {
     if values.len() <= MAX_INLINE {
         return values;

@@ -85,7 +85,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub struct Features {
     /// The links of pods, and the routes to other nodes.
     pub pod_network: bool,
-    /// Without it, only the DNS address and the Service `kubernetes` are served.
+    /// Whether the node implements Services. If not, it still serves the DNS address and the
+    /// Service `kubernetes`.
     pub services: bool,
     pub network_policies: bool,
 }
@@ -149,9 +150,10 @@ impl NodeNetwork {
 pub struct Peer {
     pub pod_cidr: Cidr,
     pub node_ip: Ipv4Addr,
-    /// Its IPv6 pod CIDR and address, if it is dual-stack.
+    /// The peer's IPv6 pod CIDR and address, if the peer is dual-stack.
     pub ipv6: Option<(Cidr<Ipv6Addr>, Ipv6Addr)>,
-    /// `None` if its agent predates announcements, or leaves the pod network to CNI plugins.
+    /// The backend and tunnel endpoints that the peer has published. `None` if its agent is too old
+    /// to publish them, or leaves the pod network to CNI plugins.
     pub announcement: Option<Announcement>,
 }
 
@@ -170,19 +172,20 @@ pub struct PodAttachment {
     pub pod_uid: String,
     pub pod_namespace: String,
     pub pod_name: String,
-    /// The id of its sandbox. Without one, no CNI plugins run.
+    /// The id of the pod's sandbox. If it is empty, no CNI plugins run.
     pub sandbox: String,
     /// A process within the pod's network namespace.
     pub pid: u32,
-    /// Its address, unless CNI plugins choose it.
+    /// The pod's address, unless CNI plugins choose it.
     pub address: Option<Ipv4Addr>,
-    /// They stay open until the pod's address is released.
+    /// The host ports to open. They stay open until the pod's address is released.
     pub host_ports: Vec<HostPort>,
     /// Whether the pod's sysctls turn IPv6 off, so that it gets no `::1`.
     pub disables_ipv6: bool,
     /// The DNS server that the pod also reaches at 127.0.0.11, as Docker's containers do.
     pub loopback_resolver: Option<Ipv4Addr>,
-    /// For CNI plugins that ask for them, or for the limits of bandwidth among them.
+    /// The pod's annotations. CNI plugins can ask for all of them, or for the bandwidth limits that
+    /// they contain.
     pub annotations: BTreeMap<String, String>,
     /// Present if the container runtime has run the CNI plugins.
     pub connected: Option<Connected>,
@@ -211,8 +214,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn configure(&self, network: NodeNetwork) -> BoxFuture<'_, Result<()>>;
     /// Sets the features of the next configuration.
     fn set_features(&self, _features: Features) {}
-    /// Sets the external addresses of peers, by their pod CIDRs. A tunnel leads there if the
-    /// peer's own address turns out to be unreachable.
+    /// Sets the external addresses of peers, by their pod CIDRs. The tunnel to a peer uses the
+    /// external address if the internal address turns out to be unreachable.
     fn set_external_addresses(&self, _peers: BTreeMap<Cidr, ExternalAddress>) {}
     /// Whether pods are connected to the node's own bridge, and not by another network's plugins.
     fn is_built_in(&self) -> bool {
@@ -231,19 +234,19 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
         network.node_ip
     }
-    /// Sets the server to which the cluster's DNS address leads when the rules are next updated.
-    /// Without one, that address is an ordinary cluster IP.
+    /// Sets the server to which the cluster's DNS address is translated, from the next update of
+    /// the rules. With `None`, that address is an ordinary cluster IP.
     fn set_dns_server(&self, _server: Option<SocketAddrV4>) {}
     /// Allocates an address for a pod, or returns its existing one. `None` if another network's
     /// plugins choose the address. Call this before each of the pod's sandboxes is run.
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>>;
-    /// Keeps the address that a pod has or had for the next pod of `owner`, until addresses run
-    /// short.
+    /// Reserves a pod's current or former address for the next pod of `owner`. The reservation is
+    /// dropped if addresses run short.
     fn reserve(&self, pod_uid: &str, owner: &str, address: Ipv4Addr);
     /// Notes that a pod is about to release its address.
     fn vacate(&self, pod_uid: &str);
-    /// Makes `allocate` return an address that is reserved for `owner`, if there is one. It is
-    /// pending while another pod vacates that address, and has to be called again.
+    /// Makes `allocate` return an address that is reserved for `owner`, if there is one. Returns
+    /// `Pending` while another pod is still vacating that address. The caller must then try again.
     fn reclaim(&self, pod_uid: &str, owner: &str) -> std::task::Poll<()>;
     /// The IPv6 address that corresponds to a pod's IPv4 address, on a dual-stack node.
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr>;
@@ -297,7 +300,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn warnings(&self) -> Vec<Warning> {
         Vec::new()
     }
-    /// Closes the ports that the node has opened meanwhile to other machines, if it keeps them out.
+    /// If the node keeps other machines out, extends that filter to the ports that the node has
+    /// opened since the last call.
     fn close_ports_to_lan(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(std::future::ready(Ok(())))
     }

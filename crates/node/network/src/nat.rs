@@ -1,8 +1,8 @@
-//! Decides whether the tunnel to a node behind NAT leads to its internal or its external address.
+//! Decides whether the tunnel to a node behind NAT uses the node's internal or external address.
 //!
-//! The addresses themselves do not tell: two providers may use the same private range, and one
-//! private network may have several. So a node tries the internal address first, and keeps it for
-//! good once the tunnel has worked there.
+//! The addresses alone do not show whether two nodes share a private network: two providers may use
+//! the same private range, and one private network may span several ranges. A node therefore tries
+//! the internal address first, and keeps it permanently once the tunnel has worked there.
 //!
 //! ```text
 //!  Private ◀─ the tunnel works ─ Internal ── nothing answers ──▶ External
@@ -13,24 +13,26 @@ use std::net::Ipv4Addr;
 
 /// The rounds without any answer after which the internal address is given up.
 const INTERNAL_ROUNDS: u32 = 2;
-/// The same for the external address. A tunnel only works while both ends make the same choice, so
-/// the two ends of a pair differ by a round, or they could miss each other for ever.
+/// The rounds without an answer after which the external address is given up. A tunnel only works
+/// while both ends make the same choice. One end therefore waits an extra round, or the two could
+/// keep switching and never agree.
 const EXTERNAL_ROUNDS: u32 = 8;
 
 /// A peer's address of the type `ExternalIP`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExternalAddress {
     pub ip: Ipv4Addr,
-    /// Whether the peer has set up its network, so that its silence means something.
+    /// Whether the peer has set up its network. Until then, unanswered pings are not counted.
     pub is_ready: bool,
 }
 
 /// Which of a round's echo requests were answered.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Answers {
-    /// The one to the peer's bridge.
+    /// The ping through the tunnel to the peer's bridge.
     pub tunnel: bool,
-    /// The one to its internal address, which another machine may have in this node's network.
+    /// The ping to the peer's internal address. Another machine in this node's network may have the
+    /// same address, and answer instead.
     pub internal: bool,
 }
 
@@ -48,8 +50,8 @@ pub(crate) struct Search {
     pub endpoint: Endpoint,
     n_silent: u32,
     has_worked_externally: bool,
-    /// Whether the internal address has failed although the external one had worked. Its answers
-    /// then come from another machine.
+    /// Whether the tunnel failed at the internal address, although that answered pings and the
+    /// external address had worked. The answers then come from another machine, and are ignored.
     ignores_internal: bool,
 }
 
@@ -59,13 +61,15 @@ impl Search {
         Self { endpoint: Endpoint::External, ..Self::default() }
     }
 
-    /// Takes the answers of a round. `is_first` is true at exactly one end of the pair.
+    /// Records the answers of a round, and chooses the next address. `is_first` is true at exactly
+    /// one end of the tunnel.
     pub fn record(&mut self, answers: Answers, is_ready: bool, is_first: bool) {
         self.n_silent = if answers.tunnel { 0 } else { self.n_silent + u32::from(is_ready) };
         let next = match self.endpoint {
             Endpoint::Private => Endpoint::Private,
             Endpoint::Internal if answers.tunnel => Endpoint::Private,
-            // A blocked port in a private network is no reason to send pods' packets elsewhere.
+            // The peer answers on the private network, so the tunnel's port is probably blocked.
+            // That is no reason to send the packets of pods over the public network.
             Endpoint::Internal if answers.internal && !self.has_worked_externally => {
                 self.n_silent = 0;
                 Endpoint::Internal

@@ -1,4 +1,4 @@
-//! A pod's fence in a real kernel. It needs root.
+//! Tests the network fence of a pod in a real kernel. The test needs root.
 
 #![cfg(system_tests)]
 

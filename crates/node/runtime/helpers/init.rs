@@ -1,8 +1,10 @@
-//! Process 1 of containers that ask for an init process (Docker's `--init`) on containerd, which
-//! has none of its own. It runs its arguments as a command, passes signals on to that command,
-//! reaps orphans, and ends with the command's exit code.
+//! The init process (PID 1) for containers that ask for one, like Docker's `--init`. containerd has
+//! no init of its own.
 //!
-//! `build.rs` compiles it statically, so that it runs in any image.
+//! It runs its arguments as a command, forwards signals to that command, reaps orphans, and exits
+//! with the command's exit code.
+//!
+//! `build.rs` links it statically, so that it runs in any image.
 
 use std::io::ErrorKind;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};

@@ -1,8 +1,11 @@
-//! containerd 1.7 and 2.x through CRI, and through containerd's own API where CRI has no call.
+//! The runtime client for containerd 1.7 and 2.x. It uses CRI, and containerd's own API where CRI
+//! has no suitable call.
 //!
-//! CRI ignores fields that it does not know, so whatever depends on containerd's version or
-//! configuration is checked first, and refused if it would have no effect. What CRI does not report
-//! back is kept in an annotation (see `records`), so this client has no state but caches.
+//! CRI silently ignores fields that it does not know. A setting that depends on containerd's
+//! version or configuration is therefore checked first, and refused if it would have no effect.
+//!
+//! Data that CRI does not report back is kept in an annotation (see `records`), so this client has
+//! no state except caches.
 
 mod config_messages;
 mod connection;
@@ -84,16 +87,17 @@ pub struct Cri {
     /// The errors of starts that may have run the program, in case containerd could not record
     /// them.
     aborted_starts: Cache<String>,
-    /// The first processes of containers and sandboxes, which only ever start once.
+    /// The PID of the first process of each container and sandbox. It can be cached, because a
+    /// container starts only once.
     pids: Cache<u32>,
-    /// By the id of the image.
+    /// The defaults of each image, by id.
     image_defaults: Cache<Arc<ImageDefaults>>,
     /// The file of the init program, once it has been written.
     init_program: OnceCell<PathBuf>,
 }
 
 impl Cri {
-    /// containerd is not contacted before the first call.
+    /// Creates a client. containerd is not contacted before the first call.
     pub fn new(config: CriConfig) -> Self {
         Self {
             connection: Connection::new(&config.socket),
@@ -270,7 +274,7 @@ impl Runtime for Cri {
     }
 }
 
-/// `None` in place of [`Error::NotFound`].
+/// Turns [`Error::NotFound`] into `None`.
 fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::NotFound(_)) => Ok(None),
@@ -278,7 +282,8 @@ fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// containerd reports a name that is taken without a status code.
+/// Turns the error for a name that is already taken into a conflict. containerd reports it without
+/// a status code.
 fn name_conflict(error: Error) -> Error {
     match error {
         Error::Refused(message) if message.starts_with("failed to reserve") => {

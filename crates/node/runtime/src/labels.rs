@@ -25,7 +25,8 @@ pub const GRACE: &str = "kontiki.grace-seconds";
 pub const MESSAGE_PATH: &str = "kontiki.termination-message-path";
 /// Present if the container's requested recursive read-only mounts were applied.
 pub const RECURSIVE_READ_ONLY: &str = "kontiki.recursive-read-only";
-/// The health check that a container of a pod with options has from its image, as a probe in JSON.
+/// The health check from the container's image, as a probe in JSON. Only set if the pod has
+/// Kontiki's pod options.
 pub const HEALTH_CHECK: &str = "kontiki.health-check";
 
 /// The value of [`CONTAINER`] on pause containers, as in dockershim.

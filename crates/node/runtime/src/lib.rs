@@ -65,11 +65,11 @@ pub type Archive = BoxStream<'static, std::io::Result<Bytes>>;
 /// [`labels::CONTAINER`] is [`labels::PAUSE`].
 pub trait Runtime: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
-    /// Creates and starts a sandbox, and returns its id. One that fails to start is removed.
-    /// After [`Error::Unreachable`], it may still start.
+    /// Creates and starts a sandbox, and returns its id. A sandbox that fails to start is removed.
+    /// After [`Error::Unreachable`], the sandbox may still start.
     fn run_sandbox<'a>(&'a self, spec: &'a SandboxSpec) -> BoxFuture<'a, Result<String>>;
-    /// Ends a sandbox, and disconnects it if the runtime has connected it; one that has ended or is
-    /// absent is not an error.
+    /// Stops a sandbox, and disconnects its network if the runtime has connected it. Succeeds if
+    /// the sandbox has already ended or does not exist.
     fn stop_sandbox<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;
     /// The network of a running sandbox; `None` unless the runtime has connected it.
     fn sandbox_network<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<SandboxNetwork>>>;
@@ -103,9 +103,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// Runs a command inside a running container and waits for its end. Dropping the future kills
     /// the command and the processes that it has started.
     fn exec<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>>;
-    /// Like [`Self::exec`], for a command that is repeated and harmless. Its processes are killed
-    /// children first, so that no zombies pile up, at the price that a script continues for a
-    /// moment.
+    /// Like [`Self::exec`], for a harmless command that runs repeatedly. If it has to be killed,
+    /// children are killed before their parents, so that no zombies pile up. The drawback is that a
+    /// script can continue for a moment.
     fn probe<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
         self.exec(id, argv)
     }
@@ -131,8 +131,8 @@ pub trait Runtime: Send + Sync + 'static {
     /// The resource usage of a running container.
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>>;
     fn disk<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Disk>>;
-    /// A container's output; complete lines are not guaranteed per chunk. For `options`, a line
-    /// counts as one line however long it is.
+    /// Streams a container's output. A chunk may end in the middle of a line. The limits in
+    /// `options` count a line once, however long it is.
     fn logs<'a>(
         &'a self,
         id: &'a str,
@@ -173,6 +173,6 @@ pub trait Runtime: Send + Sync + 'static {
     fn save<'a>(&'a self, references: &'a [String]) -> BoxFuture<'a, Result<Archive>>;
     /// `None` if the engine only simulates its images.
     fn image_store(&self) -> Option<&dyn images::store::ImageStore>;
-    /// Removes an image; one that is not there or that a container needs stays as it is.
+    /// Removes an image. Does nothing if the image is absent, or if a container needs it.
     fn remove_image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<()>>;
 }

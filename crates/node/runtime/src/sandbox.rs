@@ -8,17 +8,19 @@ use std::time::Duration;
 use crate::images::PAUSE_IMAGE;
 use crate::{Capabilities, ContainerResources, ContainerSpec, Namespace, Result, Runtime, labels};
 
-/// The least that the kernel accepts.
+/// The CPU weight of a sandbox, which is the lowest that the kernel accepts.
 const PAUSE_CPU_SHARES: i64 = 2;
-/// As long as the kubelet waits for a sandbox. With the least CPU weight, a start is far slower
-/// than other calls on a busy machine, and a runtime cancels it when the caller gives up.
+/// How long a sandbox may take to start, as in the kubelet. On a busy machine, the low CPU weight
+/// makes a start far slower than other calls, and a runtime cancels the start when the caller gives
+/// up.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SandboxSpec {
-    /// Unique on the machine: running it twice is a conflict, not a second sandbox.
+    /// The name, which is unique on the machine. Running a sandbox with the same name again is a
+    /// conflict.
     pub name: String,
-    /// They name the pod and the attempt (see [`crate::labels`]).
+    /// The labels that identify the pod and the attempt (see [`crate::labels`]).
     pub labels: BTreeMap<String, String>,
     /// The pod's annotations, for CNI plugins and OCI runtimes.
     pub annotations: BTreeMap<String, String>,

@@ -304,9 +304,9 @@ pub struct Stats {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Throttling {
     pub periods: u64,
-    /// Those of them in which it had to wait because of its limit.
+    /// The periods in which the container was throttled by its limit.
     pub throttled_periods: u64,
-    /// How long its threads waited, in nanoseconds.
+    /// How long the container's threads were throttled, in nanoseconds.
     pub throttled_ns: u64,
 }
 

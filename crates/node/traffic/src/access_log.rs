@@ -1,5 +1,7 @@
-//! The files of the proxy's access log. If the disk does not keep up, the proxy's thread for the
-//! log waits here. The proxy then drops lines, because only it knows their namespaces.
+//! Writes and rotates the files of the proxy's access log.
+//!
+//! If the disk does not keep up, writing blocks the proxy's log thread. The proxy then decides
+//! which lines to drop, because only the proxy knows their namespaces.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -13,7 +15,7 @@ use kontiki_base::metrics::{FAMILIES, Metric};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
-/// The folder of the log in an agent's data directory.
+/// The directory of the log in an agent's data directory.
 pub const ACCESS_LOG_DIR: &str = "access-log";
 const FILE: &str = "access.log";
 /// A file of this size is renamed to `access.log.1`, and so on.
@@ -139,7 +141,8 @@ mod tests {
         log.0.queue.lock().resize(MAX_QUEUE_BYTES, b'x');
         let writer = log.clone();
         let writing = tokio::task::spawn_blocking(move || writer.write(b"last"));
-        // Waking the writer shows that it waits. It finds the queue still full.
+        // A successful notification shows that the writer is blocked. It wakes up, finds the queue
+        // still full, and blocks again.
         while !log.0.emptied.notify_one() {
             assert!(!writing.is_finished());
             tokio::task::yield_now().await;

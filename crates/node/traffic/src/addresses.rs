@@ -1,5 +1,8 @@
-//! Holds addresses of the pool. The agent says which, and whether the node can serve their
-//! Services. Whether the proxy listens is known here, also while the agent is away.
+//! Decides which addresses of the load balancer pool this node can hold, and passes them to the
+//! announcer.
+//!
+//! The agent supplies the addresses, and whether the node can serve their Services. This module
+//! adds whether the proxy is listening, which it knows even while the agent is down.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +17,8 @@ use crate::protocol::PortStatus;
 use crate::socket::Protocol;
 use crate::{IngressPorts, Options};
 
-/// A node's state is stale after this long without an agent, or without the agent's session.
+/// A node's state counts as stale when the agent, or the agent's session with the control plane,
+/// has been gone for this long.
 pub const STALE_AFTER: Duration = Duration::from_secs(30);
 /// The ports at which clients expect the proxy.
 const STANDARD_PORTS: IngressPorts = IngressPorts { http: 80, https: 443 };
@@ -23,7 +27,7 @@ const STANDARD_PORTS: IngressPorts = IngressPorts { http: 80, https: 443 };
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PoolAddresses {
-    /// The id with its generation.
+    /// The cluster's id, including its generation.
     pub cluster_id: String,
     pub addresses: BTreeMap<IpAddr, PoolAddress>,
     /// Whether the agent has had no session for [`STALE_AFTER`].
@@ -42,24 +46,28 @@ pub struct PoolAddress {
     pub is_proxy_excluded: bool,
     /// Whether it is the address of the Ingresses.
     pub is_shared: bool,
-    /// If so, a node without the proxy is better than no holder.
+    /// Whether Services use the address. If so, even a node without the proxy is better than no
+    /// holder.
     pub has_services: bool,
     /// Whether the node cannot reach the pods behind the address.
     pub is_cut_off: bool,
 }
 
-/// Dropping it leaves the addresses to the next process of this node.
+/// Holds the node's addresses. Dropping it leaves them in place for the node's next traffic
+/// process.
 #[derive(Default)]
 pub(crate) struct AddressHolder {
     wanted: PoolAddresses,
     feed: Feed,
-    /// The proxy's ports and the staleness in the announcer's config. `None` if that is outdated.
+    /// The proxy's ports and the staleness from which the announcer's config was built. `None` if
+    /// the config has to be rebuilt.
     inputs: Option<(Vec<PortStatus>, bool)>,
-    /// Starts with the first address.
+    /// `None` until the first address is wanted.
     announcer: Option<Announcer>,
 }
 
-/// Whether an agent keeps the state current. One that has connected but has no assignment does not.
+/// Whether an agent is keeping the state up to date. An agent that has connected but has no
+/// assignment yet does not count.
 #[derive(Clone, Copy, Default)]
 enum Feed {
     /// The saved state is of unknown age.
@@ -93,8 +101,8 @@ impl AddressHolder {
             }
     }
 
-    /// Call this only once the proxy has tried to open its ports. Otherwise a new process would
-    /// hand the addresses of its predecessor to another node.
+    /// Updates the announcer's config. Call this only after the proxy has tried to open its ports.
+    /// Otherwise a new process would hand the addresses of its predecessor to another node.
     pub fn reconcile(&mut self, options: &Options, ports: &[PortStatus]) {
         let is_stale = self.is_stale(Instant::now());
         if self.inputs.as_ref().is_some_and(|it| it.0 == ports && it.1 == is_stale) {
@@ -162,8 +170,9 @@ fn is_tcp_at(status: &PortStatus, port: u16) -> bool {
     status.socket.protocol == Protocol::Tcp && status.socket.address.port() == port
 }
 
-/// Whether the proxy serves the Ingresses' address, with HTTP and HTTPS where clients expect them.
-/// Any other port may be in use on every machine, which must not take the whole address away.
+/// Whether the proxy serves the shared address of Ingresses, with HTTP and HTTPS on the standard
+/// ports. Failures of other ports are ignored. Such a port may be in use on every machine, and then
+/// no node would hold the address.
 fn serves_shared(node: IngressPorts, ports: &[PortStatus]) -> bool {
     let wildcards = || ports.iter().filter(|it| it.socket.address.ip().is_unspecified());
     let is_in_place = |bound: u16, standard: u16| {
@@ -175,8 +184,9 @@ fn serves_shared(node: IngressPorts, ports: &[PortStatus]) -> bool {
         && is_in_place(node.https, STANDARD_PORTS.https)
 }
 
-/// Whether the proxy serves a Gateway's dedicated address. Failures at all addresses do not count,
-/// because the proxy then tries the address alone if the Gateway has that port.
+/// Whether the proxy serves a Gateway's dedicated address. The failure of a wildcard socket is
+/// ignored, because the proxy then tries a socket for this address alone if the Gateway has that
+/// port.
 fn serves_own(ip: IpAddr, ports: &[PortStatus]) -> bool {
     let is_own = |it: &PortStatus| it.socket.address.ip() == ip;
     let is_there = |it: &PortStatus| is_own(it) || it.socket.address.ip().is_unspecified();
@@ -192,7 +202,8 @@ mod tests {
     use crate::SocketKey;
     use crate::testing::TestNode;
 
-    /// What a node with an `http` port wants for 192.0.2.1. A `!` marks a socket that has failed.
+    /// The announcer's settings for 192.0.2.1 on a node whose HTTP port is `http`. In `sockets`, a
+    /// `!` marks a socket that failed to open.
     fn wanted(address: PoolAddress, http: u16, sockets: &str) -> Wanted {
         let ip = IpAddr::from([192, 0, 2, 1]);
         let addresses = [(ip, address)].into();

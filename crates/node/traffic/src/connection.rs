@@ -63,7 +63,7 @@ pub struct Reader {
     buffer: BytesMut,
     /// The received descriptors. A descriptor arrives with the first byte of its frame.
     descriptors: Vec<OwnedFd>,
-    /// How many of them belong to the next message.
+    /// How many of the received descriptors belong to the next message.
     n_due: usize,
 }
 

@@ -1,7 +1,8 @@
 //! Keeps floating IPs on the loopback interface, so that the machine accepts their packets.
 //!
-//! Every node that has a hook does this, not only the holder. The provider decides where packets
-//! go, and whichever machine gets them during or after a move then serves them.
+//! Every node with a `floating-ip-hook` does this, not only the current holder. The provider
+//! decides where the packets go, so any machine that gets them during or after a move can serve
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,13 +16,14 @@ use crate::Options;
 
 /// Linux gives the loopback interface this index in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
-/// The kernel removes an address this long after its last renewal, so a process that is killed
-/// leaves nothing behind, and one that is restarted interrupts nothing.
+/// The kernel removes an address this long after its last renewal. A killed process therefore
+/// leaves nothing behind, and a restart does not interrupt traffic.
 const LIFETIME: Duration = Duration::from_secs(60);
 const RENEWAL_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) struct FloatingIps {
-    /// Marks the addresses as held by a node, so that no agent takes one for the machine's own.
+    /// Marks the addresses as held by a node, so that no agent mistakes them for the machine's own
+    /// addresses.
     owner: Owner,
     wanted: BTreeSet<IpAddr>,
     added: BTreeSet<IpAddr>,

@@ -1,8 +1,8 @@
-//! Answers load balancers' health checks as kube-proxy does at its port 10256.
+//! Answers the health checks of load balancers, like kube-proxy on port 10256.
 //!
-//! `/livez` says whether the node forwards the traffic of Services, and `/healthz` whether it
-//! should also get new connections. The port is part of the traffic process, so it answers for as
-//! long as the node serves, with or without an agent.
+//! `/livez` says whether the node forwards the traffic of Services. `/healthz` says whether the
+//! node should also get new connections. The traffic process owns the port, so it keeps answering
+//! while the agent is down.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -48,7 +48,8 @@ enum Server {
         socket: Socket,
         _task: AbortOnDropHandle<()>,
     },
-    /// Usually kube-proxy or another node of the machine has the port.
+    /// The port could not be opened, usually because kube-proxy or another node on the machine has
+    /// it.
     Failed {
         is_retry_due: bool,
     },

@@ -1,4 +1,4 @@
-//! What the agent tells the process about the node itself.
+//! The facts about the node that the agent sends to the traffic process.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

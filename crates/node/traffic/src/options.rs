@@ -43,7 +43,8 @@ pub struct IngressPorts {
 }
 
 impl Options {
-    /// The process has another working directory than the agent.
+    /// Makes all paths absolute, because the traffic process has another working directory than the
+    /// agent.
     pub(crate) fn make_paths_absolute(&mut self) {
         let files = self.ingress.as_mut().and_then(|it| it.default_certificate.as_mut());
         let files = files.into_iter().flat_map(|it| [&mut it.chain, &mut it.key]);

@@ -76,7 +76,7 @@ pub(crate) struct Hello {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Status {
-    /// That of the agent that has started the process.
+    /// The fingerprint of the agent that started the process.
     pub fingerprint: String,
     /// The id of the last complete update, once the process serves.
     pub applied: Option<u64>,
@@ -114,8 +114,8 @@ pub(crate) fn encode(frames: &mut Vec<u8>, message: &Message, body: &[u8]) -> io
     Ok(())
 }
 
-/// Appends the frame of a change. An object that is too large is removed instead, so that it holds
-/// up no other.
+/// Appends the frame of a change. An object that is too large is sent as a removal instead, so that
+/// it does not block other objects.
 pub(crate) fn encode_change(frames: &mut Vec<u8>, change: &Change) -> io::Result<()> {
     let Change { kind, name, json } = change;
     let put = Message::Put { kind: *kind, name: name.clone() };

@@ -1,8 +1,8 @@
 //! Runs the proxy for Ingresses and Gateways.
 //!
-//! Its threads only start, and its ports are only open, when there are routes. If a port is in use,
-//! the status says so, and the process keeps trying. Of several nodes on one machine, one serves
-//! and the others stand by.
+//! The proxy only starts its threads and opens its ports when there are routes. If a port is in
+//! use, the status reports that, and the process keeps trying. If a machine has several nodes, one
+//! of them serves the ports and the others stand by.
 
 pub(crate) mod config;
 pub(crate) mod default_certificate;
@@ -62,10 +62,12 @@ enum Loader {
     Busy(JoinHandle<ProxyConfig>),
 }
 
-/// When this is dropped, the port takes no new connections, and the others are finished.
+/// An open port. When it is dropped, the port accepts no new connections, but open connections can
+/// finish.
 struct Port {
     socket: Socket,
-    /// Ends when the process of another node has taken the socket.
+    /// The task that offers the socket to the machine's other nodes. It ends when one of them has
+    /// taken the socket.
     offer: Option<(Reason, AbortOnDropHandle<()>)>,
     _stop: DropGuard,
 }
@@ -113,8 +115,8 @@ impl ProxyServer {
         };
         workers.follow_access_log(&self.access_log);
         workers.set_balancers(&self.balancers);
-        // A socket for all addresses and those for single ones replace each other without a gap, so
-        // the old ones are closed last.
+        // Close obsolete sockets last, so that there is no gap when a wildcard socket and sockets
+        // for single addresses replace each other.
         let (kept, mut obsolete): (BTreeMap<_, _>, BTreeMap<_, _>) =
             std::mem::take(&mut self.ports)
                 .into_iter()

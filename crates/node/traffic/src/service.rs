@@ -40,10 +40,10 @@ pub struct ServicePort {
 pub struct Slice {
     pub ports: Box<[ServicePort]>,
     pub ready: Box<[Host]>,
-    /// The endpoints that are not ready but still serve, because they terminate.
+    /// The endpoints that are terminating: they are not ready, but still serve.
     pub serving: Box<[IpAddr]>,
-    /// Those of `ready` that are only listed so that their names resolve. The proxy leaves them
-    /// out.
+    /// The addresses in `ready` that are only listed so that their names resolve. The proxy does
+    /// not use them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub names_only: BTreeSet<IpAddr>,
 }
@@ -77,8 +77,8 @@ pub struct LocalPod {
     pub service: Option<String>,
 }
 
-/// The node's pods. Unlike EndpointSlices, which can list any address, they tell which
-/// namespace an address belongs to.
+/// The node's pods. This list shows reliably which namespace an address belongs to. EndpointSlices
+/// do not, because they can list any address.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LocalPods {
@@ -97,8 +97,9 @@ impl LocalPods {
         self.by_address.iter().map(|(ip, pod)| (*ip, pod.namespace.as_str().into()))
     }
 
-    /// Whether an address counts as that of a namespace's pod on this machine. One proxy serves all
-    /// nodes of a machine, and does not know the pods of the others.
+    /// Whether an address counts as a pod of `namespace` on this machine. Any address of another
+    /// node on the machine counts, because one proxy serves all nodes of a machine, and does not
+    /// know the pods of the others.
     pub(crate) fn contains(&self, namespace: &str, ip: IpAddr) -> bool {
         match self.by_address.get(&ip) {
             Some(pod) => pod.namespace == namespace,
@@ -128,7 +129,7 @@ impl Service {
 pub(crate) struct Catalog {
     pub pods: LocalPods,
     by_namespace: BTreeMap<String, BTreeMap<String, Arc<Service>>>,
-    /// The number tells apart the Services of one address.
+    /// The Services by address. The number in the key distinguishes Services that share an address.
     by_ip: BTreeMap<(IpAddr, usize), Arc<Service>>,
 }
 

@@ -20,7 +20,7 @@ pub(crate) type Objects = BTreeMap<Name, Bytes>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
-    /// The only [`DnsConfig`].
+    /// The single [`DnsConfig`].
     Dns,
     /// The cluster's settings as the agent has received them, unless all have their defaults.
     Settings,
@@ -29,11 +29,11 @@ pub enum Kind {
     Routes,
     /// A certificate with its key, as the agent has received it.
     Certificate,
-    /// The only [`PoolAddresses`], if there are any.
+    /// The single [`PoolAddresses`], if any address is in use.
     Addresses,
-    /// The only [`LocalPods`], if there are any.
+    /// The single [`LocalPods`], if there are any pods.
     Pods,
-    /// The only [`NodeState`].
+    /// The single [`NodeState`].
     Node,
     /// A kind of a later version.
     #[serde(other)]

@@ -1,8 +1,11 @@
-//! The last state on disk, with which a process starts if the agent has none.
+//! Saves the state of the traffic process on disk, so that a new process can start with it while
+//! the agent has no state to send.
 //!
-//! Routes contain password hashes, and certificates their keys, so the file is encrypted, which
-//! also detects damage. Its key is lost when the machine stops. So are the node's pods and its
-//! network, which only return with the control plane, and therefore the file is never synced.
+//! The file is encrypted, because routes contain password hashes, and certificates include their
+//! keys. The encryption also detects damage.
+//!
+//! The key is lost at a reboot, so the file is never synced. The state would be useless by then
+//! anyway: the node's pods and network are gone, and only return with the control plane.
 
 mod key;
 
@@ -42,7 +45,8 @@ pub struct Snapshot {
 #[derive(Clone)]
 pub struct StateFile {
     path: PathBuf,
-    /// Each generation has its own, because two of them may write at the same time.
+    /// The path of the temporary file. Each generation of the process has its own, because two
+    /// generations may write at the same time.
     temporary: PathBuf,
     key: KeyFile,
 }
@@ -94,8 +98,8 @@ impl StateFile {
 
     /// Replaces the file atomically, and returns its size.
     fn write(&self, snapshot: &Snapshot) -> io::Result<usize> {
-        // The file is created first, so that no key is made after the data directory has been
-        // removed.
+        // Create the file before the key, so that no key is created after the data directory has
+        // been removed.
         let Self { path, temporary, .. } = self;
         atomic_file::replace(path, temporary, Mode::PRIVATE, Durability::Unsynced, |file| {
             self.write_encrypted(snapshot, file)

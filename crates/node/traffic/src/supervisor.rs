@@ -39,17 +39,19 @@ use crate::protocol::{Hello, IngressStatus, Message, Status, VERSION};
 use crate::socket::Socket;
 use crate::state::Update;
 
-/// How long a new process has for its first answer. While a machine boots, that can take far
-/// longer than [`PEER_TIMEOUT`], and the replacement of a killed process would get no scope.
+/// How long a new process has for its first answer. While a machine boots, that can take far longer
+/// than [`PEER_TIMEOUT`]. Killing the process then would be harmful, because its replacement would
+/// run without a systemd scope.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// A process that leaves this many pings in a row unanswered is killed.
 const MAX_MISSED_PINGS: u32 = 5;
 const PING_PERIOD: Duration = Duration::from_secs(3);
 /// The pause before a restart, from the second failure in a row on.
 const RESTART: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// A process that has run for this long ends a row of failures.
+/// A process that has run for this long resets the count of failures.
 const STABLE_PERIOD: Duration = Duration::from_secs(5);
-/// After this many failures in a row, clients are refused instead of waiting for the next process.
+/// After this many consecutive failures, the agent closes its copies of the sockets. Clients are
+/// then refused instead of waiting for the next process.
 const MAX_FAILURES_WITH_SOCKETS: u32 = 6;
 /// How many replaced processes may finish their connections. Older ones are stopped.
 const MAX_DRAINING: usize = 4;
@@ -58,8 +60,8 @@ const MAX_DRAINING: usize = 4;
 pub trait Source: Send + Sync + 'static {
     /// Whether the whole state is known. Once it is, it stays so.
     fn is_complete(&self) -> bool;
-    /// The changes since the last call. The update is complete if that is asked for, or if the
-    /// source does not know its changes.
+    /// Returns the changes since the last call. Returns a complete update instead if `is_complete`
+    /// is set, or if the source does not know its changes.
     fn take_update(&self, is_complete: bool) -> Update;
 }
 
@@ -91,9 +93,9 @@ pub struct Supervisor {
     report: watch::Sender<Report>,
     /// Duplicates of the process's sockets, at which clients wait while it is restarted.
     sockets: Vec<Socket>,
-    /// These pass the sockets to the next binary in an upgrade.
+    /// The registrations by which the sockets are passed to the next binary in an upgrade.
     registrations: Vec<Registration>,
-    /// The processes that may be children of this one, also from before an `exec`.
+    /// The processes that may be children of the agent, including children from before an `exec`.
     children: BTreeSet<Pid>,
 }
 
@@ -177,7 +179,8 @@ impl Supervisor {
         }
     }
 
-    /// Finds the newest process that serves. One that drains closes the connection.
+    /// Adopts the newest process that still serves. A draining process closes the connection, and
+    /// is skipped.
     async fn adopt(&mut self) -> Option<Session> {
         for generation in self.directory.generations() {
             if let Ok(connection) = self.directory.connect(generation).await
@@ -242,7 +245,8 @@ impl Supervisor {
     async fn follow(&mut self, session: &mut Session) -> io::Result<()> {
         let mut pings = interval(PING_PERIOD);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Pings are counted instead of the time, which also passes while this process is paused.
+        // Count missed pings instead of measuring time, because time also passes while the agent is
+        // paused.
         let mut n_missed = 0;
         self.changed.notify_one();
         loop {
@@ -362,7 +366,8 @@ async fn exchange(
     }
 }
 
-/// The process's connection is still open, so its id is not that of another process.
+/// Kills a process that has timed out. Its connection is still open, so the PID cannot belong to
+/// another process.
 fn kill_if_hung(pid: Option<Pid>, error: &io::Error) {
     if error.kind() == ErrorKind::TimedOut
         && let Some(pid) = pid

@@ -1,4 +1,4 @@
-//! A node for tests.
+//! A temporary node on which tests can run traffic processes.
 
 use kontiki_base::random::{Random as _, SystemRandom};
 use tempfile::TempDir;

@@ -1,5 +1,5 @@
-//! The files in which the agent records the resources of device plugins and the devices of each
-//! pod, and the changes that a container gets for its devices.
+//! Records the resources of device plugins and the devices of each pod in files. Also applies the
+//! environment variables, mounts and device nodes that a plugin asks for to a container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,7 +1,7 @@
-//! Sends the blobs of a held image as a transfer.
+//! Exports the blobs of an image that this node holds, in the format of a transfer.
 //!
-//! Uncompressed blobs come straight from containerd's content store. Anything else needs the whole
-//! image saved to a temporary file in the node's data directory.
+//! Uncompressed blobs are read directly from containerd's content store. In all other cases, the
+//! whole image is first saved to a temporary file in the node's data directory.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -32,7 +32,7 @@ impl LastSaved {
         self.0.lock().as_ref()?.0.upgrade().filter(|saved| saved.id() == id)
     }
 
-    /// Keeps an image until `SAVED_IMAGE_TTL` after `export` has ended.
+    /// Keeps a saved image until `SAVED_IMAGE_TTL` after the `export` stream has ended.
     fn keep(&self, saved: Arc<SavedImage>, export: ByteStream) -> ByteStream {
         let (running, ended) = tokio::sync::oneshot::channel::<()>();
         let weak = Arc::downgrade(&saved);
@@ -86,7 +86,8 @@ impl ImageManager {
     }
 }
 
-/// The blobs of an export in the order of a transfer, if the runtime can read each as it is needed.
+/// The blobs to export, in the order of a transfer. Returns `None` unless the runtime can read each
+/// of them directly in uncompressed form.
 fn uncompressed_blobs(content: ImageContent, wanted: &Export) -> Option<Vec<Blob>> {
     let Blobs::Readable { config, layers } = content.blobs else {
         return None;

@@ -1,4 +1,5 @@
-//! Decides which pods may name an image of the cluster, and asks a replica for a missing one.
+//! Checks that a pod only names cluster images of its own namespace, and asks a replica to send an
+//! image that this node lacks.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -16,12 +17,12 @@ use kontiki_runtime::{Error, Image, Result};
 
 use crate::{ImageError, ImageManager, ImageRequest};
 
-/// A pull is cancelled after this many periods of `IDLE_TIMEOUT`, even if it is still arriving.
+/// A pull is cancelled after this many periods of `IDLE_TIMEOUT`, even if data is still arriving.
 const MAX_PERIODS: u32 = 36;
 /// The pause after a replica has said that it is busy.
 const BUSY_DELAY: Duration = Duration::from_secs(1);
 
-/// The replica of the node's session, or a fake in tests.
+/// The replica that the node is connected to, or a fake in tests.
 pub trait Replica: Send + Sync + 'static {
     fn post<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Response>;
 }
@@ -35,8 +36,9 @@ impl Replica for ApiClient {
 }
 
 impl ImageRequest<'_> {
-    /// Refuses each reference to the cluster's registry but the images of the pod's namespace. That
-    /// includes the tags in the runtime, and other spellings, which would go to a registry.
+    /// Rejects every reference to the cluster's registry host, except for images of the pod's own
+    /// namespace. This also rejects the nodes' internal tags, and other spellings of the host,
+    /// which the runtime would try to pull from a registry.
     pub(crate) fn check_namespace(&self) -> std::result::Result<(), ImageError> {
         let host = self.parts.registry.and_then(|it| it.split(':').next()).unwrap_or_default();
         if !host.eq_ignore_ascii_case(HOST) {
@@ -61,7 +63,7 @@ impl ImageRequest<'_> {
 }
 
 impl ImageManager {
-    /// Waits until a replica has sent the image to this node's endpoints.
+    /// Asks a replica to send the image to this node, and waits until it has arrived.
     pub(crate) async fn pull_from_cluster(&self, image: &ClusterImage) -> Result<Image> {
         let mut request = pin!(self.request_pull(image));
         for _ in 0..MAX_PERIODS {
@@ -73,7 +75,8 @@ impl ImageManager {
                 requested?;
                 return Err(Error::NotFound("the image is absent after its pull".into()));
             }
-            // A transfer holds this lock, and has a timeout of its own.
+            // A running transfer holds this lock and has its own timeout. If the lock is free, the
+            // pull has stalled.
             if self.cluster.changes.acquire(image.clone()).now_or_never().is_some() {
                 return Err(Error::Stalled(IDLE_TIMEOUT));
             }
@@ -98,7 +101,7 @@ impl ImageManager {
 }
 
 fn explain(code: StatusCode, body: &[u8]) -> String {
-    // A body that is not a `Status` has nothing to add to its code.
+    // If the body is not a `Status`, the status code serves as the message.
     let status: Status = kontiki_base::json::from_slice(body).unwrap_or_default();
     let message = status.message.unwrap_or_else(|| code.to_string());
     if is_unknown_path(code, &message) {
@@ -107,7 +110,8 @@ fn explain(code: StatusCode, body: &[u8]) -> String {
     message
 }
 
-/// Recognizes the responses of earlier releases, which only their text tells from today's.
+/// Whether a response comes from a replica of an earlier release, which has no images API. Only the
+/// text distinguishes such a response from a current replica's errors.
 fn is_unknown_path(code: StatusCode, message: &str) -> bool {
     match code {
         StatusCode::FORBIDDEN => message.contains("cannot post path"),

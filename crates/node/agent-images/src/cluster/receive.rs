@@ -1,7 +1,7 @@
-//! Answers offers, and loads transfers.
+//! Receives cluster images: answers a replica's offer, and loads the transfer that follows.
 //!
-//! A transfer may only lack layers that this node holds for the same namespace. Knowing the digest
-//! of another namespace's layer therefore does not give access to its files.
+//! A transfer may only omit layers that this node holds for the same namespace. Knowing the digest
+//! of another namespace's layer therefore does not give access to the files in it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,17 +19,18 @@ use super::records::{Loaded, Pin, Record};
 use super::{Error, MAX_IMAGES_PER_NAMESPACE, Result};
 use crate::ImageManager;
 
-/// The most held images that are inspected for layers of a new one.
+/// The maximum number of held images to search for layers that a new image can reuse.
 const MAX_SOURCES: usize = 16;
-/// A runtime stores a layer and its unpacked files, at least while it loads them.
+/// A layer takes twice its size on disk, at least during a load, because the runtime stores both
+/// the blob and the unpacked files.
 const COPIES_ON_DISK: u64 = 2;
 
 /// The layers of a new image that the runtime has already.
 #[derive(Default)]
 struct Reusable {
-    /// By diff id.
+    /// The layers, by diff id.
     layers: BTreeMap<String, Descriptor>,
-    /// Keep the images that have those layers.
+    /// Guards that prevent the removal of the images that contain these layers.
     pins: Vec<Pin>,
 }
 
@@ -72,7 +73,8 @@ impl ImageManager {
         let (archive, fill) = incoming.into_archive(tag.clone(), layers, room_bytes);
         let outcomes = match select(pin!(fill), self.runtime.load(archive)).await {
             Either::Left((filled, load)) => (filled, load.await),
-            // The connection of a failed load may keep the archive without reading it.
+            // The load ended first. Do not wait for `fill`, because the connection of a failed load
+            // may keep the archive open without reading it.
             Either::Right((loaded, _)) => (Err(transfer::Error::Abandoned), loaded),
         };
         let layers = match outcomes {
@@ -90,8 +92,9 @@ impl ImageManager {
         Ok(HeldImage { image: image.clone(), description })
     }
 
-    /// Removes the record of an image that the runtime has lost, and the tag of one whose load was
-    /// interrupted. After a power cut, Docker would reuse the damaged layers of the latter.
+    /// Cleans up before a load. Removes the image's record in case the runtime has lost the image.
+    /// Removes the tag in case an earlier load was interrupted, because after a power cut Docker
+    /// would reuse the damaged layers.
     async fn remove_remains(&self, image: &ClusterImage, tag: &str) -> Result<()> {
         if self.cluster.records.get(image).is_some() {
             self.cluster.records.set(image, None).await.map_err(Error::Record)?;
@@ -110,7 +113,8 @@ impl ImageManager {
                 node: format!("linux/{}", architecture()),
             });
         }
-        // Records are cheaper to count, but include the images that the runtime has lost.
+        // Count the records first, which is cheap. They include images that the runtime has lost,
+        // so ask the runtime before refusing.
         if self.cluster.records.of_namespace(image.namespace()).len() >= MAX_IMAGES_PER_NAMESPACE {
             let mut held = self.held_images().await?.items;
             held.retain(|it| it.image.namespace() == image.namespace());
@@ -121,8 +125,9 @@ impl ImageManager {
         Ok(())
     }
 
-    /// Tags the offered image if the runtime has it, and the namespace's pods could run it anyway.
-    /// Returns whether the node holds it now.
+    /// Avoids a transfer by tagging the offered image if the runtime already has it. This is only
+    /// done if the namespace's pods could run that image anyway. Returns whether the node now holds
+    /// the image.
     async fn adopt(&self, image: &ClusterImage, offer: &Offer) -> Result<bool> {
         let config_digest = format!("sha256:{}", image.id());
         let id = offer.engine_id.as_ref().filter(|id| is_digest(id)).unwrap_or(&config_digest);
@@ -146,7 +151,8 @@ impl ImageManager {
                 content.id == config_digest && layers.iter().all(Option::is_some)
             }
         };
-        // The record's layers are later reused without proof, so they must be the image's own.
+        // Later transfers reuse the recorded layers without verifying them, so the offer must list
+        // the image's real layers.
         let Description { os, architecture, layers, .. } = &offer.description;
         if !is_complete
             || (&content.os, &content.architecture, &content.diff_ids) != (os, architecture, layers)
@@ -159,7 +165,8 @@ impl ImageManager {
         }
         let tag = self.cluster.tags.tag(image);
         if found.tags.contains(&tag) {
-            // Its load was interrupted, so it may be damaged.
+            // The tag has no record, so an earlier load was interrupted and may have damaged the
+            // image.
             return Ok(false);
         }
         self.store()?.tag(&found.id, &tag).await?;
@@ -202,7 +209,8 @@ fn common_prefix(a: &[String], b: &[String]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// The layers of a held image that an archive with the `wanted` ones may leave out, by diff id.
+/// Returns the layers of a held image that the archive of a new image can omit, by diff id.
+/// `wanted` lists the layers of the new image.
 fn shared_layers(
     content: ImageContent,
     loaded: Option<&Loaded>,
@@ -213,8 +221,8 @@ fn shared_layers(
     let describe = |(index, diff_id): (usize, &String)| {
         let size = sizes.and_then(|sizes| sizes.get(index)).copied();
         let layer = match &content.blobs {
-            // This store only skips a layer that it has on top of the same layers, so one that the
-            // new image repeats further up is needed again. It does not read the size.
+            // This store only skips a layer if the layers below it match too. A layer that the new
+            // image repeats further up must therefore be sent again. The store ignores the size.
             Blobs::Unpacked => (index < n_common && !wanted[n_common..].contains(diff_id))
                 .then(|| Descriptor::layer(diff_id, size.unwrap_or(0))),
             Blobs::Hidden => size.map(|size| Descriptor::layer(diff_id, size)),

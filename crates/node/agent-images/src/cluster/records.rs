@@ -20,15 +20,18 @@ pub(super) struct Record {
     pub description: Description,
     /// `None` for an image that the runtime already had.
     pub loaded: Option<Loaded>,
-    /// Transfers that need the image's layers read this lock, and a removal writes it.
+    /// A transfer that needs the image's layers holds this lock for reading. A removal holds it for
+    /// writing.
     #[serde(skip)]
     lock: Arc<RwLock<()>>,
 }
 
-/// An image that was loaded from a transfer, so that its blobs are the uncompressed layers.
+/// Details of an image that was loaded from a transfer. The blobs of such an image are its
+/// uncompressed layers.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Loaded {
-    /// The image has another id, and maybe other blobs, after a change of the runtime.
+    /// The image's id in the runtime. If the node has switched runtimes, the id differs, and
+    /// `layer_sizes` may no longer apply.
     pub runtime_id: String,
     pub layer_sizes: Vec<u64>,
 }
@@ -41,7 +44,7 @@ impl Record {
         Self { description, loaded, lock: Arc::default() }
     }
 
-    /// `None` while the image is being removed.
+    /// Prevents the image's removal. Returns `None` if a removal is under way.
     pub fn pin(&self) -> Option<Pin> {
         Arc::clone(&self.lock).try_read_owned().ok()
     }
@@ -55,7 +58,8 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// If the file is corrupt, replicas learn that the node has no images, and send them again.
+    /// Reads the records. A corrupt file counts as empty: replicas then see that the node has no
+    /// images, and send them again.
     pub fn read(dir: Option<&Path>) -> Self {
         let path = dir.map(|dir| dir.join(FILE));
         let all = path.as_ref().and_then(|path| read_json(path).ok()).unwrap_or_default();
@@ -80,7 +84,7 @@ impl Records {
         found.map(|(image, record)| (image.clone(), Arc::clone(record))).collect()
     }
 
-    /// `None` while the image is pinned.
+    /// Locks an image for its removal. Returns `None` while the image is pinned.
     pub fn lock_for_removal(&self, image: &ClusterImage) -> Option<OwnedRwLockWriteGuard<()>> {
         let lock = self.get(image).map(|record| Arc::clone(&record.lock));
         lock.unwrap_or_default().try_write_owned().ok()

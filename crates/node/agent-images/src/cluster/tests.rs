@@ -1,4 +1,4 @@
-//! Transfers between nodes, the isolation of namespaces, pulls, and what removes a held image.
+//! Tests of cluster images: transfers between nodes, isolation of namespaces, pulls and removal.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use super::*;
 use crate::testing::{self, TempDir};
 use crate::{CredentialSources, ImageError};
 
-/// Gives its responses in turn, and then none.
+/// A replica that returns the queued responses in order, and then stops responding.
 #[derive(Default)]
 struct FakeReplica {
     responses: Mutex<VecDeque<BoxFuture<'static, Response>>>,

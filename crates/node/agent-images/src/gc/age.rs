@@ -16,8 +16,8 @@ pub(super) struct AgeLimit {
     /// The time of the first check. Any image may have been in use until then.
     began_ms: Option<u64>,
     next_check_ms: u64,
-    /// When each image was last seen in use, by id. The records of pulls only know when its last
-    /// container was started.
+    /// When each image was last seen in use, by id. The records of pulled images are not enough,
+    /// because they only say when a container last started from the image.
     in_use_ms: BTreeMap<String, u64>,
 }
 
@@ -51,8 +51,9 @@ impl AgeLimit {
     }
 }
 
-/// The ids of the images that the node needs, that its pods name, or that its containers have. The
-/// tag of a container's image may have moved to another image since the container was created.
+/// The ids of the images that the node needs, that pods name, or that containers run. Containers
+/// are checked separately, because a tag may have moved to another image since a container was
+/// created.
 async fn in_use(images: &ImageManager) -> Result<BTreeSet<String>> {
     let mut ids: BTreeSet<String> = images.users().await?.into_keys().collect();
     let containers = images.runtime.list(images.node.label_selector()).await?;

@@ -58,7 +58,8 @@ pub async fn record<F: Future<Output = Option<String>>>(
     }
 }
 
-/// Rounds, because a timer can end just before the wall clock reaches its slot.
+/// The slot nearest to a time. This rounds, because a timer can fire just before the wall clock
+/// reaches the slot.
 fn nearest_slot(unix_ms: u64) -> u64 {
     (unix_ms + STEP_MS / 2) / STEP_MS
 }
@@ -137,8 +138,8 @@ async fn read(
     Some((container, stats))
 }
 
-/// The reading that a container's first one is compared with. It is at least a step ago, so that
-/// the start of a container does not look like a peak.
+/// The baseline for a container's first reading. It is dated at least one step ago, so that the
+/// start of a container does not look like a peak.
 fn at_start(container: &Container, now_ms: u64) -> CpuMemoryUsage {
     let step_ago_ms = now_ms.saturating_sub(STEP_MS);
     let at_ms = match container.state {
@@ -148,8 +149,8 @@ fn at_start(container: &Container, now_ms: u64) -> CpuMemoryUsage {
     CpuMemoryUsage { at_ms, ..CpuMemoryUsage::default() }
 }
 
-/// A pod's controller, and the Deployment or CronJob that the controller is named after. Agents
-/// receive no ReplicaSets or Jobs, whose owners would say so.
+/// The workloads of a pod: its controller, and the Deployment or CronJob above that. The latter is
+/// derived from the controller's name, because agents do not receive ReplicaSets or Jobs.
 pub fn workloads(pod: &Pod) -> Vec<Subject> {
     let mut owners = pod.metadata.owner_references.iter().flatten();
     let Some(owner) = owners.find(|owner| owner.controller == Some(true)) else {
@@ -173,7 +174,7 @@ pub fn workloads(pod: &Pod) -> Vec<Subject> {
 #[derive(Default)]
 pub(super) struct RequestCounters {
     at_ms: Option<u64>,
-    /// By the text of their labels.
+    /// The counters, keyed by the text of their labels.
     counts: BTreeMap<String, f64>,
 }
 

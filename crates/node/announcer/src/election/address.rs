@@ -25,25 +25,31 @@ use tokio::time::Instant;
 use super::{HANDOVER_TIME, INTERVAL, Identity, LIFETIME, Output, TICK, TIMEOUT, backoff, score};
 use crate::message::{Claim, Penalty, Priority};
 
-/// How long a bid for an address that the cluster has just held must stand, and its probes' period.
+/// How long a bid must go unchallenged, and the period of its probes, for an address that the
+/// cluster has held recently.
 const SHORT_BID: (Duration, Duration) = (Duration::from_millis(250), Duration::from_millis(100));
-/// The same for any other address, which a foreign machine may use.
+/// Like `SHORT_BID`, for any other address. A machine outside the cluster may be using it.
 const LONG_BID: (Duration, Duration) = (Duration::from_secs(1), INTERVAL);
-/// For this long after a claim, answers to probes may come from the claimant's kernel.
+/// For this long after another node's claim, an answer to a probe may come from that node's kernel
+/// rather than from a foreign machine.
 const HOLDER_TTL: Duration = Duration::from_secs(10);
-/// An address counts as used for this long after a foreign machine has last answered. That is
-/// longer than a failover, so that a copy of a cluster does not get in between.
+/// An address counts as taken for this long after a foreign machine last answered for it. This is
+/// longer than a failover, so that a copy of a cluster cannot take the address while the original
+/// fails over.
 const FOREIGN_TIME: Duration = Duration::from_secs(5);
-/// How long a holder must be stale while this node is not, before this node replaces it. Nodes lose
-/// and regain the control plane at different times: agents retry at intervals of up to 10 s.
+/// How long a holder must be stale before a node that is not stale replaces it. The wait is long
+/// because nodes lose and regain the control plane at different times: agents retry at intervals of
+/// up to 10 s.
 const STALE_PATIENCE: Duration = Duration::from_secs(15);
-/// The same for a degraded holder, which may get its routes a little later than this node, and for
-/// one without a default route, which nodes look for once a second.
+/// How long to wait before replacing a holder that is degraded or has no default route. The wait
+/// covers two harmless delays: the holder may get its routes a little later than this node, and
+/// nodes only check for a default route once a second.
 const DEGRADED_PATIENCE: Duration = Duration::from_secs(2);
-/// The same for a holder that is cut off or draining. If all nodes are cut off at once, they notice
-/// that within half a second of each other.
+/// How long to wait before replacing a holder that is cut off or draining. If all nodes are cut off
+/// at once, they notice it within half a second of each other.
 const SHORT_PATIENCE: Duration = INTERVAL.saturating_mul(3);
-/// A node with a penalty bids this much later, so that it hears the last bid of those without.
+/// A node with a penalty bids this much later, so that it first hears the bids of all nodes without
+/// a penalty.
 const PENALTY_DELAY: Duration = TICK.saturating_mul(3);
 /// The pauses between the announcements of a new holder. The last one repeats.
 const ANNOUNCEMENT_PAUSES_MS: [u64; 7] = [200, 300, 500, 1000, 1000, 2000, 30_000];
@@ -54,7 +60,7 @@ pub struct Sender {
     pub priority: Priority,
     /// Whether the sender is on this machine, and so shares the kernel's address.
     pub is_local: bool,
-    /// Whether the sender has not heard this node lately.
+    /// Whether the sender asks for a reply, because it has not heard this node lately.
     pub is_asking: bool,
     pub is_deaf: bool,
 }
@@ -73,7 +79,7 @@ struct OtherHolder {
     hardware_address: HardwareAddress,
     node: u64,
     is_local: bool,
-    /// Also set for a holder that this node is about to replace.
+    /// Whether the holder is giving up the address, or this node is about to replace it.
     is_leaving: bool,
     heard_at: Instant,
 }
@@ -87,18 +93,19 @@ pub struct Address {
     state: State,
     /// When the claims of others lapse.
     vacant_at: Instant,
-    /// The last other holder, for `HOLDER_TTL`.
+    /// The last other node that held the address. It is forgotten after `HOLDER_TTL`.
     other: Option<OtherHolder>,
-    /// The first and the last claim of a holder that should have given way to this node.
+    /// The times of the first and the latest claim of a rival holder that should have yielded to
+    /// this node.
     rivalry: Option<(Instant, Instant)>,
     foreign: Option<(HardwareAddress, Instant)>,
     must_add: bool,
     must_remove: bool,
 }
 
-/// How long a node with the penalty `own` waits before it replaces a holder; `None` if it does not.
-/// A stale node only replaces a holder whose network has failed, so that nothing else moves while
-/// the control plane is away.
+/// How long a node with the penalty `own` waits before it replaces a holder. Returns `None` if it
+/// never does. A stale node only replaces a holder whose network has failed, so that addresses
+/// otherwise stay put while the control plane is unreachable.
 fn patience(own: Penalty, holder: Penalty) -> Option<Duration> {
     if own >= holder {
         None
@@ -157,19 +164,20 @@ impl Address {
         self.foreign.filter(|(_, at)| now - *at < FOREIGN_TIME).map(|(user, _)| user)
     }
 
-    /// Returns whether the address was adopted.
+    /// Resumes holding the address, unless another node has claimed it recently. Returns whether
+    /// the address was adopted.
     pub fn adopt(&mut self, now: Instant) -> bool {
         let is_free = matches!(self.state, State::Standby | State::Bidding { .. })
             && self.other.is_none_or(|other| now - other.heard_at > TIMEOUT);
         if is_free {
-            // The announcement waits, in case another node has taken over and is about to say so.
+            // Delay the announcement, in case another node has taken over and is about to say so.
             self.state = State::Holding { announce_at: now + 2 * INTERVAL, n_announced: 0 };
             self.must_add = true;
         }
         is_free
     }
 
-    /// Distrusts what the node knew before it was paused for `gap`.
+    /// Discards what may have become outdated while the process was paused for `gap`.
     pub fn resume(&mut self, gap: Duration, now: Instant) {
         self.vacant_at = self.vacant_at.max(now + INTERVAL);
         (self.rivalry, self.worse_holder_since) = (None, None);
@@ -195,7 +203,7 @@ impl Address {
         }
     }
 
-    /// Returns whether this node should object at once.
+    /// Handles another machine's claim. Returns whether this node should object at once.
     pub fn receive(
         &mut self,
         claim: Claim,
@@ -220,8 +228,8 @@ impl Address {
             Claim::Holding => self.receive_holding(penalty, sender, own, now),
             Claim::Leaving if self.is_held() => self.announce_again(now),
             Claim::Leaving => {
-                // Only the first such claim of the last holder ends the wait, not those that
-                // follow a successor's bid.
+                // Only the holder's first `Leaving` claim makes the address vacant. Later ones must
+                // not end the wait that a successor's bid has started.
                 if self.other.is_none_or(|it| it.node == sender.identity.node && !it.is_leaving) {
                     self.vacant_at = now;
                     self.remember(sender, true, now);
@@ -245,7 +253,7 @@ impl Address {
         }
         let replaces = self.should_replace(penalty, now);
         if replaces && self.other.is_some_and(|it| !it.is_leaving) {
-            // The holder's earlier claims need not lapse first.
+            // Bid at once, without waiting for the holder's earlier claims to lapse.
             self.vacant_at = now;
         }
         self.remember(sender, replaces, now);
@@ -259,7 +267,8 @@ impl Address {
                     return self.announce_again(now);
                 }
             } else if sender.is_asking {
-                // The sender may be deaf. If it is not, its next message decides.
+                // The sender may be deaf, so do not yield yet. If it can hear, its next message
+                // settles the conflict.
                 return;
             }
         }
@@ -280,7 +289,9 @@ impl Address {
         now - *self.worse_holder_since.get_or_insert(now) >= patience
     }
 
-    /// A rival that hears others and still does not give way shows that this node cannot send.
+    /// Records a rival's claim, and returns whether the rival has persisted for longer than
+    /// `TIMEOUT`. If a rival hears other nodes but does not yield, this node's messages are not
+    /// getting out.
     fn has_lasting_rival(&mut self, now: Instant) -> bool {
         let ongoing = self.rivalry.filter(|(_, last)| now - *last < TIMEOUT);
         let first = ongoing.map_or(now, |(first, _)| first);
@@ -311,8 +322,8 @@ impl Address {
         (self.must_add, self.must_remove) = (false, must_remove);
     }
 
-    /// Neighbours may have learnt the address from another holder, which may also have removed it
-    /// from this machine.
+    /// Adds and announces a held address again. Neighbours may have learnt the address from another
+    /// holder, and a holder on this machine may have removed it from the kernel.
     fn announce_again(&mut self, now: Instant) {
         if let State::Holding { announce_at, n_announced } = &mut self.state {
             (*announce_at, *n_announced) = (now.min(*announce_at), 0);

@@ -175,7 +175,8 @@ impl Link {
         (0..self.machines.len()).filter(|n| self.machines[*n].kernel.contains_key(&ip)).collect()
     }
 
-    /// The holder of the first address. Each address must be only where the client thinks it is.
+    /// Returns the holder of the first address. Also asserts that each address is on exactly the
+    /// machine that the client expects.
     #[track_caller]
     fn holder(&self) -> usize {
         for ip in &self.ips {

@@ -1,7 +1,8 @@
-//! Finds the images of an archive.
+//! Finds the images in an archive.
 //!
-//! `index.json` lists those of an OCI layout. `manifest.json` is Docker's own list, the only one
-//! before Docker 25, and has only one platform of each image.
+//! An archive can list its images in two files. `index.json` belongs to the OCI layout.
+//! `manifest.json` is Docker's own format, and lists only one platform of each image. Docker before
+//! version 25 writes only `manifest.json`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -64,7 +65,8 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
     })
 }
 
-/// One image may have several variants for an architecture, such as `amd64/v2`.
+/// The OS, architecture and variant of an image. An architecture can have several variants, such as
+/// `amd64/v2`.
 fn platform(image: &SavedImage) -> (&str, &str, Option<String>) {
     #[derive(Deserialize)]
     struct Config {
@@ -142,13 +144,15 @@ impl Entries {
         self.bytes(name)?.map(|json| decode(name, &json)).transpose()
     }
 
-    /// The images of both lists. Docker's comes first, because it has the engine's own platform.
+    /// The images in `manifest.json` and in `index.json`. Those of `manifest.json` come first,
+    /// because they are for the engine's own platform.
     fn manifests(&self) -> Result<Vec<DockerManifest>> {
         let mut found: Vec<DockerManifest> = self.json("manifest.json")?.unwrap_or_default();
         let mut queue = VecDeque::from(["index.json".to_owned()]);
         let mut n_listed = found.len();
         while let Some(name) = queue.pop_front() {
-            // An index also lists the platforms that the engine does not have.
+            // The document may be missing, because an index also lists platforms that the engine
+            // does not have.
             let document = self.json::<Document>(&name)?;
             let paths = |all: Option<Vec<Descriptor>>| -> Vec<String> {
                 all.iter().flatten().map(|it| blob_path(&it.digest)).collect()
@@ -170,7 +174,8 @@ impl Entries {
         Ok(found)
     }
 
-    /// `None` for an attestation, and for an image whose blobs are not all in the archive.
+    /// Reads the image of a manifest. Returns `None` for an attestation, and for an image whose
+    /// blobs are not all in the archive.
     fn image(&self, manifest: &DockerManifest) -> Result<Option<SavedImage>> {
         let sections: Option<Vec<Section>> =
             manifest.layers.iter().flatten().map(|name| self.section(name)).collect();

@@ -1,8 +1,11 @@
 //! HTTP basic authentication (RFC 7617).
 //!
-//! Password hashes are slow on purpose, and anyone can make the proxy compute them. So they run
-//! outside of the asynchronous threads, few at a time and one for each client, and correct
-//! passwords are remembered.
+//! Password hashes are slow on purpose, and anyone can make the proxy compute them. Three measures
+//! limit the cost:
+//!
+//! - Hashes are computed on blocking threads, only a few at a time.
+//! - Each client can have only one hash computed at a time.
+//! - Correct passwords are remembered.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -25,22 +28,26 @@ use crate::filters::set_header;
 use crate::response::{Body, fail, respond};
 
 const MAX_RUNNING: usize = 2;
-/// Beyond this many waiting requests, those whose passwords are not remembered get a 503.
+/// The maximum number of requests that wait for a hash. Further requests get a 503, unless their
+/// password is remembered.
 const MAX_WAITING: u64 = 1024;
-/// When this many correct passwords are remembered, the namespace with the most forgets its own.
+/// The maximum number of remembered passwords. At the limit, the passwords of the namespace with
+/// the most entries are forgotten.
 const MAX_REMEMBERED: usize = 4096;
-/// `htpasswd` accepts no longer password, and SHA-crypt's time grows with the square of the length.
+/// The longest password, as in `htpasswd`. A limit is needed because the time of SHA-crypt grows
+/// with the square of the length.
 const MAX_PASSWORD_BYTES: usize = 256;
 
 pub struct PasswordChecker {
-    /// For each namespace, digests of a hash together with its password. A changed hash therefore
-    /// invalidates its entry.
+    /// The remembered passwords of each namespace. An entry is the digest of the password together
+    /// with its hash, so changing the hash invalidates the entry.
     correct: Mutex<HashMap<String, HashSet<Vec<u8>>>>,
     running: Arc<Semaphore>,
-    /// One permit for each client that has a check waiting or running. So a client's flood of
-    /// guesses delays another client by a single hash.
+    /// Lets each client wait for only one hash at a time. A client's flood of guesses then delays
+    /// another client by a single hash.
     turns: KeyedSemaphore<IpAddr, 1>,
-    /// The same for a namespace with slow hashes and many clients.
+    /// Similarly keeps a namespace with slow hashes and many clients from delaying other
+    /// namespaces.
     namespace_turns: KeyedSemaphore<String, MAX_RUNNING>,
     waiting: Arc<Quota>,
 }
@@ -81,8 +88,8 @@ impl PasswordChecker {
         let of_client = self.turns.acquire(client_key(client)).await;
         let turn = (of_client, self.namespace_turns.acquire(namespace.to_owned()).await);
         let running = Arc::clone(&self.running).acquire_owned().await.map_err(|_| busy())?;
-        // A browser sends many requests at once, and one of the others may have finished in the
-        // meantime.
+        // Check again after the wait. A browser sends many requests at once, and another of them
+        // may have verified the password meanwhile.
         if is_remembered() {
             return Ok(());
         }
@@ -170,7 +177,7 @@ mod tests {
         assert_eq!(flood.len() as u64, MAX_WAITING * 7 / 8);
         let mut other = check(0, "blue");
         assert!(other.as_mut().now_or_never().is_none());
-        // The other namespace's turn comes after the first of the flood.
+        // The other namespace's turn comes right after the first request of the flood.
         drop((running, flood.remove(0)));
         assert!(other.await.is_ok());
     }

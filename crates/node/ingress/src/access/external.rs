@@ -27,8 +27,8 @@ use crate::variables::Variables;
 use crate::{Proxy, forward};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The concurrent name lookups of a namespace. Each takes one of tokio's 512 blocking threads,
-/// which also load routes and check passwords.
+/// The maximum number of concurrent name lookups for one namespace. Each lookup takes one of
+/// tokio's 512 blocking threads, which are also needed to load routes and check passwords.
 const MAX_LOOKUPS_PER_NAMESPACE: usize = 64;
 
 pub type Lookups = KeyedSemaphore<String, MAX_LOOKUPS_PER_NAMESPACE>;
@@ -52,8 +52,8 @@ enum Error {
     Status(StatusCode),
 }
 
-/// Asks the service whether it admits the request. If not, the error is the response for the
-/// client. `namespace` is that of the Ingress that names the service.
+/// Asks the authentication service whether it admits the request. If not, the error is the response
+/// for the client. `namespace` is the namespace of the Ingress that names the service.
 pub async fn check(
     proxy: &Proxy,
     auth: &ExternalAuth,
@@ -149,7 +149,8 @@ async fn ask(
     Ok((response.status, response.headers))
 }
 
-/// A request with the client's headers, without a body, that describes the original one.
+/// Builds the request to the authentication service. It has the client's headers and no body, and
+/// further headers describe the original request.
 fn subrequest(auth: &ExternalAuth, variables: &Variables<'_>) -> Option<Parts> {
     let (mut parts, ()) = Request::new(()).into_parts();
     parts.method = auth.method.parse().ok()?;
@@ -196,8 +197,9 @@ async fn send(
         Some(service) => {
             let listed = proxy.0.backends.load().get(service).ok_or(Error::NoService)?;
             if service.namespace != namespace {
-                // Nobody in that namespace has asked for these requests. So its policies decide,
-                // and they neither use its idle connections nor eject its endpoints.
+                // The Service is in another namespace, which has not asked for these requests. Use
+                // separate endpoints, so that the requests are subject to that namespace's
+                // NetworkPolicies, and neither use its idle connections nor eject its endpoints.
                 Arc::new(proxy.0.pool.external(listed.ready.clone(), listed.is_h2c))
             } else {
                 listed
@@ -246,7 +248,7 @@ async fn resolve(
     if addresses.iter().any(|address| is_node_local(address.ip())) {
         return Err(Error::NodeLocal);
     }
-    // The resolver puts a family that the node can reach first.
+    // Keep only the first address family. The resolver sorts a reachable family first.
     let is_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     addresses.retain(|address| address.is_ipv4() == is_ipv4);
     Ok(addresses)

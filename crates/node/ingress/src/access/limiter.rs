@@ -1,7 +1,7 @@
-//! Limits each client's rate of requests and its requests in flight, for each Ingress.
+//! Limits the request rate and the concurrent requests of each client, separately for each Ingress.
 //!
-//! Rates follow nginx's `limit_req` with `nodelay`: a leaky bucket that refuses what would overflow
-//! it.
+//! Rates work like nginx's `limit_req` with `nodelay`: each client has a leaky bucket, and a
+//! request that would overflow the bucket is refused.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,8 +12,8 @@ use kontiki_routes::policy::Limits;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// When this many clients are known, the namespaces with many of them forget the half with the
-/// emptiest buckets, except for clients with requests in flight.
+/// The maximum number of tracked clients. At the limit, each namespace with many clients forgets
+/// the half whose buckets are emptiest. Clients with requests in flight are kept.
 const MAX_CLIENTS: usize = 32_768;
 
 #[derive(Default)]
@@ -42,7 +42,8 @@ impl Usage {
 }
 
 impl Limiter {
-    /// `None` if the request exceeds a limit, in which case it does not count.
+    /// Counts a request against the limits. Returns `None`, and does not count the request, if it
+    /// exceeds a limit.
     pub fn acquire(&self, ingress: &str, client: IpAddr, limits: &Limits) -> Option<Permit> {
         let now = Instant::now();
         let mut clients = self.0.lock();
@@ -75,8 +76,8 @@ impl Limiter {
     }
 }
 
-/// Spares the namespaces with less than half of the average number of clients, so that another
-/// namespace's traffic does not reset their limits.
+/// Forgets half of the clients of each namespace. A namespace with fewer than half the average
+/// number of clients is spared, so that another namespace's traffic does not reset its limits.
 fn forget_half(clients: &mut HashMap<(String, IpAddr), Usage>) {
     let mut by_namespace = HashMap::<&str, Vec<Instant>>::new();
     for ((ingress, _), usage) in &*clients {

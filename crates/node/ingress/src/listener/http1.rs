@@ -28,8 +28,9 @@ use crate::record::RecordedBody;
 use crate::tunnel::Tunnel;
 use crate::{Proxy, forward};
 
-/// Maximum number of a request's headers, as in nginx. For each request hyper allocates two arrays
-/// with 32 bytes for each possible header, and jemalloc's per-thread cache ends at 32 KiB.
+/// Maximum number of headers in a request, as in nginx. A higher limit would be slower: for each
+/// request, hyper allocates two arrays with 32 bytes per possible header, and jemalloc's per-thread
+/// cache only serves up to 32 KiB.
 const MAX_HEADERS: usize = 1000;
 /// How much of a request's head is kept to preserve the capitalization of header names.
 const MAX_RAW_HEAD_BYTES: usize = 16 * 1024;
@@ -44,8 +45,8 @@ fn builder() -> Builder {
         // Skipping a line such as `Content-Length : 5` would let a client smuggle a request past a
         // load balancer that obeys it.
         .ignore_invalid_headers(false)
-        // A client that closes its side has left, as in nginx. Otherwise nothing would end the
-        // long polls of clients that have closed their connections.
+        // Like nginx, assume that a client which closes its side has left. Otherwise nothing would
+        // end the long polls of clients that have disconnected.
         .half_close(false)
         // `Connection::idle` covers this without a timer for each request.
         .header_read_timeout(None)
@@ -79,7 +80,8 @@ pub(super) async fn serve(proxy: Proxy, client: Client, io: ClientIo, draining: 
     };
     if let Err(error) = result {
         tracing::debug!(peer = %connection.client.address, %error, "connection ended");
-        // hyper has only responded if it could not parse a request.
+        // hyper has only sent an error response if it failed to parse a request. Otherwise there is
+        // nothing left to deliver.
         if !error.is_parse() {
             return;
         }
@@ -99,7 +101,7 @@ struct Connection {
     proxy: Proxy,
     client: Client,
     draining: CancellationToken,
-    /// Only the connection's own task locks it.
+    /// The lock is uncontended, because only the connection's own task takes it.
     state: Mutex<State>,
 }
 
@@ -202,7 +204,7 @@ impl Service<Request<Incoming>> for Handler {
 
 struct ResponseBody {
     body: RecordedBody,
-    /// An error that waits for one poll, in which hyper writes what came before it.
+    /// An error that is delayed by one poll, so that hyper first writes the data that preceded it.
     error: Option<Error>,
     _active: ActiveRequest,
 }

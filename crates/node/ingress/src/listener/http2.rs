@@ -35,14 +35,14 @@ use crate::record::RecordedBody;
 use crate::streams::{BodySender, SEND_BUFFER_BYTES, SendError};
 use crate::{Proxy, forward, headers};
 
-/// The unread request bodies that one connection may hold. A load balancer's connection carries
-/// many clients, and it takes 16 stalled uploads to hold up the others.
+/// How much unread request data one connection may buffer. A load balancer's connection carries
+/// many clients, and with this window only 16 stalled uploads together can block the others.
 const CONNECTION_WINDOW_BYTES: u32 = 16 * STREAM_WINDOW_BYTES;
-/// How long frames are ignored that were on their way when the proxy reset their stream.
+/// After the proxy resets a stream, frames that were already in flight are ignored for this long.
 const RESET_STREAM_DURATION: Duration = Duration::from_secs(5);
 /// A connection is closed after this many invalid streams (CVE-2025-8671).
 const MAX_STREAM_ERRORS: usize = 1024;
-/// How long a client may take nothing of a response (nginx's `send_timeout`).
+/// How long a client may go without reading any of a response (nginx's `send_timeout`).
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn builder() -> Builder {
@@ -197,8 +197,8 @@ impl Handler {
         let (mut parts, mut body) = response.into_parts();
         let permit = match body.take_stream_admission() {
             StreamAdmission::Admitted(permit) => Some(permit),
-            // The proxy's own responses take memory while the client does not read them. They count
-            // as those of one namespace without a name.
+            // The proxy's own responses also take memory until the client reads them. They count
+            // against the namespace with the empty name.
             StreamAdmission::Uncounted => self.quota.acquire(""),
             StreamAdmission::Refused => None,
         };

@@ -1,7 +1,8 @@
-//! A connection's part of its port's quota.
+//! Counts one connection against the connection quota of the listening port.
 //!
-//! A connection has no namespace when it is accepted, and is `Unrouted` until it has a route. From
-//! then on it counts against the namespace of its latest route, also while it is idle or upgraded.
+//! A new connection belongs to no namespace, and is `Unrouted`. Once a request has matched a route,
+//! the connection counts against the namespace of its latest route, even while it is idle or
+//! upgraded.
 
 use std::fmt;
 
@@ -13,7 +14,7 @@ use super::unrouted::Ticket;
 use crate::metrics::count_excess;
 
 pub struct Slot {
-    /// Only the connection's own task locks it.
+    /// The lock is uncontended, because only the connection's own task takes it.
     state: Mutex<State>,
     /// Ends the connection after its current requests.
     pub(super) draining: CancellationToken,
@@ -29,8 +30,8 @@ impl Slot {
         Self { state: Mutex::new(State::Unrouted(ticket)), draining }
     }
 
-    /// Counts the connection against a namespace. If that has no room, this returns false, and the
-    /// connection is drained so that another namespace can have the slot.
+    /// Counts the connection against a namespace. If the namespace has no room, this returns false
+    /// and drains the connection, so that another namespace can use the slot.
     pub fn assign(&self, namespace: &str) -> bool {
         let mut state = self.state.lock();
         let moved = match &mut *state {

@@ -1,4 +1,4 @@
-//! An HTTP/2 connection's part of its port's streams.
+//! Counts the streams of one HTTP/2 connection against the quota of the listening port.
 //!
 //! Each stream counts against the namespace of its own route, because a load balancer's connection
 //! carries the requests of many namespaces.
@@ -8,18 +8,21 @@ use std::sync::Arc;
 use kontiki_base::fair_quota::Share;
 use parking_lot::Mutex;
 
-/// So many streams of a connection are not counted, and are served even if the quota is used up.
+/// This many streams of each connection are not counted, and are served even if the quota is used
+/// up.
 const FREE_STREAMS: u64 = 7;
-/// Further streams count in steps of this many, so that few of them take the quota's lock.
+/// Further streams are reserved in batches of this size, so that most streams do not take the
+/// quota's lock.
 const STREAMS_PER_STEP: u64 = 8;
 
-/// Only the connection's own task locks it.
+/// The streams of one connection. The lock is uncontended, because only the connection's own task
+/// takes it.
 #[derive(Debug)]
 pub struct StreamQuota(Mutex<Usage>);
 
 #[derive(Debug)]
 struct Usage {
-    /// An empty share of the connection's client.
+    /// An empty share for the connection's client, from which the namespaces' shares are created.
     client: Share,
     n_free: u64,
     counted: Vec<Counted>,
@@ -55,7 +58,7 @@ impl StreamQuota {
         Arc::new(Self(Mutex::new(Usage { client, n_free: 0, counted: Vec::new() })))
     }
 
-    /// `None` if the namespace or the client has used up its share.
+    /// Counts a new stream. Returns `None` if the namespace or the client has used up its share.
     pub fn acquire(self: &Arc<Self>, namespace: &str) -> Option<StreamPermit> {
         let mut usage = self.0.lock();
         let namespace = if usage.n_free < FREE_STREAMS {
@@ -93,7 +96,8 @@ impl Usage {
 }
 
 impl Counted {
-    /// Returns whether the quota allows so many streams. It always allows fewer.
+    /// Sets the number of streams, and returns whether the quota allows it. Shrinking always
+    /// succeeds.
     fn resize(&mut self, n_streams: u64) -> bool {
         let is_allowed = self.share.resize(n_streams.next_multiple_of(STREAMS_PER_STEP)).is_ok();
         if is_allowed {

@@ -1,8 +1,10 @@
-//! The connections of a port that have had no route yet, and so count against no namespace.
+//! Limits the *unrouted* connections of a port. These have not matched a route yet, and so count
+//! against no namespace.
 //!
-//! They may take three quarters of what the other connections leave. Beyond that, a new connection
-//! evicts the oldest one of the largest holder. Refusing it instead would let silent connections
-//! from many addresses keep all clients out.
+//! Unrouted connections may take three quarters of the capacity that routed connections leave.
+//! Beyond that, a new connection evicts the oldest unrouted connection of the client that has the
+//! most. Refusing the new connection instead would let silent connections from many addresses lock
+//! out all clients.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,7 +17,7 @@ use tokio::task::AbortHandle;
 
 use crate::metrics::count_refusal;
 
-/// The most unrouted connections, as a multiple of the port's free ones.
+/// There may be up to this many unrouted connections for each free slot of the port.
 const MULTIPLE_OF_FREE: u64 = 3;
 
 /// Who has opened a connection.
@@ -28,7 +30,7 @@ pub enum Holder {
 
 pub struct Unrouted {
     capacity: u64,
-    /// All connections of the port.
+    /// The quota for all connections of the port, routed or not.
     quota: Arc<Quota>,
     table: Mutex<Table>,
 }
@@ -37,9 +39,10 @@ pub struct Unrouted {
 struct Table {
     next_id: u64,
     len: u64,
-    /// Each holder's connections by their ids, which ascend with time.
+    /// The connections of each holder, by id. Older connections have lower ids.
     by_holder: HashMap<Holder, BTreeMap<u64, Entry>>,
-    /// The holders by their number of connections, and then by the age of their oldest one.
+    /// The holders, sorted by their number of connections, and then by the age of their oldest
+    /// connection. The last holder is the next to lose a connection.
     ranking: BTreeSet<(usize, Reverse<u64>, Holder)>,
 }
 
@@ -56,7 +59,7 @@ pub struct Key {
     id: u64,
 }
 
-/// Removes its connection from the unrouted ones when it is dropped.
+/// Keeps a connection in the table of unrouted connections until it is dropped.
 pub struct Ticket {
     unrouted: Arc<Unrouted>,
     pub key: Key,
@@ -68,8 +71,8 @@ impl Unrouted {
         Arc::new(Self { capacity, quota: Quota::new(capacity), table: Mutex::default() })
     }
 
-    /// Adds a new connection, and evicts others if it needs their room. The quota's limit for one
-    /// client applies to `client`.
+    /// Adds a new connection, and evicts other unrouted connections if there is no room. The
+    /// quota's per-client limit applies to `client`.
     pub fn admit(
         self: &Arc<Self>,
         holder: Holder,
@@ -88,8 +91,9 @@ impl Unrouted {
         Ok(Ticket { unrouted: Arc::clone(self), key })
     }
 
-    /// Names the task that ends if a connection is evicted. A connection that another thread evicts
-    /// before this call gets no route, and so ends with its first request or its time-out.
+    /// Sets the task to abort if the connection is evicted. Another thread may evict the connection
+    /// before this call. The connection then gets no route, and ends at its first request or its
+    /// timeout.
     pub fn set_task(&self, key: &Key, task: AbortHandle) {
         if let Some(entry) = self.table.lock().get_mut(key) {
             entry.task = Some(task);
@@ -144,8 +148,8 @@ impl Table {
 }
 
 impl Ticket {
-    /// Moves the connection's share to a namespace, and hands it over. The connection can then no
-    /// longer be evicted. `None` if it has been evicted already.
+    /// Moves the connection's share of the quota to a namespace, and returns the share. The
+    /// connection can then no longer be evicted. Returns `None` if it has been evicted already.
     pub fn take_share(&self, namespace: &str) -> Option<Result<Share, Exceeded>> {
         let mut table = self.unrouted.table.lock();
         if let Err(exceeded) = table.get_mut(&self.key)?.share.move_to(namespace) {

@@ -1,4 +1,4 @@
-//! Connections that begin with a header of the PROXY protocol.
+//! Tests of connections that begin with a PROXY protocol header.
 
 use kontiki_routes::ListenerProtocol;
 
@@ -27,7 +27,7 @@ async fn site() -> (Proxy, SocketAddr, SocketAddr) {
     site
 }
 
-/// Sends a header and a request, in pieces of a size. Returns all of the response.
+/// Sends a header and a request in pieces of `piece_bytes`. Returns the whole response.
 async fn ask(address: SocketAddr, header: &[u8], piece_bytes: usize) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();

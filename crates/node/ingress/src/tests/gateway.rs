@@ -1,4 +1,4 @@
-//! The features of HTTPRoutes and GRPCRoutes.
+//! Tests of the features of HTTPRoutes and GRPCRoutes.
 
 use std::net::IpAddr;
 
@@ -53,7 +53,8 @@ impl Gateway {
     }
 }
 
-/// A Gateway for a pod that the test plays, and a rule for HTTP that has not been set yet.
+/// Returns a Gateway, the listener on which the test acts as the pod, and an HTTP rule that has not
+/// been installed yet.
 async fn site() -> (Gateway, TcpListener, Rule) {
     let (pod, address) = listen().await;
     let gateway = Gateway::start(&[("web", address)]).await;

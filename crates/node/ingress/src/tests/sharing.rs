@@ -1,4 +1,4 @@
-//! One namespace floods the proxy, and another is still served.
+//! Tests that a namespace is still served while another namespace floods the proxy.
 
 use std::sync::mpsc;
 
@@ -18,7 +18,8 @@ const GET_BLUE: &str = "GET / HTTP/1.1|host: blue.io||";
 
 /// Starts a proxy at which the namespaces `red` and `blue` route `NAMESPACE.io` to `pod`.
 async fn two_teams(capacities: Capacities, pod: SocketAddr) -> (Proxy, SocketAddr) {
-    // Clients at this address have no limit of their own, so only that of a namespace applies.
+    // Trust this address, which exempts it from the per-client limit. Only the limits of namespaces
+    // then apply.
     let trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
     let proxy = Proxy(Arc::new(Shared { capacities, trusted_proxies, ..Shared::default() }));
     let [red, blue] = ["red.io", "blue.io"].map(|host| {
@@ -80,7 +81,8 @@ async fn silent_connections_of_one_namespace_evict_only_their_own() {
     proxy.set_local_pods(pods.chain([([127, 0, 0, 2].into(), "blue".into())]).collect());
     let mut routed = connect_from(10, address).await;
     assert!(is_blue_served(&mut routed).await);
-    // These are the oldest, and each pod of the flood has fewer.
+    // These two connections are the oldest, and their pod has more than any single pod of the
+    // flood. They must survive, because the flood's pods count together.
     let slow = [connect_from(2, address).await, connect_from(2, address).await];
     let mut flood = Vec::new();
     for host in red_pods {
@@ -123,7 +125,7 @@ async fn stalling_pod() -> SocketAddr {
     address
 }
 
-/// Opens streams until one is refused, and returns the others.
+/// Opens streams until one is refused, and returns the accepted streams.
 async fn open_streams(sender: &SendRequest<Bytes>, host: &str) -> Vec<Response<h2::RecvStream>> {
     let mut open = Vec::new();
     loop {
@@ -162,7 +164,7 @@ async fn unread_responses_without_a_route_count_as_streams() {
     assert_eq!(open_streams(&sender, "other.io").await.len(), 7 + 56);
 }
 
-/// Passes on lines, but not before the sender of `gate` has been dropped.
+/// A log sink that blocks until the sender of `gate` has been dropped.
 struct GatedSink {
     gate: mpsc::Receiver<()>,
     sink: reports::Sink,

@@ -90,7 +90,7 @@ impl BackendConnectors {
     }
 }
 
-/// Requires one of `names` in place of the server name.
+/// A verifier that requires one of `names` in the certificate, instead of the server name.
 #[derive(Debug)]
 struct AltNameVerifier {
     inner: Arc<dyn ServerCertVerifier>,

@@ -1,6 +1,10 @@
-//! Verifies the certificates of clients. Beyond what webpki and ring accept, it takes two things
-//! that servers with OpenSSL do: keys on the curve P-521, and certificates of X.509 version 1,
-//! which `openssl x509 -req` makes before OpenSSL 3.2.
+//! Verifies the certificates of TLS clients.
+//!
+//! For compatibility with servers that use OpenSSL, this accepts two things that webpki and ring do
+//! not:
+//!
+//! - keys on the curve P-521;
+//! - X.509 version 1 certificates, which `openssl x509 -req` creates before OpenSSL 3.2.
 
 #[cfg(test)]
 #[cfg(system_tests)]
@@ -63,7 +67,7 @@ impl SignatureVerificationAlgorithm for P521Sha512 {
     }
 }
 
-/// A verifier that trusts the authorities in a PEM bundle.
+/// Builds a verifier that trusts the CAs in a PEM bundle.
 pub(super) fn verifier(pem: &str) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     let authorities: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
     let mut roots = RootCertStore::empty();
@@ -86,7 +90,8 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     rest.is_empty().then_some(certificate)
 }
 
-/// Version 1 has no extensions, so there are no usages or constraints of its own to check.
+/// Parses a certificate if it has X.509 version 1. That version has no extensions, so there are no
+/// key usages or constraints to check.
 fn version_1<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     parse(der).filter(|it| it.version() == X509Version::V1 && it.extensions().is_empty())
 }
@@ -112,8 +117,9 @@ impl ClientCertVerifier for Verifier {
         self.webpki.root_hint_subjects()
     }
 
-    /// Only webpki builds chains and checks name constraints. So a certificate of version 1 must be
-    /// signed by a configured authority itself, and by one without such constraints.
+    /// Only webpki can build chains and check name constraints, and it rejects version 1. A version
+    /// 1 certificate must therefore be signed directly by a configured CA that has no name
+    /// constraints.
     fn verify_client_cert(
         &self,
         own: &CertificateDer<'_>,

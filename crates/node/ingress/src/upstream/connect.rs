@@ -28,8 +28,8 @@ use crate::record::Outcome;
 
 /// How long an attempt may be pending before the next one starts (as in RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// The same for the pod of a client's session, which one lost packet should not take away. Linux
-/// repeats a SYN after 1 s.
+/// The attempt delay for the pod to which a client is pinned. It is longer, so that one lost packet
+/// does not move the client to another pod. Linux repeats a SYN after 1 s.
 const PINNED_ATTEMPT_DELAY: Duration = Duration::from_millis(1250);
 /// How long a removed endpoint has to answer a probe. It allows for one lost SYN too.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -41,7 +41,8 @@ const MAX_TLS_SESSIONS: usize = 4096;
 static TLS_FOR_HTTP1: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"http/1.1"));
 static TLS_FOR_HTTP2: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"h2"));
 
-/// Connects to `first` or to another endpoint, and adds all that it tries to `tried`.
+/// Connects to `first`, or to another endpoint if that fails or is slow. Adds each attempted
+/// endpoint to `tried`.
 pub async fn open(
     upstream: &Upstream,
     first: Arc<Endpoint>,
@@ -83,7 +84,8 @@ async fn finish<T>(
             endpoint.restore();
             Ok(established)
         }
-        // The route may name the wrong protocol, and other routes may use the endpoint rightly.
+        // Do not eject the endpoint. This route may name the wrong protocol, while other routes use
+        // the endpoint correctly.
         Ok(Err(error)) => {
             tracing::debug!(address = %endpoint.address, %error, "handshake with a pod failed");
             Err(Cause::Handshake)
@@ -151,8 +153,8 @@ async fn attempt(
     (endpoint, connected)
 }
 
-/// Whether nothing answers at an address. A refusal is an answer: a pod that terminates closes its
-/// listener first.
+/// Whether nothing answers at an address. A refused connection counts as an answer, because a
+/// terminating pod closes its listener first.
 pub async fn is_unresponsive(address: SocketAddr, identity: Identity) -> bool {
     let connected = connect_within(address, identity, PROBE_TIMEOUT).await;
     matches!(connected, Err(Cause::ConnectTimeout | Cause::Unreachable))

@@ -1,7 +1,8 @@
 //! Cuts a pod off from the network at a deadline, even if the agent has died by then.
 //!
-//! The rules are in the pod's own namespace, where no reload of the machine's firewall removes
-//! them. They check two clocks: a set's timeout does not notice that the agent or the machine was
+//! The rules are in the pod's own network namespace, so that a reload of the machine's firewall
+//! does not remove them. They check both the timeout of an nftables set and the wall clock, because
+//! neither is enough alone. The timeout does not notice that the agent or the machine was
 //! suspended, and the wall clock can be set back.
 
 use std::fmt::Write as _;
@@ -15,10 +16,10 @@ fn table(id: &str) -> String {
     format!("kontiki_fence_{}", id.replace(|it: char| !it.is_ascii_alphanumeric(), "_"))
 }
 
-/// Lets packets pass for `remaining`, but not beyond `unix_s`. It replaces the fence with this
-/// `id`.
+/// Lets the pod's packets pass for `remaining`, but not after the Unix time `unix_s`. Replaces an
+/// earlier fence with the same `id`.
 pub async fn set(namespace: &Path, id: &str, remaining: Duration, unix_s: u64) -> Result<()> {
-    // A timeout of zero would mean none.
+    // nftables treats a timeout of zero as no timeout.
     let table = table(id);
     let ms = remaining.as_millis().max(10);
     let mut rules = format!(

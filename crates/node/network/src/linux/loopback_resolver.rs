@@ -1,12 +1,13 @@
-//! Leads 127.0.0.11, where Docker's containers find their DNS server, to the cluster's DNS address.
+//! Makes the cluster's DNS reachable at 127.0.0.11 inside a pod. Docker's containers find their DNS
+//! server at that address.
 //!
-//! A rule in the pod's own network namespace translates the destination, so no process of the node
-//! has a socket there, and the address keeps working while the agent is down.
+//! A rule in the pod's own network namespace translates the destination. No process of the node
+//! needs a socket there, so the address keeps working while the agent is down.
 //!
-//! A query to a loopback address normally has a loopback source, which only leaves the pod with
-//! `route_localnet`. That setting would also let packets from outside reach the pod's loopback
-//! addresses. Instead, a route gives these queries the pod's own address as their source. They then
-//! look like its other queries to the node, its NetworkPolicies and the DNS server.
+//! A query to a loopback address normally has a loopback source, and can only leave the pod if
+//! `route_localnet` is set. That setting would also let packets from outside reach the pod's
+//! loopback addresses. Instead, a route gives these queries the pod's own address as their source.
+//! The node, NetworkPolicies and the DNS server then treat them like the pod's other queries.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -24,7 +25,8 @@ const TABLE: &str = "ip kontiki_resolver";
 /// The index of `lo` in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
-/// Sets up the address in the pod that has the address `pod`. It is idempotent.
+/// Sets up 127.0.0.11 in the network namespace of the pod with the address `pod`. This is
+/// idempotent.
 pub async fn ensure(namespace: &Path, pod: Ipv4Addr, server: Ipv4Addr) -> Result<()> {
     namespace::within(namespace, move |handle, _host| async move {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()

@@ -1,9 +1,9 @@
-//! Connects the node to the pods of all other nodes: picks the path to each, and sets up the
+//! Connects the node to the pods of all other nodes. Picks the path to each peer, and sets up the
 //! tunnels, routes and firewall rules that those paths need.
 //!
-//! A node accepts packets on every clear-text path that a peer could choose, before it sends on any
-//! of them. So traffic between two nodes continues while one has changed paths and the other has
-//! not.
+//! Before a node sends on any unencrypted path, it accepts packets on every such path that a peer
+//! could choose. Traffic between two nodes therefore continues while only one of them has changed
+//! paths.
 
 mod endpoints;
 mod family;
@@ -32,8 +32,8 @@ use crate::{
     Announcement, Backend, Cidr, Error, NodeNetwork, Obstacle, Path, Peer, Result, VxlanEnd,
 };
 
-/// Further nodes of a machine get a WireGuard port from this range, which lies above Linux's
-/// ephemeral ports.
+/// If a machine has several nodes, the additional nodes get a WireGuard port from this range. It
+/// lies above Linux's ephemeral ports.
 const SPARE_PORTS: std::ops::Range<u16> = 61_000..65_000;
 
 /// The tunnels that the kernel supports.
@@ -52,17 +52,17 @@ pub struct Mesh {
     /// The configured MTU of pods.
     mtu: Option<u32>,
     tunnels: OnceCell<Tunnels>,
-    /// The pod CIDR and the peers of the last pass, whose tunnel entries need not be made again.
-    /// Held during a pass.
+    /// The pod CIDR and the peers that were last configured, so that their tunnel entries need not
+    /// be added again. The lock is held while the mesh is configured.
     applied: tokio::sync::Mutex<Option<(Cidr, BTreeSet<Peer>)>>,
-    /// By pod CIDR.
+    /// The path to each peer, by pod CIDR.
     paths: Mutex<BTreeMap<Cidr, Path>>,
     pub endpoints: Mutex<Endpoints>,
-    /// Set once the endpoints that an earlier agent has chosen have been read from the kernel.
+    /// Set once the tunnel endpoints that the previous agent chose have been read from the kernel.
     adoption: OnceCell<()>,
 }
 
-/// The parts of the node that a pass works with.
+/// The parts of the node that are needed to configure the mesh.
 pub struct Node<'a> {
     pub handle: &'a Handle,
     pub network: &'a NodeNetwork,
@@ -137,9 +137,11 @@ impl Mesh {
         Tunnels { vxlan, wireguard, announcement, problem }
     }
 
-    /// Determines the node's announcement. Peers send by VXLAN as soon as they see it. So if an
-    /// older agent, which made no announcements, has connected this node's pods, VXLAN is brought
-    /// up here already.
+    /// Determines the tunnel endpoints that the node announces.
+    ///
+    /// Peers send by VXLAN as soon as they see the announcement. If the node already has pods from
+    /// an older agent that made no announcements, VXLAN is therefore brought up here, ahead of the
+    /// first configuration.
     pub async fn prepare(&self, handle: &Handle, firewall: &Firewall) -> Result<()> {
         let names = &self.names;
         let Some(vxlan) = &self.tunnels(handle).await.vxlan else {
@@ -420,7 +422,7 @@ impl Mesh {
     }
 
     /// Removes the routes and stops the tunnels. The node's announcement stays valid, so that the
-    /// next pass can bring them back.
+    /// next configuration can bring them back.
     pub async fn suspend(&self, handle: &Handle) -> Result<()> {
         *self.applied.lock().await = None;
         self.paths.lock().clear();

@@ -71,7 +71,8 @@ impl Linux {
 
     pub(super) async fn attach_pod(&self, attachment: &PodAttachment) -> Result<Ipv4Addr> {
         let address = self.attach_link(attachment).await?;
-        // Few programs use the address, so the pod runs even if its kernel or runtime refuses it.
+        // Few programs use 127.0.0.11, so the pod still runs if its kernel or runtime refuses the
+        // setup.
         if let Some(server) = attachment.loopback_resolver
             && let Err(error) =
                 loopback_resolver::ensure(&attachment.namespace(), address, server).await
@@ -140,8 +141,9 @@ impl Linux {
         Ok(links::index_of(&connect()?, &self.host_link(pod_uid)).await?.is_some())
     }
 
-    /// Whether a connected pod has a link to the bridge, or has lost one. Another plugin may have
-    /// chosen the very address that was allocated for the pod, so that alone proves nothing.
+    /// Whether a connected pod belongs on the bridge: it has a link to the bridge, or has lost that
+    /// link. Having the allocated address is no proof, because another plugin may have chosen the
+    /// same address.
     async fn is_on_bridge(&self, attachment: &PodAttachment, plan: &Plan) -> Result<bool> {
         Ok(self.is_built_in()
             && (self.has_host_link(&attachment.pod_uid).await?
@@ -176,7 +178,7 @@ impl Linux {
         self.update_rules().await
     }
 
-    /// Gives a namespace the link to the bridge, or what it lacks of that link.
+    /// Connects a pod's network namespace to the bridge, or completes a partial link.
     async fn connect_pod(&self, pod_uid: &str, namespace: &Path, plan: Plan) -> Result<()> {
         let handle = connect()?;
         match (namespace::has(namespace, &plan).await?, plan.ipv6) {
@@ -207,8 +209,9 @@ impl Linux {
             return Err(failed(format!("invalid CNI_IFNAME {interface:?}: expected {POD_LINK}")));
         }
         if command == "DEL" {
-            // The host's end has the same name for all sandboxes of a pod, so it may belong to a
-            // newer one. The address stays with the pod until it is released.
+            // Only remove the pod's end. The host's end has the same name for all sandboxes of a
+            // pod, so it may belong to a newer sandbox. The pod keeps its address until that is
+            // released.
             return namespace::disconnect(&namespace).await.map(|()| None);
         }
         if !self.is_built_in() {

@@ -1,8 +1,8 @@
 //! A VXLAN tunnel to the pods of other nodes.
 //!
-//! No addresses are learned or resolved. Each node's end has the first address of its pod prefix
-//! and a hardware address derived from it, so everything about a peer follows from its prefix, its
-//! address and its VXLAN ID.
+//! No addresses are learned or resolved. A node's end of the tunnel has the first address of the
+//! node's pod CIDR, and a hardware address that is derived from it. A peer's pod CIDR, address and
+//! VXLAN ID are therefore enough to configure the tunnel.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -43,9 +43,11 @@ pub struct Vxlan {
 }
 
 impl Vxlan {
-    /// Adopts the interface or creates it, which fails if the kernel has no VXLAN. A machine can
-    /// have only one interface per VXLAN ID, so the interface exists even while it is unused, and
-    /// further nodes of the machine get IDs of their own.
+    /// Adopts or creates the interface. Fails if the kernel has no VXLAN.
+    ///
+    /// A machine can have only one interface per VXLAN ID. The interface therefore exists even
+    /// while it is unused, to reserve the ID, and additional nodes on the machine get their own
+    /// IDs.
     pub async fn open(handle: &Handle, name: &str, cluster_end: VxlanEnd) -> Result<Self> {
         for end in [cluster_end, self::cluster_end(name)] {
             create(handle, name, end).await?;
@@ -64,9 +66,10 @@ impl Vxlan {
         Err(kernel(format!("create tunnel {name}"), &reason))
     }
 
-    /// Gives the interface its addresses and brings it up. Returns its index. Peers accept only
-    /// packets from the node's address, so `source` is that address, or `None` if it belongs to a
-    /// NAT router.
+    /// Configures the interface and brings it up. Returns its index.
+    ///
+    /// `source` is the node's address, because peers accept packets only from there. It is `None`
+    /// if that address belongs to a NAT router.
     pub async fn ensure(
         &self,
         handle: &Handle,
@@ -92,7 +95,8 @@ impl Vxlan {
             let change = LinkVxlan::new(name, self.end.id).local(source).build();
             let changed = handle.link().change(change).execute().await;
             check(changed, &[], format!("source address of {name}"))?;
-            // The interface caches the route to each peer together with the source address.
+            // Flush the route cache, in which the interface keeps the old source address for each
+            // peer.
             programs::set_sysctl("net/ipv4/route/flush", "1")?;
         }
         links::raise_tunnel(handle, name, pod_cidr, mtu).await

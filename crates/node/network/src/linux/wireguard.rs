@@ -17,7 +17,8 @@ use super::netlink::{self, ACK, Attributes, DUMP, Message};
 use super::{check, kernel, links};
 use crate::{Address, Cidr, Peer, PublicKey, Result, WireGuardEnd};
 
-/// Next to VXLAN's port, and not 51820, which the machine's own VPN is likely to have.
+/// The default port, next to VXLAN's. WireGuard's usual port 51820 is likely taken by the machine's
+/// own VPN.
 pub const PORT: u16 = 8473;
 /// The outer IPv4 and UDP headers, and WireGuard's header and tag.
 pub const OVERHEAD_BYTES: u32 = 60;
@@ -56,8 +57,8 @@ pub struct WireGuard {
 }
 
 impl WireGuard {
-    /// Takes the key of the interface if that exists, and a new one otherwise. `None` if the kernel
-    /// has no WireGuard.
+    /// Reuses the key of an existing interface, or generates a new key. Returns `None` if the
+    /// kernel has no WireGuard.
     pub fn open(name: &str, port: u16) -> Result<Option<Self>> {
         let family = netlink::generic_family("wireguard");
         let Some(family) = family.map_err(|error| kernel("look for WireGuard", &error))? else {
@@ -82,8 +83,8 @@ impl WireGuard {
         }
     }
 
-    /// Creates the interface with its key and brings it up. Removes all peers but `peers`. Returns
-    /// its index.
+    /// Creates the interface with the node's key and brings it up. Removes all peers except
+    /// `peers`. Returns the interface's index.
     pub async fn ensure(
         &self,
         handle: &Handle,
@@ -109,7 +110,8 @@ impl WireGuard {
         links::raise_tunnel(handle, name, pod_cidr, mtu).await
     }
 
-    /// Adds or updates a peer. The kernel accepts from it only packets from its own pod CIDRs.
+    /// Adds or updates a peer. The kernel only accepts the peer's packets if their source is in the
+    /// peer's pod CIDRs.
     pub fn add_peer(&self, peer: &Peer, end: WireGuardEnd) -> Result<()> {
         self.set(&with_peer(&self.name, &peer_settings(peer, end)))
     }
@@ -149,7 +151,8 @@ fn private_key(description: &[Message]) -> Option<[u8; 32]> {
     netlink::find(&description.first()?.attributes, DEVICE_PRIVATE_KEY)?.try_into().ok()
 }
 
-/// A long list of peers is spread over several messages.
+/// The attribute `kind` of each peer. The kernel spreads a long list of peers over several
+/// messages.
 fn peer_attributes(description: &[Message], kind: u16) -> impl Iterator<Item = &[u8]> {
     description
         .iter()

@@ -7,7 +7,8 @@ use super::pick::{MARK, MARK_INVERSE, MASQUERADED, PICKED};
 use crate::isolation::proxy_class;
 use crate::{Address, Cidr, Features, SocketAddress};
 
-/// The name of an empty chain, which the tables of releases without a traffic process lack.
+/// The name of an empty chain that marks the table as written by a release with a traffic process.
+/// The tables of earlier releases lack this chain.
 pub const MARKER_CHAIN: &str = "traffic_process";
 
 /// The parameters of the fixed part.
@@ -112,11 +113,12 @@ impl<A: Address> Frame<A> {
         )
     }
 
-    /// The hooks that rewrite packets: destinations on the way in, sources on the way out. Before
-    /// them, packets with forged loopback addresses are dropped.
+    /// The hooks that translate addresses: destinations on the way in, sources on the way out.
+    /// Packets with forged loopback addresses are dropped first.
     ///
-    /// A pod of another node on this machine gets Services from that node's table, which lacks this
-    /// node's host ports. They have a later hook, so that the pod's own node takes precedence.
+    /// If another node shares this machine, its pods get Services from that node's table, which
+    /// lacks this node's host ports. A second hook serves these host ports. It runs later, so that
+    /// the pod's own node takes precedence.
     fn translation(&self) -> String {
         let bridge = &self.bridge;
         let pod_cidr = self.pod_cidr;
@@ -129,13 +131,15 @@ impl<A: Address> Frame<A> {
             0 => "iifname != \"lo\"".to_owned(),
             _ => format!("iifname \"{bridge}\""),
         };
-        // Other implementations use the same bits of the mark for purposes of their own.
+        // If another program implements Services, it may use the same bits of the packet mark. Then
+        // only touch connections to the Service CIDR.
         let own = if self.features.services {
             String::new()
         } else {
             format!("ct original {ip} daddr {} ", self.service_cidr)
         };
-        // Without a translation, NodePorts, load balancers and host ports are closed ports.
+        // Without LAN access, packets from other machines skip the translation, so that NodePorts,
+        // load balancers and host ports appear closed to them.
         let from_lan = match (self.lan_access, self.n_pods) {
             (true, _) => String::new(),
             (false, 0) => format!("iifname != \"lo\" {ip} saddr != {cluster_cidr} return\n    "),

@@ -1,4 +1,4 @@
-//! Docker's DNS address within pods.
+//! Tests that pods reach the cluster's DNS at Docker's address, 127.0.0.11.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -21,7 +21,7 @@ fn queries_reach_the_server_from_the_pods_address_without_an_agent() {
     };
     let pods =
         vec![attachment(2, &processes[0], Some(GATEWAY)), attachment(3, &processes[1], None)];
-    // The second round is that of a restarted agent.
+    // The second round simulates a restarted agent.
     for pods in [pods.clone(), pods] {
         machine.run(move || connect(pods)).join().unwrap();
     }

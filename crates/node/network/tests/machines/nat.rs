@@ -63,7 +63,8 @@ fn poll([first, second]: [&Node; 2]) {
     }
 }
 
-/// Whether a node accepts VXLAN from external addresses, which it does if it also sends there.
+/// Whether a node uses the external addresses of its peers. Its rules accept VXLAN from the
+/// addresses to which it sends.
 fn uses_external_address(machine: &Machine, node: &Node) -> bool {
     machine.output(&format!("nft list table inet kontiki_{}", node.hash())).contains("198.51.100.")
 }

@@ -23,9 +23,11 @@ use crate::{Error, Result};
 const NAMESPACE: &str = "k8s.io";
 /// The largest message that containerd sends by default.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// How much of a response is buffered while nobody reads it, as with a layer whose receiver waits.
+/// How much of a response is buffered while nobody reads it. That happens when a layer is exported
+/// to a slow receiver.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// All calls share the connection, so its window must not be used up by such responses.
+/// All calls share the connection, so its window must be large enough that unread responses cannot
+/// use it up.
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * STREAM_WINDOW_BYTES;
 
 /// Connects on first use, and again whenever the connection is lost. Clones share the connection.

@@ -67,7 +67,8 @@ impl Cri {
         self.unary(UPDATE_CONTAINER_RESOURCES, request, CALL_TIMEOUT).await
     }
 
-    /// CRI can only send the image's stop signal.
+    /// Sends a signal through containerd's own API, because CRI can only send the image's stop
+    /// signal.
     pub(super) async fn kill_inner(&self, id: &str, signal: &str) -> Result<()> {
         let signal = signal_number(signal)?;
         let request = KillRequest { container_id: id.into(), exec_id: String::new(), signal };
@@ -77,8 +78,8 @@ impl Cri {
         }
     }
 
-    /// A sandbox is removed with its containers. Logs go first, because nothing would find them if
-    /// the agent ended in between.
+    /// Removes a container, or a sandbox with its containers. The logs are deleted first, because
+    /// nothing would find them if the agent died between the two steps.
     pub(super) async fn remove_inner(&self, id: &str) -> Result<()> {
         let mut members = Vec::new();
         let (path, id, sandbox_labels) = match if_found(self.status(id).await)? {

@@ -37,7 +37,7 @@ impl Cri {
         if spec.sandbox.is_empty() {
             return Err(Error::Refused("containerd only runs containers in a sandbox".into()));
         }
-        // Not the cached one, which lacks the pod's annotations.
+        // Fetch the sandbox's status, because the cached sandbox lacks the pod's annotations.
         let status = self.sandbox_status(&spec.sandbox).await?;
         let mut sandbox = Sandbox::of(&status);
         self.check(spec, &sandbox).await?;
@@ -72,7 +72,8 @@ impl Cri {
         };
         let Id { id } =
             self.unary(CREATE_CONTAINER, request, CALL_TIMEOUT).await.map_err(name_conflict)?;
-        // Before the name is ours, a container of an unfinished call looks like an orphan.
+        // Look for orphans only after the container has been created. Until we hold the name, the
+        // container of another unfinished call would look like an orphan.
         if let Err(error) = self.remove_orphans(&spec.labels).await {
             return self.remove_inner(&id).await.and(Err(error));
         }
@@ -239,7 +240,7 @@ fn namespaces(spec: &ContainerSpec, sandbox: &Sandbox) -> Result<NamespaceOption
     Ok(options)
 }
 
-/// containerd limits swap by the memory limit too.
+/// Converts resources for CRI. containerd also applies the memory limit to swap.
 pub(super) fn resources(resources: ContainerResources) -> LinuxContainerResources {
     LinuxContainerResources {
         cpu_period: resources.cpu_quota_us.map_or(0, |_| CPU_PERIOD_US),

@@ -1,5 +1,7 @@
-//! What a containerd can do, which depends on its version and its configuration. Both can change
-//! with a restart, so it is asked each time; ordinary pods need none of it.
+//! Detects the features of containerd, which depend on its version and configuration.
+//!
+//! Both can change when containerd restarts, so the result is not cached. Ordinary pods need none
+//! of these checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -40,7 +40,8 @@ use crate::{Error, Image, Result};
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Removing an image waits until its layers are deleted.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(600);
-/// CRI learns of changes through containerd's own API from events, usually within milliseconds.
+/// How long to wait for CRI to notice a change that was made through containerd's own API. CRI
+/// learns of it from an event, usually within milliseconds.
 const CRI_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const CRI_SYNC_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -48,11 +49,11 @@ const CRI_SYNC_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(crate) struct ImageState {
     hosts: Mutex<hosts::Hosts>,
-    /// The process of containerd for which `recover_store` has run.
+    /// The socket of the containerd process for which `recover_store` has run.
     recovered: tokio::sync::Mutex<Option<SocketId>>,
-    /// The configuration of containerd, by the socket that its process has created.
+    /// The cached configuration of containerd, with the socket of the process that it came from.
     daemon_config: tokio::sync::Mutex<Option<(SocketId, DaemonConfig)>>,
-    /// The lists of names of the images that have been found not to be checkpoints.
+    /// The images that are known not to be checkpoints, keyed by their lists of names.
     not_checkpoints: Cache<()>,
     /// Held while the sandbox image is loaded, so that pods that start together load it once.
     pause_lock: tokio::sync::Mutex<()>,
@@ -88,16 +89,16 @@ impl Cri {
         if image.repo_tags.len() > 1 || self.is_in_use(&image).await? {
             return Ok(());
         }
-        // First, so that the removal also deletes the layers.
+        // Remove the view first, so that removing the image also deletes the layers.
         self.remove_view(&image.id).await?;
         let remove = pb::ImageRequest::new(&image.id);
         let (): () = self.unary(pb::REMOVE_IMAGE, remove, REMOVE_TIMEOUT).await?;
         self.release_views().await
     }
 
-    /// Provides the image that containerd starts sandboxes from. An existing containerd names its
-    /// own. If that cannot be pulled, our pause image takes its name, so that a node needs no
-    /// registry.
+    /// Makes sure that the image for sandboxes is present. A containerd that the administrator has
+    /// installed may name another image than ours. If that image cannot be pulled, our pause image
+    /// is tagged with its name, so that a node needs no registry.
     pub(crate) async fn ensure_pause(&self) -> Result<()> {
         let wanted = self.daemon_config().await.sandbox_image;
         let _guard = self.images.pause_lock.lock().await;
@@ -110,7 +111,7 @@ impl Cri {
             let Err(error) = self.pull_inner(&wanted.full(), None).await else {
                 return Ok(());
             };
-            // A digest names one content, for which no other image may stand in.
+            // A reference with a digest names exact content, so our image cannot replace it.
             if wanted.digest.is_some() || matches!(error, Error::Unreachable(_)) {
                 return Err(error);
             }

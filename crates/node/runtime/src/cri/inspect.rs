@@ -1,4 +1,5 @@
-//! Lists and inspects containers and sandboxes, which CRI keeps apart.
+//! Lists and inspects containers and sandboxes. CRI has separate calls for the two, which this
+//! module combines.
 
 use std::collections::BTreeMap;
 
@@ -99,7 +100,7 @@ impl Cri {
         let containers = containers
             .into_iter()
             .map(|it| (records::read::<ContainerRecord>(&it.annotations).name, it.id));
-        // The objects of other clients have the empty name.
+        // Objects that other clients have created have an empty name, and must not match.
         Ok(sandboxes.chain(containers).find(|it| !name.is_empty() && it.0 == name).map(|it| it.1))
     }
 
@@ -159,8 +160,9 @@ impl Cri {
     }
 }
 
-/// Whether containerd gave up a start before the program could run, because the call was canceled:
-/// the agent or containerd was stopped. It records only the text of Go's error.
+/// Whether containerd gave up a start before the program could run, because the call was canceled.
+/// That happens when the agent or containerd is stopped. containerd records only the text of the Go
+/// error.
 pub(super) fn is_start_canceled(status: &ContainerStatus) -> bool {
     // Earlier parts of the message can quote the container's command.
     let cause = status.message.trim_end_matches(": unknown");
@@ -192,8 +194,9 @@ fn container(status: ContainerStatus) -> Container {
     let state = match status.state() {
         messages::ContainerState::Created => ContainerState::Created,
         messages::ContainerState::Running => ContainerState::Running { started_ms },
-        // This is no failure of the container. containerd cannot start it again, but the caller
-        // replaces a created container that it cannot start, and keeps the attempt's number.
+        // A canceled start is not a failure of the container, so report it as created. containerd
+        // cannot start it again, but the caller then replaces the container without counting a
+        // restart.
         messages::ContainerState::Exited if is_start_canceled(&status) => ContainerState::Created,
         messages::ContainerState::Exited => exited(status.exit_code),
         messages::ContainerState::Unknown => exited(UNKNOWN_EXIT_CODE),

@@ -1,8 +1,8 @@
-//! Lists sandboxes and containers, however large the list is.
+//! Lists sandboxes and containers, even if the list is too large for one CRI message.
 //!
-//! CRI has no paging, repeats all annotations in a list, and sends no message above 16 MiB, which
-//! a few dozen pods can exceed. Then the ids are read from containerd's directories, and each item
-//! is requested on its own. Items that have ended never change, so they are requested only once.
+//! CRI has no paging, includes all annotations in a list, and sends no message above 16 MiB. A few
+//! dozen pods can exceed that. In that case, the ids are read from containerd's directories, and
+//! each item is requested separately. Items that have ended never change, so they are cached.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -24,8 +24,8 @@ use super::messages::{
 use super::{CALL_TIMEOUT, features, file_error, if_found, records};
 use crate::{Result, labels};
 
-/// How long a list that was too large is not requested again. containerd encodes all of it before
-/// it fails.
+/// After a list was too large, how long to wait before requesting it whole again. The attempt is
+/// expensive, because containerd encodes the whole list before it fails.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const CONCURRENT_REQUESTS: usize = 4;
 
@@ -76,7 +76,8 @@ pub(super) async fn list_containers(
         Ok::<_, Status>(found.containers)
     };
     if !filter.pod_sandbox_id.is_empty() {
-        // The status of a container does not name its sandbox.
+        // There is no fallback for this filter, because the status of a container does not name its
+        // sandbox.
         return Ok(whole.await?);
     }
     connection.lists.containers.get(connection, &filter.label_selector, whole).await
@@ -93,7 +94,8 @@ impl<T: Item> List<T> {
         let overflowed_at = if is_of_one_pod { None } else { *self.overflowed_at.lock() };
         if overflowed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
             match whole.await {
-                // The first is containerd's limit, and the second this client's.
+                // `ResourceExhausted` comes from containerd's size limit, and `OutOfRange` from
+                // this client's.
                 Err(it) if matches!(it.code(), Code::ResourceExhausted | Code::OutOfRange) => {
                     *self.overflowed_at.lock() = Some(Instant::now());
                 }

@@ -1,7 +1,9 @@
-//! Removes the containers and sandboxes that containerd has, but its CRI plugin has lost track of.
+//! Removes *orphans*: containers and sandboxes that exist in containerd, but that its CRI plugin
+//! has lost track of.
 //!
 //! That happens if the plugin cannot undo a failed start, or cannot load a container on a full
-//! disk. The name is then free, and once it is used again, containerd no longer starts.
+//! disk. The plugin then lets a new container take the orphan's name. With two containers of the
+//! same name, containerd fails at its next start.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,7 @@ const NAME_LABELS: [&str; 5] =
     [labels::POD_UID, labels::POD_NAME, labels::POD_NAMESPACE, labels::CONTAINER, labels::ATTEMPT];
 
 impl Cri {
-    /// Removes the orphans with the name that these labels give.
+    /// Removes the orphans whose name would be made from these labels.
     pub(super) async fn remove_orphans(&self, labels: &BTreeMap<String, String>) -> Result<()> {
         let condition = |name: &&str| Some(format!(",labels.{name:?}=={:?}", labels.get(*name)?));
         // The sandboxes of other clients lack our labels.

@@ -23,13 +23,13 @@ use super::{CALL_TIMEOUT, Cri};
 use crate::streams::read_ahead;
 use crate::{AttachSpec, Error, ExecSpec, Input, Output, Resize, Result, Session, Size, Streams};
 
-/// The pause between checks whether containerd has closed a connection. The kernel gives up a
-/// closed socket's unsent data after some minutes without progress.
+/// Interval between checks whether containerd has closed a connection. It must be well below the
+/// few minutes after which the kernel discards the unsent data of a closed socket.
 const CLOSE_POLL: Duration = Duration::from_secs(20);
 
-/// How long an attachment holds back its input if the container prints nothing. containerd starts
-/// to copy the input before it attaches the output, and does not report when it has done so. The
-/// container's answer to input that is sent at once could therefore be lost.
+/// How long an attach session delays its input if the container prints nothing. containerd starts
+/// to copy the input before it attaches the output, and does not report when the output is
+/// attached. Without the delay, the container's response to the first input could be lost.
 const ATTACH_DELAY: Duration = Duration::from_millis(500);
 
 /// The two ends of a connection to the streaming server.
@@ -64,7 +64,8 @@ impl Cri {
     }
 }
 
-/// containerd refuses a request without any stream, and one for standard error with a terminal.
+/// Adjusts the channels to what containerd accepts. It refuses a request without any stream, and a
+/// request for standard error with a terminal.
 fn requested(wanted: Channels) -> Channels {
     let stderr = wanted.stderr && !wanted.tty;
     Channels { stdout: wanted.stdout || !stderr, stderr, ..wanted }
@@ -96,8 +97,8 @@ async fn connect(url: &str, channels: Channels) -> Result<(Tunnel, Addresses)> {
     Ok((client::remote_command(upgraded, channels), addresses))
 }
 
-/// Completes when the server has closed its socket. Our own socket only shows that after all data
-/// has been read, so the kernel's table of sockets is consulted.
+/// Completes when the server has closed its socket. This reads the kernel's table of sockets,
+/// because our own socket only shows the close after all data has been read.
 async fn closed_by_server(Addresses { client, server }: Addresses) {
     const ESTABLISHED: &str = "01";
     let [local, remote] = [server, client].map(|it| format!(":{:04X}", it.port()));
@@ -115,7 +116,8 @@ async fn closed_by_server(Addresses { client, server }: Addresses) {
     }
 }
 
-/// Input is sent after the first output, or after `input_delay`.
+/// Wraps a tunnel in a session. Input is held back until the first output arrives, or for at most
+/// `input_delay`.
 fn session(
     Tunnel { to_node, from_node }: Tunnel,
     wanted: Channels,
@@ -146,7 +148,7 @@ fn session(
             Err(status) => Some(Err(Error::Unreachable(status.message))),
             Ok(Frame { channel: channel::ERROR, data, .. }) => {
                 if let Some(ended) = ended.take() {
-                    // The caller need not want the exit code.
+                    // The caller may have dropped the future for the exit code.
                     let _ =
                         ended.send(exit_code(&data).map_err(|failure| Error::Refused(failure.0)));
                 }

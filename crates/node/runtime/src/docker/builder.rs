@@ -1,5 +1,5 @@
-//! Builds images through the engine's API, for commands that find no `docker` command. This is the
-//! classic builder, because BuildKit needs a session with its own client.
+//! Builds images through Docker Engine's API, for machines that lack the `docker` command. This
+//! uses the classic builder, because BuildKit needs a session with its own client.
 
 use std::collections::HashMap;
 

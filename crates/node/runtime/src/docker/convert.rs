@@ -100,7 +100,7 @@ pub fn image(found: ImageInspect) -> Image {
     }
 }
 
-/// To Docker, 0 means the default.
+/// Converts an image's health check. Docker uses 0 for a default value.
 fn health_check(found: HealthConfig, shell: &[String]) -> HealthCheck {
     let count = |number: i64| (number > 0).then(|| i32::try_from(number).unwrap_or(i32::MAX));
     let seconds = |ns: i64| count(ns.saturating_add(999_999_999) / 1_000_000_000);
@@ -258,7 +258,7 @@ pub fn event(message: EventMessage) -> Option<Event> {
     Some(Event { id: actor.id?, pod_uid, kind })
 }
 
-/// Docker's zero time (year 1) and garbage are 0.
+/// Parses a timestamp. Docker's zero time (year 1) and invalid text become 0.
 fn unix_ms(text: Option<&str>) -> u64 {
     let parsed = text.and_then(|text| chrono::DateTime::parse_from_rfc3339(text).ok());
     parsed.map_or(0, |time| time.timestamp_millis().max(0) as u64)

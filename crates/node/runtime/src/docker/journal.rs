@@ -1,8 +1,12 @@
 //! Protects images on Docker from power cuts.
 //!
-//! The engine registers a layer without syncing its files, and never unpacks a layer that it has.
-//! So a pull is recorded before it begins, and its record is removed once the engine's disk is
-//! synced. If a record outlasts a boot, the image is removed with its layers and pulled again.
+//! The engine registers a layer without syncing its files, so a power cut can leave the layer
+//! damaged. Another pull does not repair it, because the engine never unpacks a layer that it
+//! already has.
+//!
+//! Each pull is therefore recorded in a journal before it begins, and the record is removed once
+//! the engine's disk has been synced. If a record is still there after a reboot, the image is
+//! removed with its layers and pulled again.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -19,7 +23,8 @@ use crate::{Error, Image, Result, Runtime};
 #[derive(Serialize, Deserialize)]
 struct Entry {
     boot_id: String,
-    /// The image that had the reference before the pull, and is intact.
+    /// The id of the image that had the reference before the pull. That image is known to be
+    /// intact.
     previous_id: Option<String>,
 }
 
@@ -29,8 +34,8 @@ pub(super) struct Journal {
     boot_id: String,
 }
 
-/// Removes the record of a pull that is cancelled, as that of one that fails. After a reboot, it
-/// would hide an image that somebody has built or loaded under that name.
+/// A guard that removes the record of a pull if the pull is cancelled. A leftover record would,
+/// after a reboot, hide an image that somebody has since built or loaded under that name.
 struct Cancellation<'a>(&'a Journal, &'a str);
 
 impl Drop for Cancellation<'_> {
@@ -52,7 +57,8 @@ impl Docker {
         self
     }
 
-    /// Runs `fetch`, which pulls or builds the image of a reference, under the journal.
+    /// Runs `fetch`, which pulls or builds the image for `reference`, and records it in the
+    /// journal.
     pub(super) async fn fetch_durably<'a>(
         &self,
         reference: &str,
@@ -84,7 +90,8 @@ impl Journal {
         fetch: impl Fn() -> BoxFuture<'a, Result<Image>>,
     ) -> Result<Image> {
         if let Some(Entry { previous_id, .. }) = self.interrupted(reference) {
-            // Layers can only be removed with an image, so the pull is completed first.
+            // Complete the pull first, because damaged layers can only be removed together with an
+            // image.
             let suspect = fetch().await?;
             if previous_id.as_ref() != Some(&suspect.id) {
                 tracing::warn!(reference, "a reboot has interrupted a pull; replacing the image");
@@ -106,7 +113,8 @@ impl Journal {
         fetched
     }
 
-    /// A record that cannot be read was not synced, so its pull had not begun.
+    /// The record of a pull that an earlier boot left unfinished. An unreadable record is ignored:
+    /// it was never synced, so the pull had not begun.
     fn interrupted(&self, reference: &str) -> Option<Entry> {
         let entry: Entry = serde_json::from_slice(&fs::read(self.path(reference)).ok()?).ok()?;
         (entry.boot_id != self.boot_id).then_some(entry)

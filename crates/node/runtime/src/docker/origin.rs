@@ -1,8 +1,11 @@
-//! Tells commands what an image of the engine consists of, and whether it came from a registry.
+//! Describes an image in Docker Engine for commands, including whether it came from a registry.
 //!
-//! The classic image store only records a digest for a repository after a pull or a push. The
-//! containerd image store reports one for every tag, so other signs count there: the identity that
-//! recent engines record, or else an index with platforms that were never downloaded.
+//! How the origin is detected depends on the engine's image store:
+//!
+//! - The classic store records a digest for a repository only after a pull or a push.
+//! - The containerd store reports a digest for every tag, so that proves nothing. Recent engines
+//!   record the image's origin as its `identity`. Otherwise, an image counts as pulled if its index
+//!   has platforms that were never downloaded.
 
 use bollard::models::ImageInspect;
 use bollard::query_parameters::ListImagesOptions;
@@ -15,8 +18,8 @@ use crate::{Error, Result};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NamedImage {
     pub id: String,
-    /// Whether `id` is the digest of the config. In the containerd image store, it is that of a
-    /// manifest or an index.
+    /// Whether `id` is the digest of the config. In the containerd image store, the id is the
+    /// digest of a manifest or an index instead.
     pub is_config_id: bool,
     pub tags: Vec<String>,
     pub os: String,
@@ -29,7 +32,8 @@ pub struct NamedImage {
 }
 
 impl Docker {
-    /// `None` if no image has this name. A name such as `db` never matches the start of an id.
+    /// Looks up an image by name. Returns `None` if there is none. A name such as `db` is never
+    /// taken for the prefix of an id.
     pub async fn named_image(&self, reference: &str) -> Result<Option<NamedImage>> {
         let client = self.client(CALL_TIMEOUT).await?;
         let found = match client.inspect_image(&with_tag(reference)).await.map_err(Error::from) {
@@ -54,8 +58,9 @@ impl Docker {
         }))
     }
 
-    /// A build produces every manifest of its index, and a pull only fetches one platform. An
-    /// engine that lists no manifests (before API 1.47) counts as having pulled the image.
+    /// Whether an image's index lists platforms that the engine does not have. That indicates a
+    /// pull, because a build produces every manifest of its index. An engine that lists no
+    /// manifests (before API 1.47) counts as having pulled the image.
     async fn lacks_platforms(&self, name: &Name<'_>) -> Result<bool> {
         let options = ListImagesOptions {
             filters: Some([("reference".to_owned(), vec![name.familiar()])].into()),

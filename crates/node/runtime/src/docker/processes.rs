@@ -17,22 +17,23 @@ use crate::{AttachSpec, Error, ExecResult, ExecSpec, Resize, Result, Session, Si
 
 /// The pause between checks whether a command has started or ended.
 const EXEC_POLL: Duration = Duration::from_millis(100);
-/// How often an abandoned command is checked until it has started. A busy engine can take longer
-/// than a probe's timeout.
+/// How many times to check whether an abandoned command has started, so that it can be killed. A
+/// busy engine can take longer to start a command than a probe's timeout.
 const START_POLLS: u32 = 300;
-/// After the streams of a command have ended, its exit code is polled: the first and the longest
-/// interval.
+/// The first and the longest interval for polling a command's exit code after its streams have
+/// ended.
 const FIRST_EXIT_POLL: Duration = Duration::from_millis(5);
 const MAX_EXIT_POLL: Duration = Duration::from_secs(1);
-/// The engine does not answer questions about a process while it waits for its last output.
+/// The timeout for asking for the PID of a process. The engine does not answer while it waits for
+/// the last output of that process.
 const PID_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells
 /// use. Kubernetes has no such feature, so this sequence is chosen such that nobody types it.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^";
 
-/// A command whose caller waits for its result. Docker would let it continue without the caller,
-/// for example after the timeout of a probe, so dropping this kills it.
+/// Kills a command when dropped, unless the command has ended. Docker would otherwise let it run on
+/// after the caller has given up, for example after the timeout of a probe.
 struct KillOnDrop {
     client: bollard::Docker,
     exec: String,
@@ -84,8 +85,8 @@ fn pid(found: &ExecInspectResponse) -> Option<i32> {
     i32::try_from(found.pid?).ok().filter(|pid| *pid > 1)
 }
 
-/// The engine reports a command that could not be started like one that has failed, with its own
-/// message as the output.
+/// Builds the result of a command. The engine reports a command that could not be started like an
+/// ordinary failure, with the engine's message as the output. That case becomes an error.
 fn exec_result(ended: &ExecInspectResponse, output: String) -> Result<ExecResult> {
     if pid(ended).is_none() && output.starts_with("OCI runtime exec failed") {
         return Err(Error::Refused(output.trim_end().to_owned()));
@@ -120,7 +121,7 @@ async fn command_exit(client: bollard::Docker, exec: String) {
     }
 }
 
-/// The same for a container's main process.
+/// Like [`command_exit`], for a container's main process.
 async fn container_exit(client: bollard::Docker, id: String) {
     let found = tokio::time::timeout(PID_TIMEOUT, client.inspect_container(&id, None)).await;
     if let Ok(Ok(found)) = found {

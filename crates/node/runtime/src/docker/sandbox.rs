@@ -34,8 +34,8 @@ impl Docker {
 
     async fn start_sandbox(&self, id: &str) -> Result<()> {
         let started = self.start(id).await;
-        // An engine that has not answered may still be starting the sandbox. A removal would kill
-        // it as soon as it runs, so no sandbox would ever last on a slow machine.
+        // Do not remove the sandbox after a timeout, because the engine may still be starting it.
+        // On a slow machine, every sandbox would be killed as soon as it runs.
         if !matches!(started, Ok(()) | Err(Error::Unreachable(_))) {
             self.remove(id).await?;
         }

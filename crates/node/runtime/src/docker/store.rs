@@ -1,4 +1,4 @@
-//! The layers and tags of images on Docker, whose API has no call that reads a single layer.
+//! Implements `ImageStore` for Docker, whose API has no call that reads a single layer.
 
 use bollard::query_parameters::TagImageOptions;
 use futures::FutureExt as _;

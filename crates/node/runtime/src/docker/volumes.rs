@@ -74,8 +74,9 @@ impl Docker {
         Ok(found)
     }
 
-    /// A tar archive of a volume, whose root is `.`. The engine only reads a volume for a
-    /// container, so this creates one that never starts. Returns its id for [`Self::close_volume`].
+    /// Reads a volume as a tar archive whose root is `.`. The engine can only read a volume through
+    /// a container, so this creates a container that never starts. Pass the returned container id
+    /// to [`Self::close_volume`].
     pub async fn read_volume(&self, name: &str) -> Result<(String, Archive)> {
         self.ensure_pause().await?;
         let mount = Mount {

@@ -19,7 +19,7 @@ pub(super) struct Images {
     stalling: BTreeSet<String>,
     pulled: BTreeSet<String>,
     removed: BTreeSet<String>,
-    /// How often the images of references were replaced in their registry, and which of these
+    /// For each reference, how often its image was replaced in the registry, and which of these
     /// versions was pulled last.
     versions: BTreeMap<String, (u32, u32)>,
     /// The registry user who may pull each private image.
@@ -29,8 +29,8 @@ pub(super) struct Images {
 }
 
 impl Images {
-    /// The image that the engine has by a reference or an id. With `has_all`, it also has those
-    /// that it never pulled.
+    /// Finds a local image by reference or id. With `has_all`, images that were never pulled count
+    /// as present too.
     pub(super) fn find(&self, name: &str, has_all: bool) -> Option<Image> {
         if let Some(store) = &self.store {
             return store.find(name);
@@ -113,7 +113,8 @@ pub(super) fn not_found(reference: &str) -> Error {
 }
 
 impl Fake {
-    /// A simulated archive is a list of references. Any other has no images.
+    /// Loads a simulated archive, which is a list of references as text. Any other archive counts
+    /// as empty.
     pub(super) async fn load_names(&self, mut archive: Archive) -> Result<Vec<String>> {
         if self.has_image_store() {
             return self.load_into_store(archive).await;

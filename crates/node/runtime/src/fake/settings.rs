@@ -1,4 +1,4 @@
-//! The faults and features that a test can give the fake.
+//! Methods by which a test injects faults into the fake runtime, and chooses its features.
 
 use std::time::Duration;
 

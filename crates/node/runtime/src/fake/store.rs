@@ -16,9 +16,9 @@ use crate::{Archive, Error, Image, Result};
 
 #[derive(Default)]
 pub(super) struct Store {
-    /// By their paths in archives.
+    /// The blobs, by their paths in archives.
     files: BTreeMap<String, Bytes>,
-    /// By tag.
+    /// The images, by tag.
     images: BTreeMap<String, ImageContent>,
 }
 

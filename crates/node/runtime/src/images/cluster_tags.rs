@@ -1,8 +1,8 @@
-//! The tags under which nodes hold the images of their clusters.
+//! The tags under which nodes store cluster images in their container runtime.
 //!
 //! Several nodes and clusters can share an engine. Each node therefore has its own tag for an
-//! image, `kontiki.internal/CLUSTER/NODE/NAMESPACE/NAME:ID`, and the engine removes the image with
-//! its last tag.
+//! image, `kontiki.internal/CLUSTER/NODE/NAMESPACE/NAME:ID`. The engine deletes the image when the
+//! last tag is removed.
 
 use kontiki_cluster_images::{ClusterImage, HOST};
 
@@ -29,7 +29,7 @@ impl NodeTags {
         format!("{}{}/{}:{}", self.prefix, image.namespace(), image.name(), image.id())
     }
 
-    /// The image for which any node of this cluster has a tag.
+    /// Parses the tag of any node of this cluster, and returns the image that it stands for.
     pub fn parse(&self, tag: &str) -> Option<ClusterImage> {
         let (_node, rest) = tag.strip_prefix(&self.cluster_prefix)?.split_once('/')?;
         ClusterImage::parse(&format!("{HOST}/{rest}"))

@@ -1,4 +1,5 @@
-//! Access to the layers of a runtime's images, with which a node holds images for its cluster.
+//! Low-level access to the layers and tags of a runtime's images. A node needs it to store and
+//! export cluster images.
 
 use futures::future::BoxFuture;
 use serde::Deserialize;
@@ -6,7 +7,8 @@ use serde::Deserialize;
 use crate::{Archive, Result};
 
 pub trait ImageStore: Send + Sync {
-    /// What a local image consists of; `None` when it is not here.
+    /// The platform and the layers of a local image, or `None` if the runtime does not have the
+    /// image.
     fn content<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<ImageContent>>>;
     /// Reads one of the blobs in [`ImageContent::blobs`].
     fn read_blob<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Archive>>;

@@ -1,8 +1,9 @@
-//! Keeps the last output of a process for a slow client.
+//! Keeps the last output of a process from being lost when the client reads slowly.
 //!
-//! While a process runs, a slow client slows it down. Once it has ended, runtimes do not wait:
-//! Docker discards what it could not pass on within two seconds, and still reports success. So from
-//! then on, the output is read into memory.
+//! While a process runs, a slow client just slows it down. Once the process has ended, runtimes
+//! stop waiting: Docker discards the output that it cannot deliver within two seconds, and still
+//! reports success. This module therefore reads the remaining output into memory when the process
+//! ends.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -17,14 +18,15 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{Output, Result};
 
-/// Twice the largest default send buffer of a TCP socket, which is more than a runtime holds back.
+/// The maximum amount of buffered output. It is twice the largest default send buffer of a TCP
+/// socket, which is more than a runtime can have pending.
 const MAX_BYTES: usize = 8 << 20;
 const EXIT_POLL: Duration = Duration::from_millis(100);
 
 type Chunks = BoxStream<'static, Result<Output>>;
 
-/// Passes on `output`, and reads ahead of the consumer once `ended` has completed. That future is
-/// not polled before the consumer has first fallen behind.
+/// Forwards `output`, and starts to buffer it once `ended` has completed. `ended` is only polled
+/// after the consumer has fallen behind for the first time.
 pub(crate) fn after(
     ended: impl Future<Output = ()> + Send + 'static,
     mut output: Chunks,

@@ -1,4 +1,4 @@
-//! Containers and sandboxes that CRI has lost track of.
+//! Tests the removal of containers and sandboxes that CRI has lost track of.
 
 use kontiki_runtime::Runtime as _;
 use nix::sys::signal::{Signal, kill};
@@ -77,6 +77,7 @@ async fn task_that_cri_does_not_know_prevents_no_removal() {
     node.cri.remove("kontiki_a").await.unwrap();
     node.cri.remove(&web).await.unwrap();
     assert_only(&other);
-    // A shim whose sandbox ends before its other tasks stays idle. On a node, the agent ends it.
+    // Kill the shim, which stays idle if its sandbox ends before its other tasks. On a real node,
+    // the agent does this.
     let _ = kill(shim, Signal::SIGKILL);
 }

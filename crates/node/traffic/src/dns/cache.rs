@@ -1,10 +1,10 @@
-//! Caches the responses of resolvers, as they were received.
+//! Caches the responses of upstream resolvers, exactly as they were received.
 //!
 //! The key is the whole query (`Message::identity`), so a client never gets a response that was
 //! made for other flags or options.
 //!
-//! All namespaces read all entries, but an entry counts against the one that has fetched it. When
-//! the cache is full, the largest namespace loses its oldest entries.
+//! All namespaces share the entries, but each entry counts against the namespace that fetched it.
+//! When the cache is full, the namespace that uses the most memory loses its oldest entries.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -28,13 +28,13 @@ struct Entry {
 #[derive(Default)]
 pub struct Cache {
     entries: HashMap<Arc<[u8]>, Entry>,
-    /// `None` stands for the clients that are not known as pods.
+    /// The usage of each namespace. The key `None` stands for clients that are not known pods.
     by_namespace: HashMap<Option<Arc<str>>, Usage>,
     size_bytes: usize,
 }
 
-/// The entries that one namespace has added, the oldest first. It is never empty. An entry that has
-/// been replaced counts until its turn to be evicted.
+/// The entries that one namespace has added, oldest first. The list is never empty. An entry that
+/// has been replaced still counts until it is due for eviction.
 #[derive(Default)]
 struct Usage {
     added: VecDeque<Added>,
@@ -67,7 +67,8 @@ impl Cache {
         let key = Arc::<[u8]>::from(key);
         let since = Instant::now();
         let entry = Entry { response: response.clone(), since, seconds: seconds.min(MAX_SECONDS) };
-        // `insert` would keep the old key, by whose address `evict` recognizes an entry.
+        // Remove the old entry first. `insert` would keep the old key, and `evict` identifies an
+        // entry by the address of its key.
         self.entries.remove(&key);
         self.entries.insert(Arc::clone(&key), entry);
         let usage = self.by_namespace.entry(namespace).or_default();

@@ -1,11 +1,13 @@
-//! Serves DNS over UDP, in rounds: a round reads the socket until it is empty, and then sends its
-//! responses together.
+//! Serves DNS over UDP. The server works in *rounds*: it reads the socket until it is empty, and
+//! then sends all responses together.
 //!
-//! All pods share the socket's queue, and the kernel drops whatever arrives when that is full. So
-//! each client, and each namespace, gets only a share of a round. Dropping its further queries
-//! costs less than sending them does, and the queue stays short. A client that waits for its
-//! responses loses nothing unless it or its namespace has more than its share outstanding, however
-//! many queries it sends per second.
+//! All pods share the socket's queue, and the kernel drops new queries when the queue is full. To
+//! keep one pod from filling it, each client and each namespace gets only a share of a round, and
+//! further queries are dropped. Dropping a query is cheaper than sending it, so the queue stays
+//! short even during a flood.
+//!
+//! The shares limit outstanding queries, not the rate. A client that waits for its responses loses
+//! nothing, unless it or its namespace has more than a share outstanding.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
@@ -26,16 +28,19 @@ use super::responder::Responder;
 use super::wire::{Received, Request};
 use crate::socket::Socket;
 
-/// The datagrams of one system call.
+/// The number of datagrams that one system call reads.
 const BATCH: usize = 16;
 const MAX_BATCHES_PER_ROUND: usize = 512;
-/// The queries of one client in a round. That is twice what a socket of the default size can queue.
+/// The maximum number of queries of one client in a round. That is twice what a socket of the
+/// default size can queue.
 pub(super) const CLIENT_SHARE: usize = 512;
-/// The queries of all pods of a namespace in a round, after the first [`UNATTRIBUTED_QUERIES`].
+/// The maximum number of queries of one namespace in a round, not counting the round's first
+/// [`UNATTRIBUTED_QUERIES`].
 const NAMESPACE_SHARE: usize = 2048;
-/// The first queries of a round count against no namespace, so that a usual round looks up no pod.
+/// This many queries at the start of a round count against no namespace, so that an ordinary round
+/// needs no lookups of pods.
 const UNATTRIBUTED_QUERIES: usize = 256;
-/// A query counts once more for each such part of its response, before that is truncated.
+/// A query counts as one more query for each this many bytes of its response, before truncation.
 const BYTES_PER_QUERY: usize = 1024;
 /// The size of the socket's queues. About 10,000 queries fit.
 const QUEUE_BYTES: usize = 4 << 20;
@@ -95,7 +100,7 @@ impl Server {
 }
 
 impl Round {
-    /// Fails with `WouldBlock` if the socket is empty afterwards.
+    /// Runs one round. Returns `WouldBlock` if the round has emptied the socket.
     fn run(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         let is_empty = (0..MAX_BATCHES_PER_ROUND).any(|_| self.receive(buffer) < BATCH);
         send_all(&self.socket, &self.responses);
@@ -118,7 +123,8 @@ impl Round {
             let namespace = self.namespace_of(*client.ip());
             let of_namespace = namespace.as_ref().and_then(|it| self.used_by_namespace.get(it));
             if of_namespace.is_some_and(|used| *used >= NAMESPACE_SHARE) {
-                // The client's further queries are dropped without a lookup.
+                // Use up the client's share, so that its further queries are dropped without
+                // looking up the namespace.
                 self.used.insert(*client.ip(), CLIENT_SHARE);
                 metrics::count_refusal(Limit::Datagrams);
                 continue;
@@ -141,7 +147,8 @@ impl Round {
         self.responder.client(client.into()).namespace
     }
 
-    /// Returns the size of the whole response, if there is one already.
+    /// Handles one datagram. Returns the size of the response before truncation, or 0 if there is
+    /// no response yet.
     fn handle(&mut self, datagram: &[u8], client: SocketAddrV4) -> usize {
         let (response, max_bytes) = match Received::read(datagram) {
             None => return 0,
@@ -161,7 +168,7 @@ impl Round {
         n_bytes
     }
 
-    /// `Upstream` limits how many of these tasks wait.
+    /// Resolves a query in a new task. `Upstream` limits how many of these tasks can wait.
     fn resolve(&self, request: Request, client: SocketAddrV4) {
         let socket = Arc::clone(&self.socket);
         let responder = Arc::clone(&self.responder);

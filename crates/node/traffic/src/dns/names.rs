@@ -30,7 +30,7 @@ use crate::service::{Catalog, Host, Service, ServicePort};
 pub const MAX_RECORDS: usize = 4096;
 /// The version of the specification that the names follow, as the data of a TXT record.
 const VERSION: &[u8] = b"\x051.1.0";
-/// The labels of a Service's name that a client has extended by a search domain.
+/// The number of labels to allocate room for: a Service's name with a search domain appended.
 const USUAL_LABELS: usize = 10;
 
 /// The result of a lookup in the zone.

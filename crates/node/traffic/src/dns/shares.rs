@@ -1,6 +1,8 @@
-//! Divides a limited resource among clients: each may hold as much as it leaves free. One client
-//! thus gets half at most, the next one a quarter, and a modest one is still served. The pods of a
-//! namespace together get three quarters of what the others leave.
+//! Divides a limited resource fairly among DNS clients.
+//!
+//! A client may hold only as much as it leaves free. One client thus gets at most half, the next
+//! one a quarter, and a client that needs little is still served. The pods of a namespace together
+//! get at most three quarters of what the others leave.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ const LIMITS: Limits = Limits { client: 1, namespace: 3, counts_growth_as_free: 
 
 pub struct Client {
     pub ip: IpAddr,
-    /// Set if the address is known to be that of a pod on this node.
+    /// The client's namespace, if the client is known to be a pod on this node.
     pub namespace: Option<Arc<str>>,
 }
 

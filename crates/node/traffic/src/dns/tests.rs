@@ -375,7 +375,7 @@ async fn host_entries_have_addresses_and_reverse_names() {
     assert!(FAMILIES.dns_responses.with_labels(&["hosts", "NOERROR"]).get() >= 5);
 }
 
-/// Held by the tests that have datagrams dropped, because the process has one counter of those.
+/// Serializes the tests that cause dropped datagrams, because they share the process's counter.
 pub(super) static DROPS_DATAGRAMS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[tokio::test]

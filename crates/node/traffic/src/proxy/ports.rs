@@ -1,8 +1,8 @@
-//! Decides which sockets serve the ports that the routes name.
+//! Decides which sockets the proxy needs for the ports in its routes.
 //!
-//! A port of the shared addresses has one socket for all addresses, which also gets the clients of
-//! Gateways' dedicated addresses. Any other port of a dedicated address has a socket for that
-//! address alone, so that the machine's programs can use the port at the other addresses.
+//! A port of the shared addresses gets one wildcard socket, which also receives the connections to
+//! Gateways' dedicated addresses. A port that only a dedicated address uses gets a socket for that
+//! address alone, so that other programs can use the port at the machine's other addresses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,8 +17,8 @@ use crate::socket::{Protocol, SocketKey};
 pub struct WantedPorts {
     /// Each socket with the port whose routes it serves at the shared addresses.
     pub sockets: BTreeMap<SocketKey, u16>,
-    /// The sockets for dedicated addresses that are only needed while the socket for all addresses
-    /// cannot be opened.
+    /// The sockets for dedicated addresses that are only needed while the wildcard socket cannot be
+    /// opened.
     pub fallbacks: Vec<SocketKey>,
     /// Gateway ports that collide with `ingress-http-port` or `ingress-https-port`.
     pub conflicts: Vec<PortStatus>,
@@ -70,7 +70,7 @@ fn protocol(port: &OpenPort) -> Protocol {
     }
 }
 
-/// Whether the kernel refuses one socket while the other is open.
+/// Whether two sockets conflict, so that the kernel refuses one while the other is open.
 pub fn overlap(one: SocketKey, two: SocketKey) -> bool {
     (one.protocol, one.address.port()) == (two.protocol, two.address.port())
         && (one.address.ip().is_unspecified() || two.address.ip().is_unspecified())

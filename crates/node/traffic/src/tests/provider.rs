@@ -1,4 +1,5 @@
-//! What a provider's network needs of a node: health checks, the PROXY protocol and floating IPs.
+//! Tests of the features that a hosting provider's network needs: health checks, the PROXY protocol
+//! and floating IPs.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Pods on machines that have died. These tests need root, because some kernels let only root
-//! attach a filter to a TCP socket.
+//! Tests of requests to pods whose machines have died. They need root, because some kernels let
+//! only root attach a filter to a TCP socket.
 
 use std::os::fd::AsFd;
 

@@ -1,4 +1,4 @@
-//! Handshakes with certificates that OpenSSL has made.
+//! Tests of handshakes with client certificates that OpenSSL has created.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
 
-/// The two authorities have the same name. Without extensions, OpenSSL 3.0 signs version 1.
+/// Creates the certificates. The two CAs have the same name. OpenSSL 3.0 creates version 1 if a
+/// certificate has no extensions.
 const SCRIPT: &str = r#"
 new() { openssl req -newkey ec -pkeyopt "ec_paramgen_curve:$2" -nodes -subj "/CN=$3" -keyout "$1.key" $4; }
 sign() { new "$1" "$2" client | openssl x509 -req -days 2 -CA "$3.crt" -CAkey "$3.key" -out "$1.crt" $4; }

@@ -69,8 +69,9 @@ struct Response {
     body: Body,
 }
 
-/// `None` if the head is invalid or incomplete. How early an invalid head is recognized depends on
-/// the reads, so the two cases are not told apart.
+/// Parses a response that arrives in the given reads. Returns `None` if the head is invalid or
+/// incomplete. The two cases are not distinguished, because the reads decide how early an invalid
+/// head is recognized.
 fn read_response<'a>(
     is_head_request: bool,
     reads: impl IntoIterator<Item = &'a [u8]>,

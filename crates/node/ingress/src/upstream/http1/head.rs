@@ -20,8 +20,8 @@ pub const MAX_HEADERS: usize = 1000;
 /// Maximum number of interim responses to one request. Some servers send `102 Processing`
 /// periodically.
 const MAX_INTERIM_RESPONSES: usize = 1000;
-/// Maximum size of all the empty lines before the heads of one request's responses. Each read
-/// counts as progress, so no time-out would end an endless stream of them.
+/// Maximum total size of the empty lines that may precede the responses to one request. Each read
+/// counts as progress, so no timeout would end an endless stream of empty lines.
 const MAX_BLANK_BYTES: usize = 16 * 1024;
 
 pub struct Head {
@@ -148,8 +148,8 @@ pub fn has_empty_line(input: &[u8]) -> bool {
     input.windows(2).any(|it| it == b"\n\n") || input.windows(3).any(|it| it == b"\n\r\n")
 }
 
-/// Converts headers that were parsed from `raw`. The values share one copy of it, and not the
-/// larger read buffer, because HPACK's table may keep them for long.
+/// Converts headers that were parsed from `raw`. The values share one copy of `raw` instead of the
+/// larger read buffer, because HPACK's table may keep them alive for a long time.
 pub fn header_map(raw: &[u8], fields: &[httparse::Header<'_>]) -> Result<HeaderMap, Error> {
     let copy = Bytes::copy_from_slice(raw);
     let mut headers = HeaderMap::with_capacity(fields.len());

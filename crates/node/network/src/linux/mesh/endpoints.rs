@@ -1,4 +1,5 @@
-//! Pings the peers that have an external address, so that `nat` can choose where their tunnels end.
+//! Pings the peers that have an external address. From the replies, the `nat` module decides
+//! whether the tunnel to a peer uses its internal or its external address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -22,7 +23,7 @@ pub struct Endpoints {
 struct Candidate {
     external: ExternalAddress,
     search: Search,
-    /// The external address, if the last configuration has used it.
+    /// The peer's external address, if the last configuration used it for the tunnel.
     applied: Option<Ipv4Addr>,
     last_round: u64,
 }
@@ -60,15 +61,16 @@ impl Endpoints {
         self.peers.is_empty()
     }
 
-    /// Keeps the external addresses that the kernel's tunnels lead to, so that a restart of the
-    /// agent interrupts nothing.
+    /// Keeps using the external addresses that the kernel's tunnels already point to, so that
+    /// restarting the agent does not interrupt traffic.
     pub fn adopt(&mut self, in_use: &BTreeSet<Ipv4Addr>) {
         for candidate in self.peers.values_mut().filter(|it| in_use.contains(&it.external.ip)) {
             candidate.search = Search::external();
         }
     }
 
-    /// The network in which each peer has the address that its tunnel should lead to.
+    /// Returns a copy of `network` in which the address of each peer is the one that its tunnel
+    /// should use.
     pub fn apply(&mut self, network: &NodeNetwork) -> NodeNetwork {
         self.peers.values_mut().for_each(|candidate| candidate.applied = candidate.chosen());
         let mut network = network.clone();
@@ -79,7 +81,8 @@ impl Endpoints {
         network
     }
 
-    /// Evaluates the last round, and begins the next. Returns whether a tunnel has to be changed.
+    /// Evaluates the last round of pings, and begins the next. Returns whether a tunnel has to be
+    /// changed.
     pub fn probe(&mut self, network: &NodeNetwork) -> bool {
         if let Some(round) = self.round.take() {
             self.evaluate(&round, network.pod_cidr);
@@ -110,7 +113,8 @@ impl Endpoints {
         }
     }
 
-    /// Pings the undecided peers that have waited longest. `None` if there are none.
+    /// Pings the peers whose address is not settled, starting with those that have waited longest.
+    /// Returns `None` if there are no such peers.
     fn send(&mut self, network: &NodeNetwork) -> Result<Option<Round>> {
         let mut due: Vec<_> = (network.remote_peers())
             .filter_map(|peer| Some((self.peers.get(&peer.pod_cidr)?, peer)))

@@ -8,7 +8,8 @@ use rtnetlink::RouteMessageBuilder;
 
 use crate::linux::{connect, errno};
 
-/// Addresses for documentation, which normally only a default route covers. Nothing is sent there.
+/// Addresses that are reserved for documentation, so that normally only a default route covers
+/// them. Nothing is sent to them.
 const OUTSIDE: (Ipv4Addr, Ipv6Addr) =
     (Ipv4Addr::new(203, 0, 113, 254), Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
 /// The kernel's answers for no route, and for routes of the types unreachable, prohibit and
@@ -16,9 +17,11 @@ const OUTSIDE: (Ipv4Addr, Ipv6Addr) =
 const NO_ROUTE: [Errno; 4] =
     [Errno::ENETUNREACH, Errno::EHOSTUNREACH, Errno::EACCES, Errno::EINVAL];
 
-/// Whether the kernel has no default route for packets from the machine's address `source`. This is
-/// a lookup and not a dump, because that follows routing rules, and the table has a route for each
-/// node. If the lookup itself fails, the route counts as present.
+/// Whether the kernel has no default route for packets from the machine's address `source`. If the
+/// lookup itself fails, the route counts as present.
+///
+/// This looks up one route instead of dumping the table. A lookup follows routing rules, and the
+/// table is large, with a route for each node.
 pub async fn lacks_default_route(source: IpAddr) -> bool {
     let request = match source {
         IpAddr::V4(source) => RouteMessageBuilder::<Ipv4Addr>::new()

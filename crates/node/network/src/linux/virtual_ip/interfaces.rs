@@ -80,7 +80,8 @@ fn smallest<'a>(subnets: impl Iterator<Item = &'a Subnet>) -> Option<&'a Subnet>
 }
 
 impl Interfaces {
-    /// Leaves out the links of the pod network, so that no pod takes part in holding an address.
+    /// Reads the machine's links. The links of the pod network are left out, so that no pod can
+    /// take part in holding an address.
     pub fn read() -> Result<Self> {
         let all = getifaddrs().map_err(|error| kernel("list addresses", &error))?;
         let all: Vec<_> = all.filter(|it| !is_own_interface(&it.interface_name)).collect();

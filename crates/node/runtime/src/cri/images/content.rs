@@ -1,5 +1,5 @@
-//! containerd's image store, which maps names to manifests, and its content store, which holds
-//! manifests, configurations and layers by digest.
+//! Reads and writes two of containerd's stores. The image store maps names to manifests. The
+//! content store holds manifests, configurations and layers by digest.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,12 +31,12 @@ struct Document {
 }
 
 pub(super) struct Manifest {
-    /// Its digest is the image's id.
+    /// The image's config, whose digest is the image's id.
     pub config: Blob,
     pub layers: Vec<Blob>,
 }
 
-/// Builders write `null` for what is absent, so each field is an `Option`.
+/// An image's config. Each field is an `Option`, because builders write `null` for absent values.
 #[derive(Deserialize)]
 pub(super) struct ImageConfig {
     pub os: Option<String>,
@@ -109,7 +109,8 @@ pub(super) fn chain_id(parent: &str, diff_id: &str) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(format!("{parent} {diff_id}"))))
 }
 
-/// With this label, CRI takes a name as it is, and adds no record for the image's id.
+/// The label that makes CRI accept an image name as it is, without adding a record for the image's
+/// id.
 pub(super) fn managed_labels() -> BTreeMap<String, String> {
     BTreeMap::from([("io.cri-containerd.image".to_owned(), "managed".to_owned())])
 }
@@ -139,8 +140,8 @@ impl Cri {
         Ok((manifests.find(|it| it.config.digest == image.id).ok_or_else(absent)?, is_tag))
     }
 
-    /// The manifests below `target` that are on this machine. Of an index for several platforms,
-    /// that is usually one.
+    /// The manifests below `target` that are on this machine. An index for several platforms
+    /// usually has only one of them here.
     pub(super) async fn manifests(&self, target: &pb::Descriptor) -> Result<Vec<Manifest>> {
         let mut queue = VecDeque::from([target.digest.clone()]);
         let mut found = Vec::new();

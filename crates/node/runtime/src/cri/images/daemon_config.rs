@@ -1,7 +1,8 @@
-//! The settings about images of the running containerd.
+//! Reads the image settings of the running containerd.
 //!
-//! containerd 2 reports none of them through its API. So the program behind the socket is asked to
-//! print its configuration, with its defaults and imports, once for each of its processes.
+//! containerd 2 does not report them through its API. Instead, this runs `config dump` with the
+//! binary of the process behind the socket, which prints the configuration including defaults and
+//! imports. The result is cached until containerd restarts.
 
 use std::ffi::OsStr;
 use std::io;
@@ -76,7 +77,8 @@ impl Cri {
         self.daemon_config().await.download_slots
     }
 
-    /// Falls back to the settings of the built-in containerd.
+    /// The image settings of containerd. If they cannot be read, this assumes the settings of the
+    /// built-in containerd.
     pub(super) async fn daemon_config(&self) -> DaemonConfig {
         let socket = match SocketId::of(&self.config.socket) {
             Ok(socket) => socket,
@@ -99,11 +101,13 @@ impl Cri {
     }
 }
 
-/// Tells containerd's processes apart without connecting: each one creates the socket anew.
+/// Identifies a containerd process without connecting to it. Each process creates a new socket
+/// file.
 #[derive(PartialEq, Eq)]
 pub(super) struct SocketId {
     inode: u64,
-    /// Inode numbers are reused.
+    /// The socket's modification time. The inode alone is not enough, because inode numbers are
+    /// reused.
     pub modified: SystemTime,
 }
 
@@ -114,7 +118,7 @@ impl SocketId {
     }
 }
 
-/// 0 if the process is in another PID namespace.
+/// The PID of the process that listens on a socket, or 0 if it is in another PID namespace.
 async fn listener_pid(socket: &Path) -> io::Result<i32> {
     Ok(UnixStream::connect(socket).await?.peer_cred()?.pid().unwrap_or(0))
 }
@@ -123,7 +127,7 @@ async fn dump(pid: i32) -> io::Result<DaemonConfig> {
     let process = PathBuf::from(format!("/proc/{pid}"));
     let command_line = std::fs::read(process.join("cmdline")).unwrap_or_default();
     let words: Vec<&OsStr> = command_line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
-    // The listener may also be a proxy or systemd, which must not be run.
+    // The listener may be a proxy or systemd instead of containerd. Never run those binaries.
     if !words.first().is_some_and(|program| Path::new(program).ends_with("containerd")) {
         return Err(io::Error::other("the socket's process is not a visible containerd"));
     }

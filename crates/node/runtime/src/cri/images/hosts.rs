@@ -1,7 +1,8 @@
-//! Writes the settings for registries as `HOST/hosts.toml`, which containerd reads at each pull.
+//! Writes the settings for registries to `HOST/hosts.toml` files, which containerd reads at each
+//! pull.
 //!
-//! An existing containerd's directory may have files of its administrator. Ours begin with
-//! `HEADER`, and a host that has other files is left alone.
+//! If an administrator has installed containerd, the directory may also contain their files. Our
+//! files begin with `HEADER`, and a host that has any other files is left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -29,7 +30,8 @@ pub(super) struct Hosts {
     /// Holds the credentials of mirrors, which are never written to disk.
     registries: Registries,
     root: PathBuf,
-    /// Until when mirrors are left out of the files, by registry and the mirror's host.
+    /// The suspended mirrors, keyed by registry and mirror host. Each is left out of the files
+    /// until the given time.
     suspended: BTreeMap<(String, String), Instant>,
 }
 
@@ -155,7 +157,7 @@ fn write_host(root: &Path, host: &str, registries: &Registries) -> io::Result<()
 
 /// The file is written line by line, because the order of its tables is that of the mirrors.
 fn hosts_file(host: &str, registries: &Registries) -> String {
-    // A string of JSON is also a basic string of TOML, which can be a key.
+    // A JSON string is also a valid TOML basic string, and can be used as a key.
     let quote = |text: String| serde_json::Value::String(text).to_string();
     let tls = |host: &str| match registries.insecure.get(host) {
         Some(Insecure::Unverified) => "skip_verify = true\n".to_owned(),

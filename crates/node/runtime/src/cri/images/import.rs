@@ -1,7 +1,8 @@
-//! Loads an archive through containerd's transfer service, which reads the formats of
+//! Loads an image archive through containerd's transfer service. The service reads the formats of
 //! `docker save` and OCI, plain or compressed.
 //!
-//! The archive and the progress travel on streams of their own, which the transfer refers to by id.
+//! The archive and the progress messages travel on two separate streams, which the transfer request
+//! names by id.
 
 use std::time::Duration;
 
@@ -18,12 +19,12 @@ use crate::images::architecture;
 use crate::images::name::Name;
 use crate::{Archive, Error, Image, Result};
 
-/// containerd needs a name for each image of an archive. Those without one get a name with this
-/// prefix until the load ends.
+/// The prefix of the temporary names that unnamed images get during a load. containerd needs a name
+/// for each image of an archive.
 pub(super) const TEMPORARY_PREFIX: &str = "kontiki.invalid/import-";
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// The size of containerd's window. Its window updates are ignored, because HTTP/2 already holds
-/// back a sender that is too fast.
+/// The size of a data message, which equals containerd's flow control window. containerd's window
+/// updates are ignored, because HTTP/2 already slows down a sender that is too fast.
 const CHUNK_BYTES: usize = 64 << 10;
 
 impl Cri {
@@ -70,7 +71,8 @@ impl Cri {
             std::future::pending().await
         };
         tokio::select! {
-            // The transfer fails too after a read error, but does not know the cause.
+            // Check for a read error first. It also fails the transfer, but without naming the
+            // cause.
             biased;
             error = read_error => Err(Error::Refused(format!("failed to read the archive: {error}"))),
             done = futures::future::try_join(transfer, saved_names(progress)) => match done {
@@ -86,8 +88,8 @@ impl Cri {
         }
     }
 
-    /// containerd's garbage collector closes the streams of a namespace that does not exist yet, as
-    /// on a node without images.
+    /// Creates containerd's namespace, which does not exist yet on a node without images.
+    /// containerd's garbage collector would close the streams of a missing namespace.
     async fn ensure_namespace(&self) -> Result<()> {
         let namespace = Some(pb::Namespace { name: "k8s.io".into() });
         let create = pb::CreateNamespaceRequest { namespace };
@@ -111,7 +113,8 @@ impl Cri {
         Ok(replies)
     }
 
-    /// Returns the name of each image, or else its id.
+    /// Registers and unpacks the imported images. Returns the name of each image, or its id if it
+    /// has no name.
     async fn register_all(&self, names: &[String], before: &[Image]) -> Result<Vec<String>> {
         let (temporary, named): (Vec<_>, Vec<_>) =
             names.iter().partition(|name| name.starts_with(TEMPORARY_PREFIX));
@@ -119,8 +122,9 @@ impl Cri {
         let mut foreign = Vec::new();
         let mut ids = Vec::new();
         let mut failure = None;
-        // Some versions also store the archive's own index, before the images that it lists. Taken
-        // last, it adds nothing.
+        // Some versions of containerd also store the archive's own index, ahead of the images that
+        // it lists. Reverse the unnamed entries, so that the index comes last and adds no
+        // duplicate.
         for name in named.into_iter().chain(temporary.into_iter().rev()) {
             let has_name = !name.starts_with(TEMPORARY_PREFIX);
             match self.register(name).await? {
@@ -132,7 +136,8 @@ impl Cri {
                     }
                     let is_new = !ids.contains(&id);
                     if is_new {
-                        // As after a pull, this record keeps the image when its tag moves on.
+                        // Add a record under the id, as a pull does. It keeps the image when the
+                        // tag moves to another image.
                         self.put_name(&id, target).await?;
                         ids.push(id.clone());
                     }
@@ -221,9 +226,12 @@ fn image_store(id: &str) -> pb::ImageStore {
     }
 }
 
-/// The archive as messages. An error goes to `failed`, and becomes a last message that containerd
-/// cannot decode, which aborts the import. containerd would take a plain end for the end of the
-/// archive. While the stream is open, it keeps the current layer locked against other imports.
+/// Converts an archive into messages for containerd.
+///
+/// A read error is sent to `failed`. The stream then ends with a message that containerd cannot
+/// decode, which aborts the import. The alternatives do not work: containerd would mistake a plain
+/// end for the end of the archive, and an open stream would keep the current layer locked against
+/// other imports.
 fn data_messages(
     archive: Archive,
     failed: oneshot::Sender<std::io::Error>,

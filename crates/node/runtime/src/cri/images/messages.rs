@@ -1,5 +1,5 @@
-//! The messages about images of CRI and of containerd's own API, with only the fields that are
-//! used. An empty message, and a response that is not read, is `()`.
+//! The protobuf messages for images, from CRI and from containerd's own API. Only the fields that
+//! we use are declared. `()` stands for an empty message, and for a response that we do not read.
 
 use std::collections::BTreeMap;
 
@@ -136,7 +136,7 @@ pub struct RecordMessage {
 pub struct ReadContentRequest {
     #[prost(string, tag = "1")]
     pub digest: String,
-    /// 0 for all of it.
+    /// The number of bytes to read, or 0 for the whole blob.
     #[prost(int64, tag = "3")]
     pub size: i64,
 }

@@ -1,11 +1,12 @@
-//! Pulls an image through CRI.
+//! Pulls an image through CRI, and works around two problems with mirrors.
 //!
-//! containerd tries the mirrors of `hosts.toml` and then the registry, but a pull carries only one
-//! set of credentials, which it would offer to all of them. So credentials always name their host,
-//! and each mirror that has some gets a pull of its own.
+//! containerd tries the mirrors in `hosts.toml` and then the registry. A pull carries only one set
+//! of credentials, which containerd would offer to all of these hosts. The credentials therefore
+//! always name their host, and each mirror with credentials gets a separate pull.
 //!
-//! containerd waits for ever for a host that accepts a connection and does not answer. So after a
-//! stall, the first mirror is taken out of `hosts.toml` for a while, and the pull starts again.
+//! containerd waits forever for a host that accepts a connection but does not answer. After a
+//! stall, the first mirror is therefore removed from `hosts.toml` for a while, and the pull starts
+//! again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +16,10 @@ use crate::cri::Cri;
 use crate::images::name::{DOCKER_HUB, Name};
 use crate::{Credentials, Error, Image, Result};
 
-/// A pull may take this long as long as it makes progress.
+/// The time limit of a pull that keeps making progress.
 const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// The timeout for progress is this many times as long while a layer is being unpacked, because
-/// syncing it shows no progress.
+/// The progress timeout is multiplied by this factor while a layer is being unpacked, because
+/// syncing the layer to disk shows no progress.
 const UNPACK_FACTOR: u32 = 30;
 
 /// The sizes of blobs that are being downloaded, and of layers that are being unpacked.
@@ -56,7 +57,8 @@ impl Cri {
             pulled = self.pull_from_any_host(reference, credentials).await;
         }
         if pulled.is_err() {
-            // The registry may have been the one that stalled, or only a mirror may have the image.
+            // Restore the mirrors. The stall may have been the registry's fault, and the image may
+            // exist only on a mirror.
             self.images.hosts.lock().resume_mirrors_of(registry);
         }
         pulled
@@ -89,7 +91,8 @@ impl Cri {
             result = self.connection.call::<_, ()>(pb::PULL_IMAGE, pull, PULL_TIMEOUT) => result,
             () = self.stalled(timeout) => return Err(Error::Stalled(timeout)),
         };
-        // This text is all that shows containerd's own, longer timeout for progress.
+        // containerd has its own, longer progress timeout. Only this text shows that it has
+        // expired.
         if result.as_ref().is_err_and(|status| status.message().ends_with("context canceled")) {
             return Err(Error::Stalled(timeout));
         }
@@ -109,8 +112,8 @@ impl Cri {
         }
     }
 
-    /// containerd does not say which pull an activity belongs to, so a stall is only noticed while
-    /// no other pull makes progress.
+    /// Measures the downloads and unpacking of all pulls. containerd does not say which pull they
+    /// belong to, so a stall is only noticed while no other pull makes progress.
     async fn pull_activity(&self) -> Result<Activity> {
         let ingests: pb::ListStatusesResponse =
             self.unary(pb::LIST_INGESTS, (), CALL_TIMEOUT).await?;
@@ -133,7 +136,8 @@ fn auth(host: &str, credentials: &Credentials) -> pb::AuthConfig {
     if identity_token.is_empty() {
         pb::AuthConfig { username, password, server_address, identity_token }
     } else {
-        // containerd would prefer the user's name, which only accompanies a token.
+        // Send only the token. If the user name were present too, containerd would use that
+        // instead.
         pb::AuthConfig { server_address, identity_token, ..pb::AuthConfig::default() }
     }
 }

@@ -1,8 +1,9 @@
-//! Removes what pulls and loads leave in containerd's store when the power fails.
+//! Repairs containerd's store after a power cut has interrupted pulls or loads. There are two kinds
+//! of leftovers:
 //!
-//! Their leases would keep half-written blobs and layers for a day. And containerd records a blob
-//! without syncing the rename of its file, so the record can outlast the file. Every later pull
-//! would then skip the download, and fail.
+//! - The leases of the interrupted operations would keep half-written blobs and layers for a day.
+//! - containerd records a blob without syncing the rename of its file, so the record can survive
+//!   without the file. Every later pull would then skip the download, and fail.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,12 +14,12 @@ use super::{CALL_TIMEOUT, REMOVE_TIMEOUT, messages as pb, only, optional, within
 use crate::Result;
 use crate::cri::Cri;
 
-/// Marks the leases of single operations, unlike those of sandboxes.
+/// The leases of pulls and loads have this label. The leases of sandboxes do not.
 const EXPIRY_LABEL: &str = "containerd.io/gc.expire";
 
 impl Cri {
-    /// Runs once for each process of containerd, and has to precede its first pull or load. After a
-    /// failure, the next call tries again.
+    /// Repairs the store once for each containerd process. Call this before every pull and load.
+    /// After a failure, the next call tries again.
     pub(super) async fn recover_store(&self) {
         // Without a socket, the caller's own call reports the error.
         let Ok(socket) = SocketId::of(&self.config.socket) else { return };

@@ -1,4 +1,4 @@
-//! The layers and tags of images on containerd, whose content store has each blob by itself.
+//! Implements `ImageStore` for containerd, whose content store lets us read each blob separately.
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};

@@ -17,8 +17,9 @@ use crate::{Error, Result};
 const LAYER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 impl Cri {
-    /// Unpacks the layers that the image `id` below `target` lacks. With another snapshotter, CRI
-    /// does that for the image's first container.
+    /// Unpacks the missing layers of the image `id`, whose manifest is below `target`. Does nothing
+    /// unless containerd uses the default snapshotter. CRI then unpacks the layers for the image's
+    /// first container.
     pub(super) async fn unpack(&self, id: &str, target: &pb::Descriptor) -> Result<()> {
         if self.daemon_config().await.snapshotter != DEFAULT_SNAPSHOTTER {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Transfers of images that stall or break must not block other work.
+//! Tests that an image transfer which stalls or breaks does not block other work.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use kontiki_runtime::Runtime as _;
 use super::{load, simple};
 use crate::node::Node;
 
-/// Its layer is larger than all buffers between containerd and its client.
+/// An archive whose layer is larger than all buffers between containerd and its client.
 fn large_archive() -> Bytes {
     simple(&"x".repeat(48 << 20)).docker_archive(&["large:1"]).into()
 }

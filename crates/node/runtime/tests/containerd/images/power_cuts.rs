@@ -1,4 +1,4 @@
-//! Images after a power cut.
+//! Tests that images are intact after a power cut.
 
 use std::fs;
 use std::process::Command;
@@ -23,7 +23,8 @@ async fn loaded_image_keeps_its_files_in_a_power_cut() {
     let mut node = Node::start().await;
     restart(&mut node, "truncate -s 600M disk; mkfs.ext4 -q disk; mount -o loop disk root").await;
     load(&node, simple("whole").docker_archive(&["app:1"])).await.unwrap();
-    // A copy of the disk's blocks lacks what is only in the page cache.
+    // Simulate a power cut. A copy of the disk's blocks lacks the data that is only in the page
+    // cache.
     restart(&mut node, "cp --sparse=always disk cut; umount root; mount -o loop cut root").await;
     let layers = node.cri.layers("app:1").await.unwrap().unwrap();
     assert_eq!(fs::read_to_string(layers[0].join("file")).unwrap(), "whole");

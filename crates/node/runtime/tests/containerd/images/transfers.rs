@@ -1,4 +1,4 @@
-//! Loads an image from a transfer that leaves out the layers in containerd's content store.
+//! Tests loading an image from a transfer that omits layers which containerd already has.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,11 +1,13 @@
-//! The aliases by which Services on a common network know each other.
+//! Resolves network aliases, the names by which Services on a common network know each other, as in
+//! Docker Compose.
 //!
-//! Docker answers a container from the networks that it is attached to. Here, the pods of the
-//! Service `web` have `web.NAMESPACE.ALIAS_SUBDOMAIN` in their search list, so the queried name
-//! identifies the client's Service. Names may contain dots and underscores.
+//! Docker resolves a name within the networks that the asking container is attached to, so the
+//! server has to know who asks. The pods of the Service `web` therefore have
+//! `web.NAMESPACE.ALIAS_SUBDOMAIN` in their search list, and the queried name identifies the
+//! client's Service. Aliases may contain dots and underscores.
 //!
-//! The resolvers of HAProxy and nginx ignore the search list. For names without a dot, the client's
-//! address therefore identifies its pod, and so its Service.
+//! The resolvers of HAProxy and nginx ignore the search list. For names without a dot, the server
+//! therefore finds the client's pod and Service from the client's address.
 
 use std::net::IpAddr;
 
@@ -14,8 +16,8 @@ use crate::dns::message::{self, kind};
 use crate::service::{Catalog, Service};
 
 impl Zone {
-    /// Looks up a name of one label, in lower case, for the pod at `client`. Longer names are left
-    /// out, so that no alias can redirect a name that the client has written as absolute.
+    /// Looks up a lowercase name with a single label for the pod at `client`. Longer names are
+    /// ignored, so that an alias cannot redirect a name that the client meant as absolute.
     pub fn resolve_short_alias(&self, name: &[u8], wanted: u16, client: IpAddr) -> Option<Answer> {
         let mut labels = message::labels(name);
         let label = labels.next()?;
@@ -30,7 +32,8 @@ impl Zone {
         let lookup = Lookup { zone: self, catalog: &catalog, wanted };
         match lookup.addresses(ips) {
             Answer::NoName if peers.is_empty() => None,
-            // The cluster's SOA record says nothing about this name.
+            // Avoid `NoData`, which would add the cluster's SOA record. This name is outside of
+            // that zone.
             Answer::NoData => Some(Answer::Records(Vec::new())),
             answer => Some(answer),
         }
@@ -45,8 +48,8 @@ impl Lookup<'_> {
         };
         let peers = peers(self.catalog, &labels.join("."), client, namespace);
         if peers.is_empty() {
-            // The namespace's other Services keep their short names, but another project's `db`
-            // never stands in for a missing one.
+            // Fall back to an ordinary Service of the namespace. Services with networks are
+            // excluded, so that another project's `db` never replaces a missing one.
             let plain = self.catalog.get(namespace, last).filter(|it| it.networks.is_none());
             return plain.map_or(Answer::NoName, |service| self.service(service, inner));
         }
