@@ -56,11 +56,11 @@ const REMOVAL: Policy = Policy::attempts(50).with_delay(Duration::from_millis(10
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the container engine's cgroup driver is {0:?}")]
+    #[error("the container engine's cgroup driver {0:?} is not supported")]
     UnsupportedDriver(String),
     #[error("the {0} controller is not available in {1}")]
     MissingController(&'static str, PathBuf),
-    #[error("the container engine uses other cgroups than those that the agent sees")]
+    #[error("the container engine does not use the cgroups that the agent sees")]
     OtherHierarchy,
     #[error("`systemctl {command}` failed: {reason}")]
     Systemctl { command: String, reason: String },

@@ -331,7 +331,7 @@ async fn pods_run_without_cgroups_that_cannot_be_reached() {
     fs::remove_dir_all(without_systemd.dir.join("systemd")).unwrap();
     for (machine, driver, cause) in [
         (Machine::empty(false), "cgroupfs", "cpu controller is not available"),
-        (Machine::v2(), "none", "cgroup driver is"),
+        (Machine::v2(), "none", "cgroup driver \"none\" is not supported"),
         (without_systemd, "systemd", "kubepods.slice: No such file"),
     ] {
         let node = machine.node("a", driver).await;
@@ -354,7 +354,7 @@ async fn sandbox_outside_of_its_cgroup_shows_that_the_engine_has_others() {
     node.cgroups.use_driver("cgroupfs".to_owned()).await;
     assert_eq!(node.place(&pod).await, "");
     let events = node.take_events();
-    assert!(matches!(&events[..], [it] if it.contains("other cgroups")), "{events:?}");
+    assert!(matches!(&events[..], [it] if it.contains("does not use the cgroups")), "{events:?}");
 }
 
 #[tokio::test]

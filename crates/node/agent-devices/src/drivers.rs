@@ -31,7 +31,7 @@ struct Driver {
     unprepare: &'static str,
 }
 
-const NO_RESULT: &str = "the driver's response has no result for it";
+const NO_RESULT: &str = "the driver's response has no result for the claim";
 
 /// Supported service versions with their prepare and unprepare paths, in order of preference. Their
 /// messages are the same.

@@ -59,7 +59,11 @@ impl PluginWatcher {
     /// returned future registers drivers until the agent stops.
     pub fn run(self) -> impl Future<Output = ()> + Send + 'static {
         if let Err(error) = kubelet_dir::enter(self.csi.root(), &self.node) {
-            tracing::warn!(%error, "failed to create the kubelet's directories; CSI drivers, device plugins and backup tools will not work");
+            tracing::warn!(
+                %error,
+                "failed to create the kubelet's directories. CSI drivers, device plugins and \
+                 backup tools will not work."
+            );
         }
         async move {
             tokio::join!(

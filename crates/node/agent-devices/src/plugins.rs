@@ -64,7 +64,7 @@ pub enum Error {
     InvalidName(String),
     #[error("invalid endpoint {0:?}: expected the name of a socket next to kubelet.sock")]
     InvalidEndpoint(String),
-    #[error("the node already has {MAX_RESOURCES} resources of device plugins")]
+    #[error("the node already has the maximum of {MAX_RESOURCES} device plugin resources")]
     TooManyResources,
     #[error("the device plugins of this machine belong to {0}")]
     Taken(String),
@@ -314,7 +314,8 @@ impl DevicePlugins {
         tracing::warn!(
             resource = name,
             error,
-            "lost a device plugin; its devices are unhealthy until it registers again"
+            "lost a device plugin. Its devices count as unhealthy until the plugin registers \
+             again."
         );
         update(&mut Resource::disconnect);
     }

@@ -43,9 +43,14 @@ pub enum Error {
     NotHeld,
     #[error("the image is used by {0}")]
     InUse(String),
-    #[error("the image is for {image}, but this node runs {node}; build it for that platform")]
+    #[error(
+        "the image is for {image}, but this node runs {node}. Build the image for the node's \
+         platform."
+    )]
     WrongPlatform { image: String, node: String },
-    #[error("this node already holds {MAX_IMAGES_PER_NAMESPACE} images of the namespace")]
+    #[error(
+        "this node already holds the maximum of {MAX_IMAGES_PER_NAMESPACE} images of the namespace"
+    )]
     TooManyImages,
     /// The request is invalid.
     #[error(transparent)]

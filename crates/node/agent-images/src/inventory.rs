@@ -51,14 +51,18 @@ impl ImageManager {
         }
         if cluster::is_held(&image) {
             return Err(Error::Conflict(format!(
-                "{name} is kept by {CLUSTER}, which removes it once no recent revision needs it"
+                "{name} is kept by {CLUSTER}. It is removed automatically once no recent revision \
+                 needs it."
             )));
         }
         self.runtime.remove_image(&name).await?;
         if self.runtime.image(&name).await?.is_some() {
             return Err(Error::Conflict(match &image.tags[..] {
                 [] | [_] => format!("{name} is used by a container"),
-                tags => format!("{name} has several tags; remove each of {}", tags.join(", ")),
+                tags => format!(
+                    "{name} has several tags. To remove the image, remove each of {}.",
+                    tags.join(", ")
+                ),
             }));
         }
         let mut removed = describe(image);

@@ -236,7 +236,12 @@ fn read(path: &Path) -> Images {
         Ok(Stored::Legacy(old)) => old,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Images::new(),
         Err(_) => {
-            tracing::error!(path = %path.display(), "pods must pull all local images again; to trust them, remove this file and restart the agent");
+            tracing::error!(
+                path = %path.display(),
+                "failed to read the record of pulled images, so pods must pull all local images \
+                 again. To let every pod use the local images instead, remove this file and \
+                 restart the agent."
+            );
             // The marker's time of last use is the maximum, so that it is never evicted or
             // collected.
             let marker = Record { used_ms: u64::MAX, ..Record::default() };

@@ -1,5 +1,5 @@
-//! Hands the cluster's settings for registries to the runtime, and reports those that the runtime
-//! cannot follow as events of the node.
+//! Passes the cluster's registry settings to the runtime. Settings that the runtime cannot apply
+//! are reported as Events of the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,8 +88,8 @@ pub(super) async fn apply(images: &ImageManager) {
     };
     if inputs[1].is_some() && !credentials::cluster_has_any(cache) {
         warnings.push(format!(
-            "the Secret {NAMESPACE}/{CREDENTIALS_SECRET} has no credentials in .dockerconfigjson; \
-             create it with `kubectl create secret docker-registry`"
+            "the Secret {NAMESPACE}/{CREDENTIALS_SECRET} has no credentials in .dockerconfigjson. \
+             Create the Secret with `kubectl create secret docker-registry`."
         ));
     }
     for warning in &warnings {

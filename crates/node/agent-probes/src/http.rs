@@ -1,8 +1,8 @@
 //! HTTP and HTTPS probes: a single GET request on a new connection, as a kubelet sends it.
 //!
 //! No client library is used, because a response must count even if the server closes the
-//! connection abruptly. Redirects are followed within the same host. One to another host is a
-//! success with a warning.
+//! connection abruptly. Redirects within the same host are followed. A redirect to another host
+//! counts as a success with a warning.
 
 mod response;
 

@@ -191,7 +191,9 @@ async fn explain_timeout(target: &ProbeTarget, probe: &Probe, timeout: Duration)
     match tokio::time::timeout(timeout, target.runtime.inspect(&target.container_id)).await {
         Ok(Ok(_)) => check::command_timeout(&target.pod, &target.container, action, timeout),
         Ok(Err(error)) => error.into(),
-        Err(_) => kontiki_runtime::Error::Unreachable("it did not respond in time".into()).into(),
+        Err(_) => {
+            kontiki_runtime::Error::Unreachable("the runtime did not respond in time".into()).into()
+        }
     }
 }
 

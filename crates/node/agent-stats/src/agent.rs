@@ -20,11 +20,15 @@ pub fn process(node: &NodeInfo, version: Option<&str>, identity: Option<&Identit
     let mut text = Exposition::default();
     let read = |path: &str| std::fs::read_to_string(path).ok();
     text.add(
-        ["kubelet_node_name", "gauge", "1, with the node's name in its label."],
+        ["kubelet_node_name", "gauge", "Always 1. The label has the node's name."],
         [(format!("{{node={:?}}}", node.name), 1)],
     );
     text.add(
-        ["kubelet_node_config_error", "gauge", "0, because an invalid config stops the agent."],
+        [
+            "kubelet_node_config_error",
+            "gauge",
+            "Always 0, because an invalid config stops the agent.",
+        ],
         [("", 0)],
     );
     let build_info = |version: &str| {
@@ -32,7 +36,7 @@ pub fn process(node: &NodeInfo, version: Option<&str>, identity: Option<&Identit
         (format!("{{major=\"1\",minor=\"{MINOR}\",git_version={full:?}}}"), 1)
     };
     text.add(
-        ["kubernetes_build_info", "gauge", "1, with the version in its labels."],
+        ["kubernetes_build_info", "gauge", "Always 1. The labels have the agent's version."],
         version.map(build_info),
     );
     let time_to_live = identity.and_then(|identity| {
@@ -41,7 +45,7 @@ pub fn process(node: &NodeInfo, version: Option<&str>, identity: Option<&Identit
         Some(("", expiry - (node.now_ms() / 1000).cast_signed()))
     });
     let name = "kubelet_certificate_manager_client_ttl_seconds";
-    text.add([name, "gauge", "Remaining life of the node's client certificate."], time_to_live);
+    text.add([name, "gauge", "Remaining lifetime of the node's client certificate."], time_to_live);
     text.add(
         ["process_cpu_seconds_total", "counter", "CPU time of the agent."],
         read("/proc/self/stat").and_then(|stat| Some(("", procfs::cpu_seconds(&stat)?))),
@@ -51,7 +55,11 @@ pub fn process(node: &NodeInfo, version: Option<&str>, identity: Option<&Identit
         read("/proc/self/status").and_then(|it| Some(("", procfs::size_bytes(&it, "VmRSS")?))),
     );
     text.add(
-        ["go_goroutines", "gauge", "Tasks of the agent, which are what goroutines are in Go."],
+        [
+            "go_goroutines",
+            "gauge",
+            "Number of the agent's async tasks, the equivalent of goroutines.",
+        ],
         [("", tokio::runtime::Handle::current().metrics().num_alive_tasks())],
     );
     text.0

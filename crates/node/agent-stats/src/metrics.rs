@@ -1,5 +1,5 @@
-//! `/metrics/resource` and `/metrics/cadvisor`, in Prometheus' text form and under upstream's
-//! names.
+//! Renders `/metrics/resource` and `/metrics/cadvisor` in Prometheus' text format, with the
+//! kubelet's metric names.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

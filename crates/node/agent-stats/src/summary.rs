@@ -1,4 +1,4 @@
-//! `/stats/summary` (upstream's `stats/v1alpha1`).
+//! Builds the response to `/stats/summary`, the kubelet's resource usage API (`stats/v1alpha1`).
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -207,7 +207,8 @@ impl Node {
             let located = if n >= MAX_ADDRESSES {
                 Err(format!("a node handles at most {MAX_ADDRESSES} addresses"))
             } else if is_configured(leases, ip) {
-                Err("it is configured on this machine; remove it there or from the pool".to_owned())
+                Err("the address is already configured on this machine. Remove it from the machine \
+                     or from the pool".to_owned())
             } else {
                 interfaces.locate(ip).map_err(|reason| reason.to_string())
             };
@@ -262,7 +263,10 @@ impl Node {
         let lost = outputs.iter().flat_map(|(_, it)| &it.remove);
         for ip in orphans.map(|(ip, _)| ip).chain(lost).copied().collect::<Vec<_>>() {
             if let Err(error) = leases.release(ip, Some(owner)).await {
-                tracing::warn!(%error, "failed to release an address of the pool; it will expire");
+                tracing::warn!(
+                    %error,
+                    "failed to release an address of the pool. The address will expire by itself."
+                );
             }
         }
         self.added.retain(|ip, _| held.contains_key(ip));
@@ -295,8 +299,11 @@ impl Node {
             .map(|(ip, reason)| (*ip, format!("This node cannot hold {ip}: {reason}.")));
         let users = self.links.values().flat_map(|it| it.election.foreign_users(now));
         let users = users.map(|(ip, user)| {
-            let advice = "free the address there, or remove it from the pool";
-            (ip, format!("The machine with the hardware address {user} uses {ip}; {advice}."))
+            let problem = format!(
+                "The machine with the hardware address {user} uses {ip}. Free the address on \
+                 that machine, or remove it from the pool."
+            );
+            (ip, problem)
         });
         let held = || self.held().filter(|(ip, _)| self.added.contains_key(ip));
         let unheard = held().filter(|(_, index)| self.links[index].election.hears_nobody(now));
@@ -338,7 +345,10 @@ fn report(old: &Status, new: &Status) {
         tracing::info!(%ip, "released an address of the pool");
     }
     for ip in new.route_lost.difference(&old.route_lost) {
-        tracing::warn!(%ip, "the default route is gone; leaving an address to a node that has one");
+        tracing::warn!(
+            %ip,
+            "this node has lost its default route, and leaves an address to a node that has one"
+        );
     }
     for (_, problem) in new.problems.iter().filter(|(ip, it)| old.problems.get(ip) != Some(it)) {
         tracing::warn!("{problem}");

@@ -1,6 +1,8 @@
-//! Lets a replica share the API's virtual IP with the nodes, for which it may be a pool address.
+//! Coordinates a replica that holds the API's virtual IP with the nodes. Nodes may want the same
+//! address, because it can also be in the load balancer pool.
 //!
-//! A replica does not stand for election: the leader chooses it, and its claim beats any node's.
+//! A replica takes no part in the nodes' election. The leader chooses the replica, and a replica's
+//! claim beats any node's claim.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

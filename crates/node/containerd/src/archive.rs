@@ -1,8 +1,9 @@
-//! Finds and reads the archive of the runtime, a tar file compressed with zstd whose first entry is
-//! the manifest.
+//! Finds and reads the archive that contains containerd and runc. It is a tar file, compressed with
+//! zstd, whose first entry is the manifest.
 //!
-//! A release has it appended to the binary, followed by a trailer in ASCII: the archive's SHA-256
-//! hash, its length as 16 hexadecimal digits, and [`MAGIC`]. `scripts/runtime-bundle` writes both.
+//! In a release, the archive is appended to the Kontiki binary. It is followed by an ASCII trailer
+//! with the archive's SHA-256 hash, its length as 16 hexadecimal digits, and [`MAGIC`].
+//! `scripts/runtime-bundle` writes the archive and the trailer.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -105,7 +106,7 @@ impl Archive {
             let recorded_sha256 = Some(sha256.to_owned());
             Some(Self { path: binary.to_owned(), offset, size_bytes, recorded_sha256 })
         };
-        let reason = "its trailer is invalid".to_owned();
+        let reason = "the trailer is invalid".to_owned();
         parse().map(Some).ok_or(Error::DamagedArchive { path: binary.to_owned(), reason })
     }
 
@@ -133,7 +134,7 @@ impl Archive {
     pub(crate) fn verify(&self) -> Result<(), Error> {
         match &self.recorded_sha256 {
             Some(recorded) if *recorded != self.compute_sha256()? => {
-                Err(self.damaged("its checksum is wrong"))
+                Err(self.damaged("the checksum is wrong"))
             }
             _ => Ok(()),
         }

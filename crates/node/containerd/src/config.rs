@@ -196,7 +196,7 @@ pub(crate) fn read_drop_in(path: &Path) -> Result<Table, Error> {
         .and_then(|file| io::read_to_string(file.take(MAX_DROP_IN_BYTES + 1)))
         .map_err(cannot("read", path))?;
     if text.len() as u64 > MAX_DROP_IN_BYTES {
-        return Err(invalid(format!("it has more than {MAX_DROP_IN_BYTES} bytes")));
+        return Err(invalid(format!("the file has more than {MAX_DROP_IN_BYTES} bytes")));
     }
     let text = text.trim_start_matches('\u{feff}');
     toml::from_str(text).map_err(|error| {

@@ -244,7 +244,11 @@ impl Daemon {
                     };
                     let log = self.containerd.log();
                     let error = result.err().map(tracing::field::display);
-                    tracing::warn!(error, log = %log.display(), "containerd has exited; starting it again");
+                    tracing::warn!(
+                        error,
+                        log = %log.display(),
+                        "containerd has exited and will be restarted"
+                    );
                     if started.elapsed() >= STABLE_PERIOD {
                         backoff.reset();
                     }
@@ -262,7 +266,8 @@ impl Daemon {
         loop {
             if store::restore_reserve(paths) && paths.full_disk_marker().exists() {
                 tracing::info!(
-                    "restarting containerd, which may have missed containers on a full disk"
+                    "restarting containerd, because it started on a full disk and may have failed \
+                     to load containers"
                 );
                 return process.terminate().await;
             }
@@ -307,7 +312,8 @@ impl Daemon {
             _ => {
                 if let Some(process) = running(paths) {
                     tracing::info!(
-                        "replacing containerd, whose programs, config or certificate authorities have changed"
+                        "restarting containerd, because its programs, config or CA certificates \
+                         have changed"
                     );
                     process.terminate().await?;
                 }
@@ -362,8 +368,8 @@ impl Daemon {
         let old = store::set_aside(paths)?;
         (self.n_store_crashes, self.rebuilt_at) = (0, Some(Instant::now()));
         let message = format!(
-            "containerd's store was damaged ({reason}), and has been replaced by an empty one. Repeat `kontiki image load` \
-             for images that are in no registry, and then delete {}",
+            "containerd's store was damaged ({reason}), and has been replaced by an empty one. \
+             Repeat `kontiki image load` for images that are in no registry. Then delete {}.",
             old.display()
         );
         self.warn("RuntimeStoreRebuilt", message);
@@ -386,7 +392,11 @@ impl Daemon {
         };
         // Try without systemd-run. If containerd itself is at fault, this fails too.
         let process = self.launch_in(Placement::Inherited, client).await?;
-        tracing::warn!(%error, "systemd-run failed, so systemd will end all shims with the agent");
+        tracing::warn!(
+            %error,
+            "systemd-run failed, so systemd will stop containerd and its shims when it stops the \
+             agent"
+        );
         Ok(process)
     }
 
@@ -428,7 +438,10 @@ impl Daemon {
             () = process.exited() => self.log.latest().exit_reason().to_owned(),
             answered = answered => match answered {
                 Ok(()) => return Ok(()),
-                Err(_) => format!("it has not answered for {} s{last_error}", ANSWER_TIMEOUT.as_secs()),
+                Err(_) => {
+                    let seconds = ANSWER_TIMEOUT.as_secs();
+                    format!("containerd has not answered for {seconds} s{last_error}")
+                }
             },
         };
         process.kill().await?;

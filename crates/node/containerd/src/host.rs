@@ -1,4 +1,4 @@
-//! What the machine has and allows, as far as containerd's config depends on it.
+//! Detects the features and programs of the machine on which containerd's config depends.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -126,8 +126,12 @@ fn unconnected_namespaces() -> Vec<PathBuf> {
 
 async fn remove_and_log(containerd: &Containerd, leak: &Leak) {
     match remove(containerd, leak).await {
-        Ok(()) => tracing::info!(?leak, "removed a leak of containerd"),
-        Err(error) => tracing::warn!(%error, ?leak, "failed to remove a leak of containerd"),
+        Ok(()) => tracing::info!(?leak, "removed a resource that containerd had leaked"),
+        Err(error) => tracing::warn!(
+            %error,
+            ?leak,
+            "failed to remove a resource that containerd has leaked"
+        ),
     }
 }
 

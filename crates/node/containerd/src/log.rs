@@ -65,7 +65,7 @@ impl Output {
     /// Why the process has exited.
     pub fn exit_reason(&self) -> &str {
         let line = self.crash().next().or_else(|| self.0.trim().lines().last());
-        line.unwrap_or("it has exited without a message")
+        line.unwrap_or("containerd exited without a message")
     }
 
     /// Whether the process exited because its databases are damaged. That is the case if it crashed

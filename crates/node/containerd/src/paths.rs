@@ -41,7 +41,8 @@ impl Paths {
         let is_expected =
             |path: &PathBuf| ["root", "lost+found", "id.new"].iter().any(|it| path.ends_with(it));
         if !list(&folder).iter().all(is_expected) {
-            let reason = "it has other files; move them, or choose another data directory";
+            let reason = "the directory contains other files. Move them away, or choose another \
+                          data directory.";
             return Err(cannot("use", &folder)(io::Error::other(reason)));
         }
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&folder);

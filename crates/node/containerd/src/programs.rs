@@ -79,8 +79,10 @@ fn set_library_path(folder: &Path, placeholder: &str, archive: &Archive) -> Resu
         return Err(Error::LibraryPath { path, max_bytes });
     };
     let content = fs::read(&runc).map_err(cannot("read", &runc))?;
-    let offset = memchr::memmem::find(&content, placeholder.as_bytes())
-        .ok_or_else(|| archive.damaged("runc lacks the library path of the manifest"))?;
+    let offset = memchr::memmem::find(&content, placeholder.as_bytes()).ok_or_else(|| {
+        archive
+            .damaged("runc does not contain the library path placeholder that the manifest names")
+    })?;
     let mut padded = text.as_bytes().to_vec();
     padded.resize(max_bytes, 0);
     let write = || {
@@ -98,7 +100,7 @@ fn check_runs(program: &Path) -> Result<(), Error> {
             format!("{} ({})", String::from_utf8_lossy(&output.stderr).trim(), output.status)
         }
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            format!("{error}; the data directory must not be mounted with noexec")
+            format!("{error}. The data directory must not be mounted with noexec.")
         }
         Err(error) => error.to_string(),
     };

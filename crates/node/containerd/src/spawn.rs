@@ -52,7 +52,11 @@ pub(crate) fn spawn(
     let pid = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, || {
             if let Err(error) = reset_thread() {
-                tracing::warn!(%error, "pods may inherit the agent's priority and CPU affinity");
+                tracing::warn!(
+                    %error,
+                    "failed to reset containerd's priority and CPU affinity, so pods may inherit \
+                     the agent's"
+                );
             }
             spawn_from_this_thread(command, environment, log)
         })?;
@@ -146,6 +150,9 @@ fn reset_oom_score(pid: Pid) {
     if inherited > Some(0)
         && let Err(error) = fs::write(&file, "0")
     {
-        tracing::warn!(%error, "pods inherit the agent's OOM score adjustment");
+        tracing::warn!(
+            %error,
+            "failed to reset containerd's OOM score adjustment, so pods inherit the agent's"
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! Offers containerd's socket at the path where add-ons look for it.
+//! Offers containerd's socket at the standard path, where add-ons look for it.
 //!
-//! That path is only a second name, so a containerd that is installed later can take it without
-//! harm to the node. It is a hard link, because pods also mount the whole folder.
+//! The node itself does not use that path, so a containerd that is installed later can take it over
+//! without harm. The path is a hard link, because pods also mount the whole directory.
 
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;

@@ -37,21 +37,21 @@ pub(crate) fn describe(config: &[u8]) -> Result<Description> {
         ["OS", "ARCHITECTURE", "ROOTFS", "DIFF_IDS"].contains(&name.to_uppercase().as_str())
     };
     if let Some(name) = others.keys().chain(rootfs.others.keys()).find(is_ambiguous) {
-        return Err(Error::Invalid(format!("its config has the ambiguous field {name:?}")));
+        return Err(Error::Invalid(format!("the config has the ambiguous field {name:?}")));
     }
     let is_word = |text: &str| {
         text.len() <= MAX_PLATFORM_BYTES
             && text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_')
     };
     if !is_word(&os) || !is_word(&architecture) {
-        return Err(Error::Invalid("its config has a malformed platform".into()));
+        return Err(Error::Invalid("the config has a malformed platform".into()));
     }
     let layers = rootfs.diff_ids.unwrap_or_default();
     if layers.len() > MAX_LAYERS {
-        return Err(Error::Invalid(format!("it has more than {MAX_LAYERS} layers")));
+        return Err(Error::Invalid(format!("the config lists more than {MAX_LAYERS} layers")));
     }
     if !layers.iter().all(|it| is_digest(it)) {
-        return Err(Error::Invalid("its config has a diff id that is not a SHA-256".into()));
+        return Err(Error::Invalid("the config has a diff id that is not a SHA-256 digest".into()));
     }
     Ok(Description { os, architecture, layers, size_bytes: 0 })
 }

@@ -33,7 +33,9 @@ impl Incoming {
         let mut frames = Frames::new(transfer)?;
         let (name, size) = read_header(&mut frames).await?.ok_or(Error::Truncated)?;
         if name != format!("sha256:{id}") {
-            return Err(Error::Invalid(format!("its transfer starts with {name}, not its config")));
+            return Err(Error::Invalid(format!(
+                "the transfer starts with {name} instead of the image's config"
+            )));
         }
         if size > MAX_CONFIG_BYTES {
             return Err(Error::TooLarge { what: "the config", limit_bytes: MAX_CONFIG_BYTES });
@@ -92,7 +94,9 @@ impl Incoming {
             }
             (n_bytes, n_entries) = (n_bytes.saturating_add(size), n_entries + 1);
             if n_entries > self.description.layers.len() {
-                return Err(Error::Invalid("its transfer has more layers than its config".into()));
+                return Err(Error::Invalid(
+                    "the transfer has more layers than the config lists".into(),
+                ));
             }
             if n_bytes > MAX_IMAGE_BYTES {
                 return Err(Error::TooLarge { what: "the image", limit_bytes: MAX_IMAGE_BYTES });
@@ -114,7 +118,7 @@ impl Incoming {
         // by the digest of a short text. An image with that text as its "layer" would get the
         // unpacked files of another namespace.
         if (1..BLOCK_BYTES as u64).contains(&size) {
-            return Err(Error::Invalid(format!("its layer {diff_id} is not a tar archive")));
+            return Err(Error::Invalid(format!("the layer {diff_id} is not a tar archive")));
         }
         send(archive, oci::header(&oci::blob_path(diff_id), size)).await?;
         let mut hash = Context::new(&SHA256);
@@ -155,6 +159,6 @@ async fn read_header(frames: &mut Frames) -> Result<Option<(String, u64)>> {
         (Some(digest), Ok(size)) if is_digest(&digest) && header.entry_type().is_file() => {
             Ok(Some((digest, size)))
         }
-        _ => Err(Error::Invalid(format!("its transfer has the unexpected entry {name:?}"))),
+        _ => Err(Error::Invalid(format!("the transfer has the unexpected entry {name:?}"))),
     }
 }

@@ -71,7 +71,10 @@ pub enum Error {
     DigestMismatch(String),
     #[error("{what} is larger than the limit of {} MiB", limit_bytes >> 20)]
     TooLarge { what: &'static str, limit_bytes: u64 },
-    #[error("the disk only has room for {} MiB of layers; free some space", room_bytes >> 20)]
+    #[error(
+        "the disk only has room for {} MiB of layers. Free some disk space on the node.",
+        room_bytes >> 20
+    )]
     NoSpace { room_bytes: u64 },
 }
 

@@ -177,7 +177,7 @@ async fn bad_transfer_is_refused_with_its_cause() {
         (stream::empty().boxed(), "incomplete"),
         (chunks(&whole[..whole.len() - 1], 100), "incomplete"),
         (chunks(b"not compressed at all", 100), "not valid zstd"),
-        (other.transfer(&[0]), "not its config"),
+        (other.transfer(&[0]), "instead of the image's config"),
         (frame(&file(&config, &other.config)), "does not match"),
         (frame(&header(&config, MAX_CONFIG_BYTES + 1)), "larger than the limit of 4 MiB"),
         (after_config(&file(&base, &other.layers[0])), "does not match"),

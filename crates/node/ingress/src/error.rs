@@ -72,7 +72,8 @@ impl Cause {
             Self::ClosedRoute => (
                 "closed_route",
                 503,
-                "this route is closed because an annotation cannot be applied; the events of its Ingress say why",
+                "this route is closed because an annotation cannot be applied. See the Ingress's \
+                 events for the reason.",
             ),
             // ingress-nginx responds with 503 too, so clients of existing Ingresses expect it.
             Self::RateLimit => ("rate_limit", 503, "too many requests from this address"),
@@ -86,7 +87,8 @@ impl Cause {
             Self::BufferFull => (
                 "buffer_full",
                 507,
-                "the node has no room to buffer the request's body; send it with Content-Length",
+                "the node has no room to buffer the request's body. Send the request with a \
+                 Content-Length header.",
             ),
             Self::BufferFailed => ("buffer_failed", 500, "failed to buffer the request's body"),
             Self::TransferEncoding => {

@@ -125,7 +125,7 @@ fn unrouted(reason: NoRule) -> Response<Body> {
         }
         NoRule::Misdirected => respond(
             StatusCode::MISDIRECTED_REQUEST,
-            "this connection does not serve this host; open a new one",
+            "this connection does not serve this host. Open a new connection for the host.",
         ),
     }
 }

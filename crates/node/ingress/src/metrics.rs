@@ -1,5 +1,5 @@
-//! The series of each route's metrics. A request finds them without a lock, and they are removed
-//! after their route.
+//! The metric series of each route. A request finds its series without taking a lock. The series
+//! are removed after their route is gone.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Weak};

@@ -70,7 +70,9 @@ pub fn start(
     let namespace = &matched.source.namespace;
     let mut share = proxy.0.mirrors.copies.share(Some(head.origin.address)).of(namespace);
     if share.resize(1).is_err() {
-        return tracing::debug!("skipped a mirror, because too many copies are under way");
+        return tracing::debug!(
+            "did not mirror a request, because too many mirrored requests are in flight"
+        );
     }
     let Some(endpoints) = proxy.0.backends.load().get(&mirror.backend) else {
         return;

@@ -49,7 +49,7 @@ fn run(command: &str) -> (bool, String) {
         }),
         ("ADD" | "CHECK", None) => failure(
             INVALID_VARIABLE,
-            "CNI_ARGS has no valid K8S_POD_UID; this plugin only connects the pods of Kontiki",
+            "CNI_ARGS has no valid K8S_POD_UID. This plugin only connects the pods of Kontiki.",
         ),
         _ => failure(INVALID_VARIABLE, "invalid CNI_COMMAND: expected ADD, CHECK, DEL or VERSION"),
     }

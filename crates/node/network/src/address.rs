@@ -1,5 +1,5 @@
-//! The differences between the two address families in one place, and their names for the kernel
-//! and in the API.
+//! Abstracts over IPv4 and IPv6, including the names that the kernel and the API use for each
+//! family.
 
 use std::fmt::{self, Debug, Display};
 use std::hash::Hash;

@@ -200,7 +200,7 @@ fn add_proxies<A: Address>(rules: &mut Rules, addresses: &Addresses<'_, A>) {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("its rules stand for more than {MAX_ENTRIES} addresses and ports; use fewer rules")]
+#[error("the rules expand to more than {MAX_ENTRIES} addresses and ports. Use fewer rules.")]
 struct TooLarge;
 
 /// The addresses and numbers of the pods' named ports, by protocol and name.

@@ -61,7 +61,8 @@ pub enum Error {
     #[error("no address left in {0}")]
     Exhausted(Cidr),
     #[error(
-        "pod-network is wireguard, but the kernel has no WireGuard; install its module (part of Linux since 5.6) and restart the agent"
+        "pod-network is wireguard, but the kernel has no WireGuard. Install the WireGuard module \
+         (part of Linux since 5.6), and restart the agent."
     )]
     NoWireGuard,
     #[error("{what}: {reason}")]

@@ -161,26 +161,31 @@ impl fmt::Display for Path {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Obstacle {
     #[error(
-        "WireGuard is required, but the kernel of this node does not have it; install the module and restart the agent"
+        "WireGuard is required, but the kernel of this node does not have it. Install the \
+         WireGuard module, and restart the agent."
     )]
     NoWireGuardHere,
     #[error(
-        "WireGuard is required, but the kernel of the other node does not have it; install the module there and restart its agent"
+        "WireGuard is required, but the kernel of the other node does not have it. Install the \
+         WireGuard module on that node, and restart its agent."
     )]
     NoWireGuardThere,
     #[error(
-        "WireGuard is required, but the other node has published no key; upgrade its agent and all replicas"
+        "WireGuard is required, but the other node has published no key. Upgrade that node's agent \
+         and all control-plane replicas."
     )]
     NoKey,
     #[error(
-        "the nodes are not on the same link, and the kernel of one of them has no VXLAN; install the module and restart the agent"
+        "the nodes are not on the same link, and the kernel of one of them has no VXLAN. Install \
+         the vxlan module on that node, and restart its agent."
     )]
     NoVxlan,
     #[error(
-        "the nodes are not on the same link, and the other node's agent is too old to tunnel IPv6; upgrade it"
+        "the nodes are not on the same link, and the other node's agent is too old to tunnel IPv6. \
+         Upgrade that agent."
     )]
     NoIpv6Tunnel,
-    #[error("the tunnel could not be set up; see the agent's log")]
+    #[error("the tunnel could not be set up. See the agent's log for the cause.")]
     TunnelFailed,
 }
 

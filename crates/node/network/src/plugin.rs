@@ -80,8 +80,9 @@ pub(crate) fn log_choice(data_dir: &Path) {
             tracing::info!(
                 reason,
                 dir = %private.join(name).display(),
-                "using a private CNI directory; point add-ons at it, or remove the cause and \
-                 {CHOICE_FILE} beside it, and restart the agent"
+                "using a private CNI directory, so add-ons must be pointed at it. To use the \
+                 standard directory instead, remove the cause, delete {CHOICE_FILE} beside the \
+                 private directory, and restart the agent."
             );
         }
     }

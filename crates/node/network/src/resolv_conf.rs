@@ -127,7 +127,7 @@ fn read_text(path: &Path) -> io::Result<String> {
         return Err(io::Error::other("the file is larger than 1 MiB"));
     }
     if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = bytes[..] {
-        return Err(io::Error::other("the file is in UTF-16; save it as UTF-8"));
+        return Err(io::Error::other("the file is in UTF-16. Save it as UTF-8."));
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -69,8 +69,9 @@ fn open_files_limit(configured: Option<u64>, may_raise: bool, ceiling: u64) -> u
     match configured {
         Some(limit) if limit > ceiling => {
             tracing::warn!(
-                "container-open-files is {limit}, but this machine allows only {ceiling}; \
-                 raise fs.nr_open, or the hard limit of the container that it runs in"
+                "container-open-files is {limit}, but this machine allows only {ceiling}. Raise \
+                 fs.nr_open. If the node runs in a container, raise that container's hard limit of \
+                 open files."
             );
             ceiling
         }

@@ -161,7 +161,11 @@ impl Docker {
         let progress = client.create_image(Some(options), None, credentials);
         pull::follow(progress.err_into(), self.progress_timeout).await?;
         let pulled = self.image_inner(reference).await?;
-        pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
+        pulled.ok_or_else(|| {
+            Error::NotFound(format!(
+                "Docker reported a successful pull, but does not have {reference}"
+            ))
+        })
     }
 }
 

@@ -1,5 +1,6 @@
-//! What "the host" means for pods if their agent runs in a node container: the host's network is
-//! that of a container, and some host paths stand for folders of the user's machine.
+//! Defines what "the host" means for pods if their agent runs in a node container. The host's
+//! network is then that of a container, and some host paths stand for directories of the user's
+//! machine.
 //!
 //! A process runs in at most one container, so the container is a global setting.
 

@@ -1,5 +1,5 @@
-//! How a runtime reaches registries: their mirrors, their certificate authorities, and those
-//! without verified TLS. A host is written as in an image's name, with its port if it has one.
+//! The settings by which a runtime reaches registries: mirrors, CAs, and registries without
+//! verified TLS. A host is written as in an image's name, with its port if it has one.
 
 pub(crate) mod files;
 

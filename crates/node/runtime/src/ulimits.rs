@@ -1,5 +1,5 @@
-//! Keeps the limits that a container asks for within those of its node, unless it has the
-//! capability to exceed them anyway.
+//! Caps the ulimits that a container asks for at the limits of its node. A container that has the
+//! capability to raise its own limits is exempt.
 
 use std::collections::BTreeMap;
 

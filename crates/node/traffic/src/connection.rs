@@ -84,7 +84,10 @@ impl Reader {
     fn take_sockets(&mut self) -> io::Result<Vec<Socket>> {
         let n_due = std::mem::take(&mut self.n_due);
         if n_due > self.descriptors.len() {
-            return Err(io::Error::other("a socket was lost; there may be too many open files"));
+            return Err(io::Error::other(
+                "a socket was lost between the agent and the traffic process, possibly because too \
+                 many files are open",
+            ));
         }
         self.descriptors.drain(..n_due).map(Socket::from_fd).collect()
     }

@@ -1,5 +1,6 @@
-//! The folder `traffic` in an agent's data directory: a socket for each generation of the process,
-//! the saved state, and a log if the agent's own cannot be shared. Only its owner can enter it.
+//! The directory `traffic` in an agent's data directory. It holds a socket for each generation of
+//! the traffic process, the saved state, and a log file if the process cannot share the agent's
+//! log. Only its owner can enter it.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};

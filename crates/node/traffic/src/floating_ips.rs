@@ -60,7 +60,10 @@ impl FloatingIps {
             return;
         }
         let problem = |address: IpAddr, error: &kontiki_network::Error| {
-            (address, format!("the node cannot receive at the floating IP {address}: {error}"))
+            (
+                address,
+                format!("the node cannot receive traffic at the floating IP {address}: {error}"),
+            )
         };
         let leases = match Leases::read().await {
             Ok(leases) => leases,
@@ -71,7 +74,11 @@ impl FloatingIps {
         };
         for &address in self.added.difference(&self.wanted) {
             if let Err(error) = leases.release(address, Some(self.owner)).await {
-                tracing::warn!(%address, %error, "failed to remove a floating IP; it will expire");
+                tracing::warn!(
+                    %address,
+                    %error,
+                    "failed to remove a floating IP. The address will expire by itself."
+                );
             }
         }
         self.added.clone_from(&self.wanted);

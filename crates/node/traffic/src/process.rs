@@ -117,7 +117,7 @@ impl Process {
     fn new(greeting: Greeting, phase: watch::Sender<Phase>) -> io::Result<Self> {
         let Greeting { hello, options, sockets } = greeting;
         if hello.version != VERSION {
-            return Err(io::Error::other("the agent is of another version"));
+            return Err(io::Error::other("the agent has another version than the traffic process"));
         }
         let options: Options = serde_json::from_slice(&options)?;
         let tasks = TaskTracker::new();
@@ -295,7 +295,10 @@ impl Process {
 
     /// Closes the listening sockets, and lets the connections end.
     async fn finish(mut self, end: End, events: &mut mpsc::Receiver<Event>) {
-        tracing::info!(reason = ?end, "the traffic process ends after its open connections");
+        tracing::info!(
+            reason = ?end,
+            "the traffic process will exit when its open connections have ended"
+        );
         self.phase.send_replace(Phase::Draining);
         self.saving.abort();
         self.health_port.close();

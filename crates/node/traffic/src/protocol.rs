@@ -120,7 +120,13 @@ pub(crate) fn encode_change(frames: &mut Vec<u8>, change: &Change) -> io::Result
     let Change { kind, name, json } = change;
     let put = Message::Put { kind: *kind, name: name.clone() };
     encode(frames, &put, json).or_else(|error| {
-        tracing::warn!(?kind, ?name, %error, "DNS and the proxy do not serve an object");
+        tracing::warn!(
+            ?kind,
+            ?name,
+            %error,
+            "failed to send an object to the traffic process, so DNS and the proxy will not serve \
+             it"
+        );
         encode(frames, &put, &[])
     })
 }

@@ -76,9 +76,9 @@ impl StateFile {
         let mut content = fs::read(&self.path)?;
         let key = self.key.read()?;
         if !content.starts_with(HEADER) {
-            return Err(io::Error::other("another version has written it"));
+            return Err(io::Error::other("another version of Kontiki has written the file"));
         }
-        let damaged = || io::Error::other("it is damaged, or has another key");
+        let damaged = || io::Error::other("the file is damaged, or was encrypted with another key");
         let (nonce, sealed) =
             content[HEADER.len()..].split_first_chunk_mut::<NONCE_LEN>().ok_or_else(damaged)?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
@@ -141,7 +141,9 @@ impl StateFile {
                 tracing::warn!(
                     %error,
                     path = %self.path.display(),
-                    "failed to save the state; if this process and the agent both end, traffic waits for the control plane"
+                    "failed to save the state of the traffic process. If both this process and the \
+                     agent restart, DNS and the proxy will be down until the control plane is \
+                     reachable."
                 );
             }
             has_failed = written.is_err();

@@ -148,7 +148,7 @@ impl Supervisor {
             loop {
                 let started = Instant::now();
                 let Err(error) = self.supervise().await;
-                tracing::warn!(%error, "lost the traffic process; starting it again");
+                tracing::warn!(%error, "lost the traffic process. Starting it again.");
                 self.reap();
                 if started.elapsed() >= STABLE_PERIOD && error.kind() != ErrorKind::TimedOut {
                     (backoff, n_failures) = (RESTART, 0);
@@ -198,7 +198,8 @@ impl Supervisor {
                 Ok(session) => return Ok(session),
                 Err(error) => tracing::warn!(
                     %error,
-                    "systemd-run failed, so systemd will end DNS and the proxy together with the agent"
+                    "systemd-run failed, so systemd will stop DNS and the proxy when it stops the \
+                     agent"
                 ),
             }
         }
@@ -262,7 +263,8 @@ impl Supervisor {
                 _ = pings.tick() => {
                     self.reap();
                     if n_missed >= MAX_MISSED_PINGS {
-                        return Err(io::Error::new(ErrorKind::TimedOut, "it does not answer"));
+                        let message = "the traffic process does not answer";
+                        return Err(io::Error::new(ErrorKind::TimedOut, message));
                     }
                     n_missed += 1;
                     session.connection.writer.send(&Message::Ping).await?;

@@ -1,9 +1,9 @@
 //! Serves `kubelet.sock`, at which device plugins register.
 //!
-//! A machine has one such socket, and its devices must not be allocated twice. So only one agent of
-//! a machine serves device plugins: the agent that holds a lock on their directory. Once a plugin
-//! has registered, a link to that agent's record of resources keeps other agents from taking over
-//! while that agent restarts.
+//! A machine has one such socket, and its devices must not be allocated twice. Only one agent per
+//! machine therefore serves device plugins: the agent that holds a lock on their directory. Once a
+//! plugin has registered, the agent also places a link to its record of resources there. The link
+//! keeps other agents from taking over while this agent restarts.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, symlink};

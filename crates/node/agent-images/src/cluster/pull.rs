@@ -49,7 +49,8 @@ impl ImageRequest<'_> {
         let message = match ClusterImage::parse(reference) {
             Some(image) if image.namespace() == namespace => return Ok(()),
             Some(image) => format!(
-                "the image \"{reference}\" belongs to the namespace {}; build it for {namespace}",
+                "the image \"{reference}\" belongs to the namespace {}. Build it for the pod's \
+                 namespace, {namespace}.",
                 image.namespace()
             ),
             None => {
@@ -73,7 +74,8 @@ impl ImageManager {
                     return Ok(found);
                 }
                 requested?;
-                return Err(Error::NotFound("the image is absent after its pull".into()));
+                let message = "the pull succeeded, but this node does not have the image";
+                return Err(Error::NotFound(message.into()));
             }
             // A running transfer holds this lock and has its own timeout. If the lock is free, the
             // pull has stalled.
@@ -89,7 +91,7 @@ impl ImageManager {
         let path = format!("{}/{}", image.path(api::PATH), api::PULL);
         loop {
             let (code, body) = self.cluster.replica.post(&path).await.map_err(|error| {
-                Error::Refused(format!("failed to ask the control plane for it: {error}"))
+                Error::Refused(format!("failed to ask the control plane for the image: {error}"))
             })?;
             match code {
                 StatusCode::TOO_MANY_REQUESTS => tokio::time::sleep(BUSY_DELAY).await,
@@ -105,7 +107,8 @@ fn explain(code: StatusCode, body: &[u8]) -> String {
     let status: Status = kontiki_base::json::from_slice(body).unwrap_or_default();
     let message = status.message.unwrap_or_else(|| code.to_string());
     if is_unknown_path(code, &message) {
-        return "the control plane is too old to keep images; finish its upgrade".into();
+        return "the control plane is too old to keep images. Finish upgrading the control plane."
+            .into();
     }
     message
 }

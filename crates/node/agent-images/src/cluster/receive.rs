@@ -39,7 +39,9 @@ impl ImageManager {
     pub async fn offer(&self, image: &ClusterImage, offer: &Offer) -> Result<Missing> {
         let layers = &offer.description.layers;
         if layers.len() > MAX_LAYERS || !layers.iter().all(|it| is_digest(it)) {
-            let cause = format!("its layers must be at most {MAX_LAYERS} SHA-256 digests");
+            let cause = format!(
+                "the offer must list at most {MAX_LAYERS} layers, each as a SHA-256 digest"
+            );
             return Err(transfer::Error::Invalid(cause).into());
         }
         if self.held(image).await?.is_some() {
@@ -82,7 +84,11 @@ impl ImageManager {
             (Ok(_) | Err(transfer::Error::Abandoned), Err(error)) => return Err(error.into()),
             (Err(error), _) => return Err(error.into()),
         };
-        let absent = || kontiki_runtime::Error::NotFound(format!("{tag} is absent after its load"));
+        let absent = || {
+            kontiki_runtime::Error::NotFound(format!(
+                "the runtime reported a successful load, but does not have {tag}"
+            ))
+        };
         let runtime_id = self.runtime.image(&tag).await?.ok_or_else(absent)?.id;
         let layer_sizes: Vec<u64> = layers.iter().map(|layer| layer.size).collect();
         description.size_bytes = layer_sizes.iter().sum();
@@ -172,7 +178,7 @@ impl ImageManager {
         self.store()?.tag(&found.id, &tag).await?;
         let record = Record::new(offer.description.clone(), None);
         self.cluster.records.set(image, Some(record)).await.map_err(Error::Record)?;
-        tracing::info!(%image, "adopted an image of the runtime");
+        tracing::info!(%image, "reused an image that the runtime already had");
         Ok(true)
     }
 

@@ -22,17 +22,17 @@ const LOGGED_CHARS: usize = 500;
 /// the program's output.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("it is not installed, or not in the agent's PATH")]
+    #[error("the program is not installed, or not in the agent's PATH")]
     Missing,
-    #[error("it cannot be run: {0}")]
+    #[error("the program cannot be run: {0}")]
     Io(io::ErrorKind),
-    #[error("it did not finish within {}s", TIMEOUT.as_secs())]
+    #[error("the program did not finish within {}s", TIMEOUT.as_secs())]
     Timeout,
-    #[error("it printed more than {OUTPUT_BYTES} bytes")]
+    #[error("the program printed more than {OUTPUT_BYTES} bytes")]
     TooMuchOutput,
-    #[error("it failed with {0}; the agent's log has its message")]
+    #[error("the program failed with {0} (see the agent's log for its output)")]
     Failed(ExitStatus),
-    #[error("its response is invalid: {0}")]
+    #[error("the program's response is invalid: {0}")]
     InvalidResponse(&'static str),
 }
 
@@ -55,7 +55,7 @@ impl Output {
     /// The response of a program that has succeeded.
     pub fn json<T: DeserializeOwned>(&self, program: &str) -> Result<T, Error> {
         if self.status.success() {
-            let invalid = |_| Error::InvalidResponse("it is not the expected JSON object");
+            let invalid = |_| Error::InvalidResponse("the output is not the expected JSON object");
             return serde_json::from_slice(&self.stdout).map_err(invalid);
         }
         // Docker's helpers print their errors to standard output. JSON there may be a response with

@@ -115,11 +115,11 @@ impl ProviderClient {
         let output = program::run(command, format!("{request}\n").as_bytes()).await?;
         let response: Response = output.json(&provider.name)?;
         if response.kind != "CredentialProviderResponse" {
-            let cause = "its kind is not CredentialProviderResponse";
+            let cause = "the kind is not CredentialProviderResponse";
             return Err(program::Error::InvalidResponse(cause));
         }
         if response.api_version != provider.api_version {
-            let cause = "its apiVersion is not that of the request";
+            let cause = "the apiVersion differs from that of the request";
             return Err(program::Error::InvalidResponse(cause));
         }
         let auths = response.auth.unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Reads the response to a probe.
+//! Reads the response to an HTTP probe.
 //!
-//! The status line decides. The start of the body is read too, as a kubelet does, because servers
-//! log an error if the connection closes while they write.
+//! The status code alone decides the result. Like a kubelet, this also reads the start of the body,
+//! because servers log an error if the connection closes while they write.
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 

@@ -1,4 +1,4 @@
-//! The usage history, with samples that are made up.
+//! Tests of the usage history, with invented samples.
 
 use kontiki_base::metrics::{FAMILIES, METRICS};
 

@@ -55,7 +55,9 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
         }
     }
     if is_ambiguous {
-        return Err(Error::Invalid("its archive has several images; save only one".into()));
+        return Err(Error::Invalid(
+            "the archive has several images for the same platform. Save only one image.".into(),
+        ));
     }
     best.map(|(_, image)| image).ok_or_else(|| {
         Error::NoImage(match selector {
@@ -93,7 +95,7 @@ impl Entries {
         let mut archive = tar::Archive::new(&*file);
         for (index, entry) in archive.entries_with_seek()?.enumerate() {
             if index == MAX_ENTRIES {
-                return Err(Error::Invalid(format!("its archive has over {MAX_ENTRIES} files")));
+                return Err(Error::Invalid(format!("the archive has over {MAX_ENTRIES} files")));
             }
             let entry = entry?;
             let path = normalize(&entry.path()?);
@@ -101,7 +103,7 @@ impl Entries {
             let offset = entry.raw_file_position();
             let size = entry.size();
             if offset.saturating_add(size) > file_size {
-                return Err(Error::Invalid("its archive is incomplete".into()));
+                return Err(Error::Invalid("the archive is incomplete".into()));
             }
             let found = match entry.link_name()? {
                 _ if kind.is_file() => Entry::File(Section { file: file.clone(), offset, size }),
@@ -168,7 +170,9 @@ impl Entries {
                 }));
             }
             if n_listed > MAX_MANIFESTS {
-                return Err(Error::Invalid(format!("it has over {MAX_MANIFESTS} manifests")));
+                return Err(Error::Invalid(format!(
+                    "the archive has over {MAX_MANIFESTS} manifests"
+                )));
             }
         }
         Ok(found)
@@ -187,7 +191,7 @@ impl Entries {
             return Ok(None);
         }
         if sections.len() != description.layers.len() {
-            return Err(Error::Invalid("its manifest and its config list different layers".into()));
+            return Err(Error::Invalid("the manifest and the config list different layers".into()));
         }
         let layers: BTreeMap<_, _> = description.layers.iter().cloned().zip(sections).collect();
         description.size_bytes = layers.values().map(|section| section.size).sum();

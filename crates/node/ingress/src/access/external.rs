@@ -36,19 +36,19 @@ pub type Lookups = KeyedSemaphore<String, MAX_LOOKUPS_PER_NAMESPACE>;
 /// The reason why a service has given no verdict.
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("its URL is invalid")]
+    #[error("the authentication URL is invalid")]
     InvalidUrl,
-    #[error("its URL needs external authentication itself")]
+    #[error("the authentication URL needs external authentication itself")]
     Loop,
-    #[error("its Service or port does not exist")]
+    #[error("the Service or port in the authentication URL does not exist")]
     NoService,
-    #[error("its name could not be resolved")]
+    #[error("the host name could not be resolved")]
     Unresolved,
-    #[error("its name resolves to a loopback, link-local or cloud metadata address")]
+    #[error("the host name resolves to a loopback, link-local or cloud metadata address")]
     NodeLocal,
-    #[error("it is unreachable")]
+    #[error("the service is unreachable")]
     Unreachable,
-    #[error("it answered with status {0}")]
+    #[error("the service answered with status {0}")]
     Status(StatusCode),
 }
 

@@ -1,5 +1,6 @@
-//! The Gateway API's `CORS` filter. The proxy answers all preflights, and its headers replace the
-//! pod's. A wildcard is answered with the request's own value, which also works with credentials.
+//! The Gateway API's `CORS` filter. The proxy answers all preflight requests itself, and replaces
+//! the CORS headers of the pod. If the filter allows `*`, the proxy echoes the request's own value,
+//! because `*` does not work with credentials.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;

@@ -1,6 +1,7 @@
-//! Finds out what a new connection is for, and does its TLS handshake if the proxy ends TLS.
+//! Determines the protocol of a new connection, and does the TLS handshake if the proxy terminates
+//! TLS.
 //!
-//! The routes decide this for each connection, because one socket serves several addresses, and a
+//! The routes are consulted for each connection, because one socket serves several addresses, and a
 //! port can change its protocol.
 
 use std::io;

@@ -1,4 +1,4 @@
-//! Pods that fail, and machines that die.
+//! Tests of requests to pods that fail, or whose machines die.
 
 #[cfg(system_tests)]
 mod dead_machines;

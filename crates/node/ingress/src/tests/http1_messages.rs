@@ -1,4 +1,4 @@
-//! The details of HTTP/1 on both sides of the proxy, for routes without nginx's defaults.
+//! Tests of the details of HTTP/1 on both sides of the proxy, for routes without nginx's defaults.
 
 use super::raw::{self, OK};
 use super::*;

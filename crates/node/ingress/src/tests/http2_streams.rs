@@ -1,4 +1,4 @@
-//! HTTP/2 on both sides of the proxy: flow control, limits and refused streams.
+//! Tests of HTTP/2 on both sides of the proxy: flow control, limits and refused streams.
 
 use std::future::poll_fn;
 

@@ -1,4 +1,4 @@
-//! The access log and the metrics.
+//! Tests of the access log and the metrics.
 
 use kontiki_base::metrics::{FAMILIES, METRICS};
 use serde_json::{Value, json};

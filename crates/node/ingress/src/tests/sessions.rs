@@ -1,4 +1,4 @@
-//! TCPRoutes, TLSRoutes and UDPRoutes.
+//! Tests of TCPRoutes, TLSRoutes and UDPRoutes.
 
 use kontiki_routes::{DeclaredListener, Frontend, ListenerProtocol};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! The graceful end of a port.
+//! Tests of the graceful shutdown of a port.
 
 use kontiki_routes::ListenerProtocol;
 use tokio::sync::oneshot;

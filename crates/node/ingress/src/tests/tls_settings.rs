@@ -1,4 +1,4 @@
-//! The selection of certificates, the validation of clients, and verified TLS with pods.
+//! Tests of certificate selection, client certificates, and verified TLS with pods.
 
 use kontiki_routes::certificate::TlsCertificate;
 use kontiki_routes::{

@@ -1,8 +1,8 @@
-//! One request and its response on a connection to a pod, with the limits on silence.
+//! Drives one request and its response on a connection to a pod, and enforces the idle timeouts.
 //!
 //! The task of the client's connection polls the exchange, first for the response's head and then
-//! as the response's body. Each poll also sends more of the request, so a pod may respond early,
-//! or stream in both directions.
+//! as the response's body. Each poll also sends more of the request, so a pod may respond early, or
+//! stream in both directions.
 
 use std::pin::Pin;
 use std::sync::Arc;

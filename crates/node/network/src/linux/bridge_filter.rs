@@ -85,10 +85,10 @@ pub async fn ensure(
         return Ok(());
     };
     let consequence = match programs::nft(&destinations).await {
-        Ok(()) => "pods can use other pods' addresses; upgrade nftables and the kernel",
-        Err(_) => "pods can bypass NetworkPolicies; use a kernel with CONFIG_NF_TABLES_BRIDGE",
+        Ok(()) => "Pods can use other pods' addresses. Upgrade nftables and the kernel.",
+        Err(_) => "Pods can bypass NetworkPolicies. Use a kernel with CONFIG_NF_TABLES_BRIDGE.",
     };
-    problems.push(format!("failed to install the bridge filter, so {consequence}: {error}"));
+    problems.push(format!("failed to install the bridge filter: {error}. {consequence}"));
     Ok(())
 }
 

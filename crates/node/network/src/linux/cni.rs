@@ -112,8 +112,9 @@ impl Plugins {
         {
             tracing::warn!(
                 path = %first.display(),
-                "another network's CNI configuration comes first; remove it, or add `pod-network` \
-                 to the setting `disable` to use it"
+                "another network's CNI configuration takes precedence over the built-in network's. \
+                 Remove that configuration. To use the other network instead, add `pod-network` to \
+                 the setting `disable`."
             );
         }
     }

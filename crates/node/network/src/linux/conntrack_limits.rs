@@ -72,7 +72,11 @@ pub fn tune() {
                 tracing::debug!(%error, "failed to enlarge the connection tracking table");
             }
             Err(error) => WARN_ONCE.call_once(|| {
-                tracing::warn!(%error, "failed to tune connection tracking; half-closed connections may be cut after a minute");
+                tracing::warn!(
+                    %error,
+                    "failed to tune connection tracking. Half-closed connections may be cut after \
+                     a minute."
+                );
             }),
         }
     }

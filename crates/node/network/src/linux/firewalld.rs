@@ -1,9 +1,12 @@
-//! firewalld rejects what its zones do not allow, whatever other tables accept. So the node's links
-//! join the zone `trusted`, and the tunnels' ports are opened in the zones of the uplinks.
+//! Opens firewalld for the pod network.
 //!
-//! Each entry is made in the running and in the permanent configuration, so that firewalld never
+//! firewalld rejects what its zones do not allow, even if other nftables tables accept it. The
+//! node's links therefore join the zone `trusted`, and the ports of the tunnels are opened in the
+//! zones of the uplinks.
+//!
+//! Each entry is made in both the running and the permanent configuration, so that firewalld never
 //! has to be reloaded, and a reload changes nothing. Entries cannot be marked as ours, so a file
-//! records them; entries that existed before are left alone.
+//! records them. Entries that existed before are left alone.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -170,7 +173,7 @@ impl Firewalld {
             Err(error) => return Err(failed(&error)),
         };
         if record.version != RECORD_VERSION {
-            return Err(failed(&"a newer version of Kontiki has written it"));
+            return Err(failed(&"a newer version of Kontiki has written the file"));
         }
         self.added = record.entries;
         Ok(())

@@ -1,6 +1,7 @@
+//! Adds iptables rules that accept the packets of pods.
+//!
 //! Docker sets the policy of the FORWARD chain to DROP, and ufw does so for INPUT too. An accept in
-//! our own nftables table does not override this, so packets of pods have to be accepted in
-//! iptables. Machines without iptables don't have such a policy.
+//! our own nftables table does not override this. Machines without iptables have no such policy.
 //!
 //! Each rule contains the name of the node's bridge, by which it is found again.
 

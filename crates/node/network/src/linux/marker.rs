@@ -1,7 +1,9 @@
-//! Recognizes a node's nftables table that an agent of an earlier release has made.
+//! Detects that an agent of an earlier release has taken over the node, by looking at the node's
+//! nftables table.
 //!
-//! Such an agent serves DNS and the proxy itself, and cannot ask a traffic process to end. But like
-//! every agent it replaces the table as soon as it has its assignment, and its table lacks a chain.
+//! Such an agent serves DNS and the proxy itself, and cannot ask a traffic process to end. Like
+//! every agent, however, it replaces the table as soon as it has its assignment, and its table
+//! lacks the marker chain.
 
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;

@@ -113,8 +113,9 @@ impl Mesh {
         let vxlan = Vxlan::open(handle, &self.names.vxlan, self.cluster_end).await;
         let problem = match &vxlan {
             Err(error) if self.backend == Backend::Vxlan => Some(format!(
-                "VXLAN is not available ({error}), so other machines are reached by direct routes; install the kernel's \
-                 module vxlan and restart the agent, or set pod-network = \"routes\""
+                "VXLAN is not available ({error}), so other machines are reached by direct routes. \
+                 Install the kernel module vxlan and restart the agent, or set pod-network = \
+                 \"routes\"."
             )),
             _ => None,
         };

@@ -98,7 +98,7 @@ impl Limits {
     /// A message if the configured MTU cannot be used.
     pub fn problem(self) -> Option<String> {
         let fixed = self.fixed.filter(|it| self.has_ipv6 && *it < IPV6_MIN)?;
-        Some(format!("mtu = {fixed} is too small for IPv6, so pods get {IPV6_MIN}"))
+        Some(format!("mtu = {fixed} is too small for IPv6, so pods get an MTU of {IPV6_MIN}"))
     }
 }
 

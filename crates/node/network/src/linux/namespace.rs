@@ -240,7 +240,10 @@ where
         let host = enter(&namespace)?;
         // The machine may have an `eth0` too, which must never be replaced.
         if is_current(&host) {
-            return Err(not_entered(&namespace, &"it is the machine's, not a pod's"));
+            return Err(not_entered(
+                &namespace,
+                &"the namespace belongs to the machine, not to a pod",
+            ));
         }
         let failed = |error: std::io::Error| not_entered(&namespace, &error);
         let executor =

@@ -157,8 +157,9 @@ impl Linux {
         if self.is_built_in() {
             tracing::warn!(
                 pod = %format_args!("{}/{}", attachment.pod_namespace, attachment.pod_name),
-                "another network's CNI plugin has connected a pod; remove its configuration and \
-                 delete the pod, or add `pod-network` to the setting `disable`"
+                "another network's CNI plugin has connected a pod. Remove that network's \
+                 configuration, and delete the pod. To use the other network instead, add \
+                 `pod-network` to the setting `disable`."
             );
         }
         self.ipam.lock().adopt(&attachment.pod_uid, address);
@@ -215,7 +216,10 @@ impl Linux {
             return namespace::disconnect(&namespace).await.map(|()| None);
         }
         if !self.is_built_in() {
-            return Err(failed("the built-in pod network is turned off; remove it from the list"));
+            return Err(failed(
+                "the built-in pod network is turned off. Remove the plugin `kontiki` from the CNI \
+                 configuration list.",
+            ));
         }
         let address = self.ipam.lock().address(&pod_uid).ok_or(Error::NoAddress)?;
         // The runtime sets up the loopback interface, and applies the pod's sysctls afterwards.

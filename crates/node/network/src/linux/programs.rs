@@ -36,7 +36,7 @@ async fn run_nft(arguments: &[&str], text: &str) -> Result<()> {
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| failed(format!("{error}; install the package nftables")))?;
+        .map_err(|error| failed(format!("{error}. Install the package nftables.")))?;
     let output = communicate(child, text.as_bytes(), TIMEOUT)
         .await
         .map_err(|error| failed(error.to_string()))?;
@@ -60,7 +60,10 @@ pub async fn communicate(mut child: Child, input: &[u8], limit: Duration) -> io:
     };
     let both = async { tokio::join!(write, child.wait_with_output()).1 };
     tokio::time::timeout(limit, both).await.map_err(|_| {
-        io::Error::new(io::ErrorKind::TimedOut, format!("it did not finish within {limit:?}"))
+        io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("the program did not finish within {limit:?}"),
+        )
     })?
 }
 
@@ -94,7 +97,7 @@ pub async fn run(program: &'static str, arguments: &[&str]) -> Result<Option<Out
         }
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Ok(Err(error)) => Err(failed(error.to_string())),
-        Err(_) => Err(failed(format!("it did not finish within {TIMEOUT:?}"))),
+        Err(_) => Err(failed(format!("the program did not finish within {TIMEOUT:?}"))),
     }
 }
 

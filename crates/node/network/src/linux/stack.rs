@@ -171,7 +171,10 @@ impl<A: Address> Stack<A> {
         text +=
             &table.isolate(policies.merge(|name| self.is_accepted(&Object::Policy(name.into()))));
         if let Err(error) = programs::nft(&text).await {
-            tracing::warn!(%error, "failed to update the Service rules; recreating the table");
+            tracing::warn!(
+                %error,
+                "failed to update the Service rules. Recreating the nftables table."
+            );
             return None;
         }
         Some(table)
@@ -188,7 +191,11 @@ impl<A: Address> Stack<A> {
             return Ok(table);
         };
         drop((table, text));
-        tracing::warn!(%error, "failed to create the table; looking for objects whose rules are rejected");
+        tracing::warn!(
+            %error,
+            "failed to create the nftables table. Looking for the objects whose rules are \
+             rejected."
+        );
         self.find_rejected(frame, machine, isolation).await?;
         let (table, text) = self.build(frame, machine, isolation(), |it| self.is_accepted(it));
         programs::nft(&text).await?;
@@ -266,7 +273,11 @@ impl<A: Address> Stack<A> {
                 match programs::nft(&text).await {
                     Ok(()) => sweep = Some(sweeper.plan(table, false, false)),
                     Err(error) => {
-                        tracing::warn!(%error, "failed to close host ports; the next update recreates the table");
+                        tracing::warn!(
+                            %error,
+                            "failed to close host ports. The next update will recreate the \
+                             nftables table."
+                        );
                         *applied = None;
                     }
                 }

@@ -211,7 +211,11 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Option<T> {
     let outcome = tokio::task::spawn_blocking(work).await.ok()?;
     let warn = |error: &crate::Error| {
-        tracing::warn!(%error, "failed to clear outdated connections; UDP clients may stay with endpoints that are gone");
+        tracing::warn!(
+            %error,
+            "failed to delete stale conntrack entries. UDP clients may keep sending to endpoints \
+             that are gone."
+        );
     };
     outcome.inspect_err(warn).ok()
 }

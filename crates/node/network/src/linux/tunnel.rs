@@ -62,7 +62,7 @@ impl Vxlan {
                 return Ok(Self { name, end });
             }
         }
-        let reason = "other interfaces have its VXLAN IDs";
+        let reason = "other interfaces already use both VXLAN IDs that this node can take";
         Err(kernel(format!("create tunnel {name}"), &reason))
     }
 

@@ -1,4 +1,5 @@
-//! Finds the CNI configurations in a directory, and tells the built-in network's from others.
+//! Finds the CNI configurations in a directory, and distinguishes the built-in network's
+//! configuration from others.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -89,7 +89,8 @@ fn warning<A: Address>(service: &Service<A>, socket: Socket<A>, user: &str) -> W
     let (ip, protocol, port) = socket;
     let protocol = protocol.as_str().to_ascii_uppercase();
     let message = format!(
-        "this node does not forward {protocol} port {port} of {ip} to the Service, because {user} uses it; choose another port"
+        "this node does not forward {protocol} port {port} of {ip} to the Service, because {user} \
+         uses that port. Choose another port."
     );
     Warning::for_service(&service.name, "PortInUse", message)
 }

@@ -129,7 +129,7 @@ fn runtime_connects_pods_through_the_plugin() {
 
         let mut pod = agent.pod("pod", 0);
         let (_, refusal) = call("ADD", Path::new("/proc/thread-self/ns/net"));
-        assert!(refusal["msg"].as_str().unwrap().contains("it is the machine's"), "{refusal}");
+        assert!(refusal["msg"].as_str().unwrap().contains("belongs to the machine"), "{refusal}");
         for namespace in [&old_path, &new_path] {
             assert_eq!(call("ADD", namespace).1["ips"][0]["address"], "10.244.1.2/32");
         }

@@ -91,7 +91,7 @@ impl Cri {
         } else if !spec.images.is_empty() {
             "with containerd, image volumes must be mounted from the image's layers"
         } else if !spec.cdi_devices.is_empty() && !self.features().await?.config.enable_cdi {
-            "CDI devices are disabled: set enable_cdi = true in containerd's configuration"
+            "CDI devices are disabled. Set enable_cdi = true in containerd's configuration."
         } else if spec.strict_groups && !self.features().await?.strict_groups {
             "supplementalGroupsPolicy: Strict needs containerd 2.0 or newer"
         } else {

@@ -1,4 +1,5 @@
-//! The events of containers and sandboxes. Logs are rotated for as long as somebody listens.
+//! Streams the events of containers and sandboxes from containerd. Container logs are also rotated
+//! here, for as long as the stream has a listener.
 
 use std::collections::HashMap;
 

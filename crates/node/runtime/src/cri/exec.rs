@@ -52,7 +52,9 @@ impl Cri {
         let (caller, result) = oneshot::channel();
         // The task outlives a caller that gives up, in order to kill the command.
         drop(spawn(TaskKind::Command, command.run(spec.to_string(), caller)));
-        result.await.unwrap_or_else(|_| Err(Error::Unreachable("the agent is ending".into())))
+        result
+            .await
+            .unwrap_or_else(|_| Err(Error::Unreachable("the agent is shutting down".into())))
     }
 }
 

@@ -94,8 +94,9 @@ impl Cri {
         match self.connection.call(VERSION, (), CALL_TIMEOUT).await {
             Ok(version) => supported(&version),
             Err(status) if status.code() == Code::Unimplemented => Err(Error::Refused(format!(
-                "{} does not serve CRI v1: use containerd 1.7 or newer, remove \"cri\" from \
-                 disabled_plugins in its configuration, and check its log for errors of that plugin",
+                "{} does not serve CRI v1. Use containerd 1.7 or newer, and remove \"cri\" from \
+                 disabled_plugins in its configuration. If that does not help, check containerd's \
+                 log for errors of the CRI plugin.",
                 self.config.socket.display()
             ))),
             Err(status) => Err(status.into()),
@@ -143,7 +144,7 @@ fn supported(found: &VersionResponse) -> Result<String> {
     let version = found.runtime_version.trim_start_matches('v');
     if name != "containerd" || major_minor(version) < MIN_VERSION {
         return Err(Error::Refused(format!(
-            "the container runtime {name} {version} is not supported: use containerd 1.7 or newer"
+            "the container runtime {name} {version} is not supported. Use containerd 1.7 or newer."
         )));
     }
     Ok(version.to_owned())

@@ -116,7 +116,11 @@ impl Cri {
                 return Err(error);
             }
             let image = wanted.full();
-            tracing::warn!(%error, image, "failed to pull the sandbox image; using {PAUSE_IMAGE}");
+            tracing::warn!(
+                %error,
+                image,
+                "failed to pull the sandbox image. Using {PAUSE_IMAGE} instead."
+            );
         }
         self.load_inner(archive_stream(build_pause())).await?;
         if wanted.full() != own {
@@ -161,7 +165,8 @@ impl Cri {
         };
         tokio::time::timeout(CRI_SYNC_TIMEOUT, wait).await.unwrap_or_else(|_| {
             Err(Error::Refused(format!(
-                "containerd's CRI plugin has not noticed the change of {name}; see containerd's log"
+                "containerd's CRI plugin has not noticed a change of the image {name}. See \
+                 containerd's log."
             )))
         })
     }

@@ -67,8 +67,8 @@ fn mount(wanted: &crate::Mount, can_recurse: bool) -> Result<Mount> {
     let can_recurse = can_recurse && propagation == MountPropagation::Private;
     if wanted.read_only && wanted.recursion == RecursiveReadOnly::Enabled && !can_recurse {
         return Err(Error::Refused(format!(
-            "{} cannot be recursively read-only: that needs containerd 2.0 and Linux 5.12 or \
-             newer, and no mount propagation",
+            "{} cannot be recursively read-only. That needs containerd 2.0 or newer, Linux 5.12 or \
+             newer, and a mount without propagation.",
             wanted.target
         )));
     }

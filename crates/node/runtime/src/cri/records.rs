@@ -1,5 +1,6 @@
-//! What CRI does not report back about a sandbox or a container. It is stored as JSON in an
-//! annotation, where later agents find it, so new fields need defaults.
+//! Records the settings of a sandbox or a container that CRI does not report back. A record is
+//! stored as JSON in an annotation. Agents of later releases read it too, so new fields need
+//! defaults.
 
 use std::collections::{BTreeMap, HashMap};
 

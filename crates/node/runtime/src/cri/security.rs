@@ -87,8 +87,8 @@ impl Cri {
             && !self.features().await?.config.enable_selinux
         {
             return Err(Error::Refused(
-                "SELinux labels are disabled: set enable_selinux = true in containerd's \
-                 configuration"
+                "SELinux labels are disabled. Set enable_selinux = true in containerd's \
+                 configuration."
                     .into(),
             ));
         }
@@ -129,7 +129,11 @@ pub(super) fn selinux(parts: &[String]) -> Result<Option<SeLinuxOption>> {
             Some(("role", value)) => label.role = value.into(),
             Some(("type", value)) => label.kind = value.into(),
             Some(("level", value)) => label.level = value.into(),
-            _ => return Err(Error::Refused(format!("{part:?} is no part of an SELinux label"))),
+            _ => {
+                return Err(Error::Refused(format!(
+                    "{part:?} is not a valid part of an SELinux label"
+                )));
+            }
         }
     }
     Ok((!parts.is_empty()).then_some(label))

@@ -76,8 +76,8 @@ async fn connect(url: &str, channels: Channels) -> Result<(Tunnel, Addresses)> {
     let Some((server, path)) = uri.as_ref().and_then(|it| Some((it.authority()?, it.path())))
     else {
         return Err(Error::Refused(
-            "containerd's streaming server does not use plain HTTP: set enable_tls_streaming = \
-             false in its configuration"
+            "containerd's streaming server does not use plain HTTP. Set enable_tls_streaming = \
+             false in containerd's configuration."
                 .into(),
         ));
     };

@@ -139,8 +139,8 @@ pub fn layers(found: ImageInspect) -> Result<Vec<PathBuf>> {
     if all.is_empty() {
         let name = &driver.name;
         return Err(Error::Refused(format!(
-            "image volumes are not supported with the storage driver {name:?}: \
-             upgrade to Docker 28 or newer"
+            "image volumes are not supported with the storage driver {name:?}. Upgrade to Docker \
+             28 or newer."
         )));
     }
     Ok(all)

@@ -61,8 +61,8 @@ pub fn limits_length(version: &str) -> bool {
 pub fn explain(error: Error) -> Error {
     match error {
         Error::Refused(message) if is_about_length(&message) => Error::Refused(format!(
-            "Docker 29.0 to 29.1.3 cannot mount an image at a path of more than {} bytes; \
-             shorten the mountPath, or upgrade Docker ({message})",
+            "Docker 29.0 to 29.1.3 cannot mount an image at a path of more than {} bytes \
+             ({message}). Shorten the mountPath, or upgrade Docker.",
             SOURCE_AND_TARGET_BYTES - MIN_ID_DIGITS
         )),
         other => other,

@@ -94,7 +94,11 @@ impl Journal {
             // image.
             let suspect = fetch().await?;
             if previous_id.as_ref() != Some(&suspect.id) {
-                tracing::warn!(reference, "a reboot has interrupted a pull; replacing the image");
+                tracing::warn!(
+                    reference,
+                    "a reboot interrupted the pull of this image, so it may be damaged. Pulling it \
+                     again."
+                );
                 engine.remove_image(&suspect.id).await?;
             }
         }

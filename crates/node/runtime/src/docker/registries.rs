@@ -1,8 +1,9 @@
-//! The settings for registries on Docker, whose own are only read when the engine starts.
+//! Applies the cluster's registry settings to Docker. The engine reads its own settings only when
+//! it starts, so each setting needs another way:
 //!
-//! Certificate authorities go into `certs.d`, which the engine reads at each pull. An image is
-//! pulled from a mirror under the mirror's name, and then tagged. Only `daemon.json` can make a
-//! registry insecure, so a missing entry there is reported.
+//! - CA certificates go into `certs.d`, which the engine reads at each pull.
+//! - An image is pulled from a mirror under the mirror's name, and then tagged.
+//! - Only `daemon.json` can make a registry insecure, so a missing entry there is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -64,8 +65,8 @@ impl Docker {
             let missing = insecure.into_iter().filter(|host| !is_insecure(&config, host));
             warnings.extend(missing.map(|host| {
                 format!(
-                    "Docker needs verified TLS for {host}; add it to `insecure-registries` in \
-                     /etc/docker/daemon.json, and reload Docker"
+                    "Docker only allows verified TLS for {host}. Add the host to \
+                     `insecure-registries` in /etc/docker/daemon.json, and reload Docker."
                 )
             }));
         }
@@ -128,7 +129,11 @@ impl Docker {
             self.remove_image(mirrored).await?;
         }
         let tagged = self.image_inner(&image.id).await?;
-        tagged.ok_or_else(|| Error::NotFound(format!("{mirrored} is absent after its pull")))
+        tagged.ok_or_else(|| {
+            Error::NotFound(format!(
+                "Docker reported a successful pull, but does not have {mirrored}"
+            ))
+        })
     }
 }
 
@@ -146,7 +151,7 @@ fn write_authorities(root: &Path, registries: &Registries) -> Vec<String> {
     let warning = |(host, result): (String, std::io::Result<()>)| {
         let error = result.err()?;
         let root = root.display();
-        Some(format!("failed to update the certificate authorities of {host} in {root}: {error}"))
+        Some(format!("failed to update the CA certificates of {host} in {root}: {error}"))
     };
     written.chain(removed).filter_map(warning).collect()
 }

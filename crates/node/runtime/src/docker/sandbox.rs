@@ -19,7 +19,11 @@ impl Docker {
     async fn load_pause(&self) -> Result<Image> {
         self.load(archive_stream(build_pause())).await?;
         let loaded = self.image_inner(PAUSE_IMAGE).await?;
-        loaded.ok_or_else(|| Error::NotFound(format!("{PAUSE_IMAGE} is absent after its load")))
+        loaded.ok_or_else(|| {
+            Error::NotFound(format!(
+                "Docker reported a successful load, but does not have {PAUSE_IMAGE}"
+            ))
+        })
     }
 
     pub(super) async fn run_sandbox_inner(&self, spec: &SandboxSpec) -> Result<String> {

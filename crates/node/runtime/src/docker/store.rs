@@ -30,7 +30,7 @@ impl ImageStore for Docker {
     }
 
     fn read_blob<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Archive>> {
-        let error = Error::Refused(format!("Docker cannot read the blob {digest} by itself"));
+        let error = Error::Refused(format!("Docker has no API to read the single blob {digest}"));
         std::future::ready(Err(error)).boxed()
     }
 

@@ -142,7 +142,7 @@ impl Docker {
             Some(Ok(ended)) => Ok(ended.status_code),
             Some(Err(Bollard::DockerContainerWaitError { code, .. })) => Ok(code),
             Some(Err(error)) => Err(error.into()),
-            None => Err(Error::Unreachable("it closed the connection".into())),
+            None => Err(Error::Unreachable("the engine closed the connection".into())),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Loading, saving, removing and unpacking images on a real containerd.
+//! Tests of loading, saving, removing and unpacking images on a real containerd.
 
 mod archive;
 mod interruptions;
@@ -80,7 +80,7 @@ async fn bad_archive_is_refused_with_its_cause() {
         (b"text".to_vec(), "failed to load the archive"),
         (Vec::new(), "failed to load the archive"),
         (whole[..700].to_vec(), "failed to load the archive"),
-        (foreign.docker_archive(&["app:1"]), "build one for linux/"),
+        (foreign.docker_archive(&["app:1"]), "Build one for linux/"),
     ] {
         let error = load(&node, archive).await.unwrap_err();
         assert!(matches!(&error, Error::Refused(it) if it.contains(cause)), "{error:?}");

@@ -1,4 +1,4 @@
-//! Sandboxes and containers from their creation to their removal, and across restarts.
+//! Tests of sandboxes and containers from their creation to their removal, and across restarts.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,4 +1,4 @@
-//! Each setting of a container or a sandbox, as the container's processes see it.
+//! Tests of each setting of a container or a sandbox, as the container's processes see it.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

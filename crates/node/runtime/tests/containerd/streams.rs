@@ -1,4 +1,4 @@
-//! Logs, probes, exec and attach.
+//! Tests of logs, probes, exec and attach on a real containerd.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_base::limits::CONTAINER_LOG_BYTES;

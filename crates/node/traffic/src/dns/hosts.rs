@@ -1,4 +1,5 @@
-//! The host entries of the setting `dns-hosts` and of the node. They win over all other names.
+//! The static host entries from the setting `dns-hosts` and from the node. They take precedence
+//! over all other names.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;

@@ -113,11 +113,15 @@ impl Resolver {
             Health::Working => tracing::info!(%resolver, "a DNS resolver works again"),
             Health::Looping => tracing::warn!(
                 %resolver,
-                "a DNS resolver forwards queries back to the cluster's DNS; let it forward only the cluster's domain, or set \
-                 `resolv-conf` to a file with other resolvers"
+                "a DNS resolver forwards queries back to the cluster's DNS. Configure the resolver \
+                 to forward only the cluster's domain, or set `resolv-conf` to a file with other \
+                 resolvers."
             ),
             Health::Dead => {
-                tracing::warn!(%resolver, "a DNS resolver does not respond; preferring the others")
+                tracing::warn!(
+                    %resolver,
+                    "a DNS resolver does not respond, so the other resolvers are preferred"
+                )
             }
         }
     }

@@ -31,7 +31,9 @@ pub fn file(path: PathBuf, own: Ipv4Addr) -> Source {
                 config.invalid_servers
             )),
             Ok(_) if has_none && !path.as_os_str().is_empty() => Some(
-                "pods cannot resolve external names; add a name server to the file, or set `resolv-conf`".to_owned(),
+                "pods cannot resolve external names, because this file lists no usable name \
+                 server. Add a name server to the file, or set `resolv-conf` to another file."
+                    .to_owned(),
             ),
             Ok(_) => None,
         };
@@ -75,7 +77,8 @@ pub fn stubs(
             }
             _ => tracing::warn!(
                 domain,
-                "ignoring a stub domain: expected a name outside of the cluster's domain, and another server than the cluster's"
+                "ignoring a stub domain. The domain must be outside of the cluster's domain, and \
+                 needs a server other than the cluster's own DNS."
             ),
         }
     }

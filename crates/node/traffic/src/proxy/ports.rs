@@ -38,7 +38,8 @@ impl WantedPorts {
                 Some((named, _)) => wanted.conflicts.push(PortStatus {
                     socket,
                     error: Some(format!(
-                        "a Gateway has this port, but the node serves port {named} on it"
+                        "a Gateway asks for this port, but the node already uses it in place of \
+                         port {named}"
                     )),
                 }),
                 None => {

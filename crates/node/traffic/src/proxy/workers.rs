@@ -1,4 +1,4 @@
-//! The proxy with its threads.
+//! Starts the proxy and its worker threads.
 
 use std::io::{self, Write};
 use std::num::NonZero;

@@ -37,7 +37,9 @@ impl KeyFile {
         }
         self.remove();
         let bytes = random::<KEY_BYTES>()?;
-        let mut failure = io::Error::other("neither /run nor /dev/shm is a tmpfs for its key");
+        let mut failure = io::Error::other(
+            "cannot store the encryption key, because neither /run nor /dev/shm is a tmpfs",
+        );
         for path in self.paths() {
             let file = File::options().write(true).create_new(true).mode(0o600).open(path);
             match file.and_then(|mut file| file.write_all(&bytes)) {

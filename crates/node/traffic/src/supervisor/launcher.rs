@@ -1,5 +1,5 @@
-//! Starts a traffic process so that it shares nothing with the agent that would end it, or that
-//! would make others wait for it.
+//! Starts a traffic process that is independent of the agent. The process shares nothing with the
+//! agent that would end it when the agent ends, or that would make other programs wait for it.
 
 use std::fs::{self, File, Metadata};
 use std::io;

@@ -30,11 +30,11 @@ enum Cause {
     Syntax(String),
     #[error("expected the kind CredentialProviderConfig of kubelet.config.k8s.io/v1")]
     Kind,
-    #[error("it names no provider")]
+    #[error("the list of providers is empty")]
     Empty,
     #[error("provider {0:?}: {1}")]
     Provider(String, &'static str),
-    #[error("{0} is not an executable file; check `image-credential-provider-bin-dir`")]
+    #[error("{0} is not an executable file. Check `image-credential-provider-bin-dir`.")]
     Program(PathBuf),
 }
 
@@ -92,15 +92,17 @@ impl CredentialProvider {
     fn problem(&self, earlier: &[Self]) -> Option<&'static str> {
         let name = self.name.as_str();
         if ["", ".", ".."].contains(&name) || name.contains(['/', ' ']) {
-            Some("its name must be that of a file, without slashes or spaces")
+            Some("the name must be a file name, without slashes or spaces")
         } else if earlier.iter().any(|other| other.name == name) {
-            Some("it is configured twice")
+            Some("the provider is configured twice")
         } else if !is_version_of("credentialprovider.kubelet.k8s.io/", &self.api_version) {
             Some("expected the apiVersion credentialprovider.kubelet.k8s.io/v1")
         } else if self.match_images.is_empty() || self.match_images.iter().any(String::is_empty) {
-            Some("matchImages must list at least one registry, and no empty one")
+            Some("matchImages must list at least one registry, and must not contain an empty entry")
         } else if self.token_attributes.is_some() {
-            Some("tokenAttributes is not supported; remove it to use the machine's identity")
+            Some(
+                "tokenAttributes is not supported. Remove the field to use the machine's identity.",
+            )
         } else {
             None
         }
@@ -159,7 +161,7 @@ fn is_version_of(group: &str, api_version: &str) -> bool {
 pub(super) struct GoDuration(pub Duration);
 
 #[derive(Debug, thiserror::Error)]
-#[error("invalid duration {0:?}: expected one such as 12h or 1m30s")]
+#[error("invalid duration {0:?}: expected a value such as 12h or 1m30s")]
 pub(super) struct InvalidDuration(String);
 
 impl TryFrom<String> for GoDuration {

@@ -98,7 +98,7 @@ fn take_trailers(input: &mut BytesMut) -> Result<Option<Frame<Bytes>>, Error> {
     let limited = &input[..input.len().min(MAX_TRAILER_BYTES)];
     let Ok(Status::Complete((length, fields))) = httparse::parse_headers(limited, &mut fields)
     else {
-        return Err(invalid("its trailers are invalid or too large"));
+        return Err(invalid("the trailers are invalid or too large"));
     };
     let trailers = header_map(&limited[..length], fields)?;
     input.advance(length);

@@ -56,7 +56,7 @@ impl HeadParser {
             input.advance(n_blank);
             self.n_blank += n_blank;
             if self.n_blank > MAX_BLANK_BYTES {
-                return Err(invalid("it begins with too many empty lines"));
+                return Err(invalid("the response begins with too many empty lines"));
             }
             // Parsing again after each read would take quadratic time for a head that trickles in.
             let is_worth_parsing = match self.n_scanned {
@@ -68,7 +68,7 @@ impl HeadParser {
             let Some((response, length)) = parsed else {
                 self.n_scanned = input.len();
                 if input.len() >= MAX_HEADER_BYTES {
-                    return Err(invalid("its headers are too large"));
+                    return Err(invalid("the headers are too large"));
                 }
                 return Ok(None);
             };
@@ -80,7 +80,7 @@ impl HeadParser {
             }
             self.n_interim += 1;
             if self.n_interim > MAX_INTERIM_RESPONSES {
-                return Err(invalid("it has too many interim responses"));
+                return Err(invalid("the pod sent too many interim responses"));
             }
         }
     }
@@ -100,7 +100,7 @@ impl HeadParser {
             return Ok(None);
         };
         let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
-        let status = status.ok_or_else(|| invalid("its status code is invalid"))?;
+        let status = status.ok_or_else(|| invalid("the status code is invalid"))?;
         let mut response = Response::new(());
         *response.status_mut() = status;
         *response.headers_mut() = header_map(&input[..length], parsed.headers)?;
@@ -178,7 +178,7 @@ fn is_chunked(headers: &HeaderMap) -> Result<bool, Error> {
         if coding.eq_ignore_ascii_case(b"chunked") {
             is_chunked = true;
         } else if !coding.eq_ignore_ascii_case(b"identity") {
-            return Err(invalid("its Transfer-Encoding is not supported"));
+            return Err(invalid("the Transfer-Encoding is not supported"));
         }
     }
     Ok(is_chunked)
@@ -192,7 +192,7 @@ fn content_length(headers: &mut HeaderMap) -> Result<Option<u64>, Error> {
         let digits = str::from_utf8(item).ok().filter(|it| !it.starts_with('+'));
         let number = digits.and_then(|digits| digits.parse::<u64>().ok());
         if number.is_none() || (length.is_some() && length != number) {
-            return Err(invalid("its Content-Length is invalid"));
+            return Err(invalid("the Content-Length is invalid"));
         }
         length = number;
         n_items += 1;

@@ -1,4 +1,4 @@
-//! The input of plugins: the network's configuration, reduced to the part that each plugin needs.
+//! Builds the input of each CNI plugin from the network's configuration.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -108,7 +108,11 @@ impl Endpoints {
             candidate.search.record(answers, candidate.external.is_ready, own_pods < pods);
             if candidate.applied != candidate.chosen() {
                 let address = candidate.chosen().unwrap_or(internal);
-                tracing::info!(%pods, %address, "trying another address of a node for its tunnel");
+                tracing::info!(
+                    %pods,
+                    %address,
+                    "switching the tunnel to another address of a node"
+                );
             }
         }
     }

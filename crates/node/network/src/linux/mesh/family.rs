@@ -1,5 +1,5 @@
-//! The routes of one address family during a pass of the mesh: first those that need no tunnel,
-//! later those through tunnels.
+//! Sets the routes to other nodes for one address family: first the direct routes, and later those
+//! through tunnels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

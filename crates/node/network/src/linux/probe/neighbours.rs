@@ -1,5 +1,5 @@
-//! The kernel's side of watching other machines: echoes that are sent and collected without
-//! waiting, and the removal of flows that lead to a machine that is gone.
+//! Kernel operations for monitoring other machines. Sends ICMP echoes and collects the replies
+//! without blocking, and deletes the conntrack entries that lead to a machine that is gone.
 
 use std::collections::BTreeSet;
 use std::io;

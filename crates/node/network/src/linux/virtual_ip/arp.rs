@@ -27,7 +27,9 @@ pub struct Arp(PacketSocket);
 fn ipv4(ip: &VirtualIp) -> Result<Ipv4Addr> {
     match ip.address {
         IpAddr::V4(address) => Ok(address),
-        IpAddr::V6(address) => Err(kernel(format!("send ARP for {address}"), &"it is not IPv4")),
+        IpAddr::V6(address) => {
+            Err(kernel(format!("send ARP for {address}"), &"the address is not IPv4"))
+        }
     }
 }
 

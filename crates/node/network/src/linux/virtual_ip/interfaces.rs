@@ -17,13 +17,13 @@ use crate::linux::sweep::ip_of;
 /// Why this machine cannot hold an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
-    #[error("it is in no subnet of this machine")]
+    #[error("the address is in no subnet of this machine")]
     NoSubnet,
-    #[error("it is a link-local address")]
+    #[error("the address is link-local")]
     LinkLocal,
-    #[error("it is this machine's own address")]
+    #[error("the address is this machine's own address")]
     OwnAddress,
-    #[error("it is the first or last address of its subnet")]
+    #[error("the address is the first or last address of its subnet")]
     FirstOrLast,
     #[error("{0} is down or has no carrier")]
     NoCarrier(String),

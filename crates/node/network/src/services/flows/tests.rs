@@ -1,4 +1,4 @@
-//! Tests of which flows a change of the rules outdates.
+//! Tests of which flows become stale when the rules change.
 
 use super::*;
 use crate::HostPort;

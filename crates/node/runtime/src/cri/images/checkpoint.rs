@@ -46,8 +46,8 @@ impl Cri {
                 && target.may_be_checkpoint()
             {
                 return Err(Error::Refused(format!(
-                    "{name} is a checkpoint image, which would bypass the security context; \
-                     use an image without the annotation {ANNOTATION}"
+                    "{name} is a checkpoint image, which would bypass the security context. Use an \
+                     image without the annotation {ANNOTATION}."
                 )));
             }
         }

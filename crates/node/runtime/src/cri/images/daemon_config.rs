@@ -129,7 +129,10 @@ async fn dump(pid: i32) -> io::Result<DaemonConfig> {
     let words: Vec<&OsStr> = command_line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
     // The listener may be a proxy or systemd instead of containerd. Never run those binaries.
     if !words.first().is_some_and(|program| Path::new(program).ends_with("containerd")) {
-        return Err(io::Error::other("the socket's process is not a visible containerd"));
+        return Err(io::Error::other(
+            "the process that listens on the socket is not containerd, or is not visible to the \
+             agent",
+        ));
     }
     let output = Command::new(process.join("exe"))
         .arg0("containerd")

@@ -101,7 +101,7 @@ impl Cri {
             && !hosts(registries).is_empty()
         {
             warnings.push(format!(
-                "{problem}; mirrors and CAs take effect once it is set to {}",
+                "{problem}. Mirrors and CAs only take effect once `config_path` is set to {}.",
                 root.display()
             ));
         }
@@ -145,7 +145,9 @@ fn write_host(root: &Path, host: &str, registries: &Registries) -> io::Result<()
     let preferred = host.rsplit_once(':').map(|(name, port)| root.join(format!("{name}_{port}_")));
     let has_files = fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some());
     if (has_files && !is_ours(&dir)) || preferred.is_some_and(|dir| dir.exists()) {
-        return Err(io::Error::other("it has files that Kontiki has not written; remove them"));
+        return Err(io::Error::other(
+            "the registry's directory has files that Kontiki has not written. Remove them.",
+        ));
     }
     // `hosts.toml` goes first, because it marks the directory as ours.
     replace(&dir.join(HOSTS_FILE), &hosts_file(host, registries))?;

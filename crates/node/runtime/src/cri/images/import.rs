@@ -80,7 +80,7 @@ impl Cri {
                 Err(error @ Error::Unreachable(_)) => Err(error),
                 // containerd has only this text for an archive without a matching platform.
                 Err(Error::NotFound(text) | Error::Refused(text)) if text.contains("filtered out") => {
-                    Err(wrong_platform("its images"))
+                    Err(wrong_platform("any image"))
                 }
                 Err(error) => Err(Error::Refused(format!("failed to load the archive: {error}"))),
             },
@@ -155,7 +155,7 @@ impl Cri {
             )));
         }
         match &foreign[..] {
-            [] if loaded.is_empty() && !names.is_empty() => Err(wrong_platform("its images")),
+            [] if loaded.is_empty() && !names.is_empty() => Err(wrong_platform("any image")),
             [] => Ok(loaded),
             foreign => Err(wrong_platform(&foreign.join(", "))),
         }
@@ -207,7 +207,7 @@ impl Cri {
 fn wrong_platform(images: &str) -> Error {
     let platform = architecture();
     Error::Refused(format!(
-        "the archive has no variant of {images} for this node; build one for linux/{platform}"
+        "the archive has no variant of {images} for this node. Build one for linux/{platform}."
     ))
 }
 

@@ -51,7 +51,7 @@ impl Cri {
             tracing::warn!(
                 reference,
                 mirror = mirror.host,
-                "a pull has stalled; skipping a mirror"
+                "a pull has stalled. Trying again without this mirror."
             );
             self.images.hosts.lock().suspend(registry, mirror);
             pulled = self.pull_from_any_host(reference, credentials).await;
@@ -98,7 +98,11 @@ impl Cri {
         }
         result?;
         let pulled = self.image_inner(reference).await?;
-        pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
+        pulled.ok_or_else(|| {
+            Error::NotFound(format!(
+                "containerd reported a successful pull, but does not have {reference}"
+            ))
+        })
     }
 
     async fn stalled(&self, timeout: Duration) {

@@ -58,7 +58,7 @@ impl Cri {
                 if optional(self.read_first_byte(&digest).await)?.is_none() {
                     tracing::warn!(
                         digest,
-                        "a blob of an image has lost its file; removing its record"
+                        "removing the record of an image blob whose file is missing"
                     );
                     let delete = pb::ContentInfo { digest, ..pb::ContentInfo::default() };
                     optional::<()>(self.unary(pb::DELETE_CONTENT, delete, CALL_TIMEOUT).await)?;

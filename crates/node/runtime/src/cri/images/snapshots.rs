@@ -54,7 +54,8 @@ impl Cri {
             Ok(mounts) => directories(mounts),
             Err(Error::Conflict(_)) => self.existing_view(&id).await?.ok_or_else(absent),
             Err(Error::NotFound(cause)) => Err(Error::Refused(format!(
-                "containerd has not unpacked {reference}; remove the image and pull it ({cause})"
+                "containerd has not unpacked {reference} ({cause}). Remove the image, and pull it \
+                 again."
             ))),
             Err(error) => Err(error),
         }
@@ -127,6 +128,8 @@ fn directories(view: pb::MountsResponse) -> Result<Vec<PathBuf>> {
         }
     }
     Err(Error::Refused(
-        "containerd's snapshotter does not keep layers as directories; use overlayfs".into(),
+        "containerd's snapshotter does not keep layers as directories. Use the overlayfs \
+         snapshotter."
+            .into(),
     ))
 }

@@ -29,7 +29,9 @@ impl Cri {
         let layers = manifest.ok_or_else(absent)?.layers;
         let diff_ids = self.image_config(id).await?.ok_or_else(absent)?.diff_ids();
         if layers.len() != diff_ids.len() {
-            return Err(Error::Refused("its manifest and its config list different layers".into()));
+            return Err(Error::Refused(
+                "the image's manifest and config list different layers".into(),
+            ));
         }
         let mut parent = String::new();
         for (index, (layer, diff_id)) in layers.into_iter().zip(diff_ids).enumerate() {

@@ -1,4 +1,4 @@
-//! Pulls on a real containerd: credentials, mirrors, certificates and stalls.
+//! Tests of pulls on a real containerd: credentials, mirrors, certificates and stalls.
 
 use std::sync::Arc;
 
