@@ -12,7 +12,7 @@ fn main() {
 
 /// rustc finds the modules beside `source` itself. Any change in that directory triggers a rebuild.
 fn compile(source: &Path, name: &str) {
-    let dir = source.parent().expect("a file has a folder");
+    let dir = source.parent().expect("a file has a directory");
     println!("cargo::rerun-if-changed={}", dir.display());
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let out = PathBuf::from(std::env::var("OUT_DIR").expect("cargo sets it")).join(name);

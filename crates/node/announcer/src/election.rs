@@ -243,7 +243,8 @@ impl Election {
         let is_due =
             claims != self.sent_claims || self.sent_at.is_none_or(|at| now >= at + INTERVAL);
         if (is_due && !claims.is_empty()) || self.reply.is_some_and(|(at, _)| now >= at) {
-            (self.sent_at, self.reply) = (Some(now), None);
+            self.sent_at = Some(now);
+            self.reply = None;
             output.message = Some(Message {
                 cluster: self.own.cluster,
                 node: self.own.node,

@@ -178,15 +178,15 @@ fn mount_points(table: &[u8]) -> Vec<PathBuf> {
 
 /// Deletes containerd's directory in the data directory. The id file is deleted last, so that an
 /// interrupted purge can be repeated.
-pub(crate) fn remove_folder(paths: &Paths) -> Result<(), Error> {
+pub(crate) fn remove_directory(paths: &Paths) -> Result<(), Error> {
     paths::list(&paths.root()).iter().try_for_each(|path| paths::remove(path))?;
     // This fails for a mount point, which stays.
     let _ = fs::remove_dir(paths.root());
-    let mut entries = paths::list(&paths.folder);
+    let mut entries = paths::list(&paths.directory);
     entries.retain(|path| *path != paths.root());
     entries.sort_by_key(|path| path.ends_with(paths::ID));
     entries.iter().try_for_each(|path| paths::remove(path))?;
-    let _ = fs::remove_dir(&paths.folder);
+    let _ = fs::remove_dir(&paths.directory);
     Ok(())
 }
 

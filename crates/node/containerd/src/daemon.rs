@@ -366,7 +366,8 @@ impl Daemon {
         // The new store will not know the running containers, so their pods would run twice.
         self.containerd.clean_up().await?;
         let old = store::set_aside(paths)?;
-        (self.n_store_crashes, self.rebuilt_at) = (0, Some(Instant::now()));
+        self.n_store_crashes = 0;
+        self.rebuilt_at = Some(Instant::now());
         let message = format!(
             "containerd's store was damaged ({reason}), and has been replaced by an empty one. \
              Repeat `kontiki image load` for images that are in no registry. Then delete {}.",

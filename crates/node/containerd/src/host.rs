@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// The `PATH` of systemd's services. It follows the agent's own, which may lack these folders.
+/// The `PATH` of systemd's services. It follows the agent's own, which may lack these directories.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const CAP_SYS_RESOURCE: u32 = 24;
 /// The fields of `uid_map` in the initial user namespace.
@@ -52,7 +52,7 @@ impl Host {
         ["containerd", "dockerd"].iter().any(|name| self.find_program(name).is_some())
     }
 
-    /// The folder in which add-ons look for the socket, and where all shims put theirs.
+    /// The directory in which add-ons look for the socket, and where all shims put theirs.
     pub fn standard_dir(&self) -> PathBuf {
         self.run_dir.join("containerd")
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  DATA/containerd/                          /run/kontiki/containerd/ID/
-//!  ├─ id              names the folder in /run   ├─ containerd.sock
+//!  ├─ id              names the directory in /run   ├─ containerd.sock
 //!  ├─ programs/HASH/  an unpacked archive        ├─ config.toml, base-spec.json, containerd.pid
 //!  ├─ current         the programs in use        ├─ state/   the bundles of running containers
 //!  ├─ root/           images and snapshots       └─ runc/    runc's state
@@ -115,6 +115,6 @@ impl Containerd {
     /// Like [`Self::clean_up`], and deletes the images and programs too.
     pub async fn purge(&self) -> Result<(), Error> {
         self.clean_up().await?;
-        cleanup::remove_folder(&self.paths)
+        cleanup::remove_directory(&self.paths)
     }
 }

@@ -10,7 +10,7 @@ use kontiki_io::atomic_file::{self, Durability, Mode};
 
 use crate::error::{Error, cannot};
 
-const FOLDER: &str = "containerd";
+const DIRECTORY: &str = "containerd";
 pub(crate) const ID: &str = "id";
 /// containerd keeps everything that belongs to CRI in this namespace.
 pub(crate) const CRI_NAMESPACE: &str = "k8s.io";
@@ -25,7 +25,7 @@ const SEARCHABLE: u32 = 0o711;
 #[derive(Debug, Clone)]
 pub(crate) struct Paths {
     /// The real path of containerd's directory in the data directory.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The node's directory in `/run`.
     pub run: PathBuf,
 }
@@ -35,26 +35,26 @@ impl Paths {
         if let Some(paths) = Self::find(data_dir, run_dir)? {
             return Ok(paths);
         }
-        let folder = data_dir.join(FOLDER);
+        let directory = data_dir.join(DIRECTORY);
         // Refuse a directory with unknown files, because a purge deletes all of it. The exceptions
         // allow for a disk that an administrator has mounted there.
         let is_expected =
             |path: &PathBuf| ["root", "lost+found", "id.new"].iter().any(|it| path.ends_with(it));
-        if !list(&folder).iter().all(is_expected) {
+        if !list(&directory).iter().all(is_expected) {
             let reason = "the directory contains other files. Move them away, or choose another \
                           data directory.";
-            return Err(cannot("use", &folder)(io::Error::other(reason)));
+            return Err(cannot("use", &directory)(io::Error::other(reason)));
         }
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-        created.map_err(cannot("create", &folder))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        created.map_err(cannot("create", &directory))?;
         let id = format!("{:0ID_DIGITS$x}", SystemRandom.bits());
-        write(&folder.join(ID), &id)?;
-        Self::with_id(&folder, run_dir, &id)
+        write(&directory.join(ID), &id)?;
+        Self::with_id(&directory, run_dir, &id)
     }
 
     pub fn find(data_dir: &Path, run_dir: &Path) -> Result<Option<Self>, Error> {
-        let folder = data_dir.join(FOLDER);
-        let path = folder.join(ID);
+        let directory = data_dir.join(DIRECTORY);
+        let path = directory.join(ID);
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(cannot("read", &path))?,
@@ -65,12 +65,12 @@ impl Paths {
             let reason = format!("expected {ID_DIGITS} hexadecimal digits");
             return Err(cannot("use", &path)(io::Error::other(reason)));
         }
-        Self::with_id(&folder, run_dir, id).map(Some)
+        Self::with_id(&directory, run_dir, id).map(Some)
     }
 
-    fn with_id(folder: &Path, run_dir: &Path, id: &str) -> Result<Self, Error> {
-        let folder = folder.canonicalize().map_err(cannot("read", folder))?;
-        Ok(Self { folder, run: run_dir.join(NODES).join(id) })
+    fn with_id(directory: &Path, run_dir: &Path, id: &str) -> Result<Self, Error> {
+        let directory = directory.canonicalize().map_err(cannot("read", directory))?;
+        Ok(Self { directory, run: run_dir.join(NODES).join(id) })
     }
 
     pub fn create_run(&self) -> Result<(), Error> {
@@ -92,24 +92,24 @@ impl Paths {
     }
 
     pub fn programs(&self) -> PathBuf {
-        self.folder.join("programs")
+        self.directory.join("programs")
     }
 
     pub fn current(&self) -> PathBuf {
-        self.folder.join("current")
+        self.directory.join("current")
     }
 
     pub fn root(&self) -> PathBuf {
-        self.folder.join("root")
+        self.directory.join("root")
     }
 
     pub fn log(&self) -> PathBuf {
-        self.folder.join("containerd.log")
+        self.directory.join("containerd.log")
     }
 
     /// A symbolic link to the socket, for users of `ctr`.
     pub fn socket_link(&self) -> PathBuf {
-        self.folder.join("containerd.sock")
+        self.directory.join("containerd.sock")
     }
 
     pub fn socket(&self) -> PathBuf {
@@ -135,7 +135,7 @@ impl Paths {
 
     /// The merged drop-in files with which containerd last worked.
     pub fn accepted_drop_ins(&self) -> PathBuf {
-        self.folder.join("accepted.toml")
+        self.directory.join("accepted.toml")
     }
 
     /// The file that says why the drop-in files, or some of their keys, are not in effect. It is

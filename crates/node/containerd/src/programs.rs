@@ -20,20 +20,20 @@ const NAME_DIGITS: usize = 16;
 
 /// Unpacks an archive if necessary, and returns the directory of its programs.
 pub(crate) fn unpack(paths: &Paths, archive: &Archive) -> Result<PathBuf, Error> {
-    let folder = paths.programs().join(&archive.sha256()?[..NAME_DIGITS]);
-    let location = folder.to_string_lossy();
+    let directory = paths.programs().join(&archive.sha256()?[..NAME_DIGITS]);
+    let location = directory.to_string_lossy();
     // The lock is needed during an upgrade, when the trial run of the new binary unpacks its
     // archive while the running agent removes unused directories.
     let lock = open_lock(paths)?;
     lock.lock().map_err(cannot("lock", &paths.programs()))?;
-    if fs::read_to_string(folder.join(COMPLETE)).is_ok_and(|it| it == location) {
-        return Ok(folder);
+    if fs::read_to_string(directory.join(COMPLETE)).is_ok_and(|it| it == location) {
+        return Ok(directory);
     }
-    paths::remove(&folder)?;
+    paths::remove(&directory)?;
     // Remove a partly unpacked directory, because it may have filled the disk.
-    fill(&folder, archive).inspect_err(|_| drop(paths::remove(&folder)))?;
-    paths::write(&folder.join(COMPLETE), &location)?;
-    Ok(folder)
+    fill(&directory, archive).inspect_err(|_| drop(paths::remove(&directory)))?;
+    paths::write(&directory.join(COMPLETE), &location)?;
+    Ok(directory)
 }
 
 fn open_lock(paths: &Paths) -> Result<File, Error> {
@@ -41,16 +41,18 @@ fn open_lock(paths: &Paths) -> Result<File, Error> {
     fs::create_dir_all(&dir).and_then(|()| File::open(&dir)).map_err(cannot("create", &dir))
 }
 
-fn fill(folder: &Path, archive: &Archive) -> Result<(), Error> {
+fn fill(directory: &Path, archive: &Archive) -> Result<(), Error> {
     archive.verify()?;
     let manifest = archive.manifest()?;
-    archive.tar().and_then(|mut tar| tar.unpack(folder)).map_err(|error| match error.kind() {
-        ErrorKind::Other | ErrorKind::UnexpectedEof => archive.damaged(error),
-        // The message of `tar` only names the entry.
-        kind => cannot("unpack containerd into", folder)(kind.into()),
+    archive.tar().and_then(|mut tar| tar.unpack(directory)).map_err(|error| {
+        match error.kind() {
+            ErrorKind::Other | ErrorKind::UnexpectedEof => archive.damaged(error),
+            // The message of `tar` only names the entry.
+            kind => cannot("unpack containerd into", directory)(kind.into()),
+        }
     })?;
     for (name, expected) in &manifest.files {
-        let path = folder.join(name);
+        let path = directory.join(name);
         let hash = || {
             let file = File::open(&path)?;
             file.sync_all()?;
@@ -60,19 +62,19 @@ fn fill(folder: &Path, archive: &Archive) -> Result<(), Error> {
             return Err(archive.damaged(format!("the checksum of {name} is wrong")));
         }
     }
-    set_library_path(folder, &manifest.library_path_placeholder, archive)?;
-    [CONTAINERD, RUNC].iter().try_for_each(|program| check_runs(&folder.join(program)))
+    set_library_path(directory, &manifest.library_path_placeholder, archive)?;
+    [CONTAINERD, RUNC].iter().try_for_each(|program| check_runs(&directory.join(program)))
 }
 
 /// Patches runc's library path to point to the bundled libseccomp. runc starts a copy of itself
 /// that has no path and no environment, so neither `$ORIGIN` nor `LD_LIBRARY_PATH` would work.
-fn set_library_path(folder: &Path, placeholder: &str, archive: &Archive) -> Result<(), Error> {
+fn set_library_path(directory: &Path, placeholder: &str, archive: &Archive) -> Result<(), Error> {
     // A statically linked runc has no search path.
     if placeholder.is_empty() {
         return Ok(());
     }
-    let runc = folder.join(RUNC);
-    let path = folder.join("lib");
+    let runc = directory.join(RUNC);
+    let path = directory.join("lib");
     let max_bytes = placeholder.len();
     let is_usable = |text: &&str| text.len() <= max_bytes && !text.contains([':', ';', '$']);
     let Some(text) = path.to_str().filter(is_usable) else {
@@ -107,16 +109,16 @@ fn check_runs(program: &Path) -> Result<(), Error> {
     Err(Error::Program { path: program.to_owned(), reason })
 }
 
-pub(crate) fn manifest(folder: &Path) -> Result<Manifest, Error> {
-    let path = folder.join(MANIFEST);
+pub(crate) fn manifest(directory: &Path) -> Result<Manifest, Error> {
+    let path = directory.join(MANIFEST);
     fs::read(&path)
         .and_then(|text| Ok(serde_json::from_slice(&text)?))
         .map_err(cannot("read", &path))
 }
 
 /// Points the link `current` to a directory of programs.
-pub(crate) fn select(paths: &Paths, folder: &Path) -> Result<(), Error> {
-    paths::link(&paths.current(), folder.strip_prefix(&paths.folder).unwrap_or(folder))
+pub(crate) fn select(paths: &Paths, directory: &Path) -> Result<(), Error> {
+    paths::link(&paths.current(), directory.strip_prefix(&paths.directory).unwrap_or(directory))
 }
 
 /// Removes all directories of programs except the current one, `running`, and those that shims were
@@ -131,10 +133,10 @@ pub(crate) fn remove_unused(paths: &Paths, running: &Path) -> Result<(), Error> 
     let mut used: Vec<PathBuf> = paths.bundles().iter().filter_map(shim).map(Into::into).collect();
     used.push(running.to_owned());
     used.extend(paths.current().canonicalize());
-    for folder in paths::list(&paths.programs()) {
-        if !used.iter().any(|path| path.starts_with(&folder)) {
-            paths::remove(&folder.join(COMPLETE))?;
-            paths::remove(&folder)?;
+    for directory in paths::list(&paths.programs()) {
+        if !used.iter().any(|path| path.starts_with(&directory)) {
+            paths::remove(&directory.join(COMPLETE))?;
+            paths::remove(&directory)?;
         }
     }
     Ok(())

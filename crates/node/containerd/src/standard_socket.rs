@@ -12,7 +12,7 @@ use crate::error::{Error, cannot};
 use crate::host::Host;
 use crate::paths::{self, Paths};
 
-/// Exists in a node's folder in `/run` once the node has used the standard paths.
+/// Exists in a node's directory in `/run` once the node has used the standard paths.
 const MARKER: &str = "uses-standard-paths";
 
 fn path(host: &Host) -> PathBuf {
@@ -49,7 +49,7 @@ pub(crate) fn release(paths: &Paths, host: &Host) -> Result<(), Error> {
     for socket in [&path(host), &nri].into_iter().filter(|socket| is_free(socket)) {
         paths::remove(socket)?;
     }
-    // A folder with other files stays.
+    // A directory with other files stays.
     let _ = nri.parent().map(fs::remove_dir);
     Ok(())
 }

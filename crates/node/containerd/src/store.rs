@@ -30,7 +30,7 @@ const PAGE_SIZES: [u64; 3] = [4 << 10, 16 << 10, 64 << 10];
 
 /// Fails for the file systems that can never hold the writable layer of an overlay mount.
 pub(crate) fn check_file_system(paths: &Paths) -> Result<(), Error> {
-    let kind = match statfs(&paths.root()).or_else(|_| statfs(&paths.folder)) {
+    let kind = match statfs(&paths.root()).or_else(|_| statfs(&paths.directory)) {
         Ok(found) if found.filesystem_type() == OVERLAYFS_SUPER_MAGIC => "overlayfs",
         Ok(found) if found.filesystem_type() == NFS_SUPER_MAGIC => "NFS",
         _ => return Ok(()),

@@ -165,11 +165,11 @@ fn appended_archive_is_found_and_unpacked_once() {
     let found = Archive::appended_to(&binary).unwrap().unwrap();
     assert_eq!(found.manifest().unwrap().to_string(), "containerd 1");
     let node = machine.node("node");
-    let folder = programs::unpack(&node.paths, &found).unwrap();
-    let runc = fs::read_to_string(folder.join(programs::RUNC)).unwrap();
-    assert!(runc.contains(&format!("\n{}/lib\0", folder.display())), "{runc:?}");
+    let directory = programs::unpack(&node.paths, &found).unwrap();
+    let runc = fs::read_to_string(directory.join(programs::RUNC)).unwrap();
+    assert!(runc.contains(&format!("\n{}/lib\0", directory.display())), "{runc:?}");
     fs::remove_file(binary).unwrap();
-    assert_eq!(programs::unpack(&node.paths, &found).unwrap(), folder);
+    assert_eq!(programs::unpack(&node.paths, &found).unwrap(), directory);
 }
 
 #[test]
@@ -198,8 +198,8 @@ fn moved_data_directory_gets_a_runc_with_its_new_path() {
     let archive = machine.archive("1", IDLE);
     programs::unpack(&machine.node("old").paths, &archive).unwrap();
     fs::rename(machine.path("old"), machine.path("new")).unwrap();
-    let folder = programs::unpack(&machine.node("new").paths, &archive).unwrap();
-    assert!(fs::read_to_string(folder.join(programs::RUNC)).unwrap().contains("/new/"));
+    let directory = programs::unpack(&machine.node("new").paths, &archive).unwrap();
+    assert!(fs::read_to_string(directory.join(programs::RUNC)).unwrap().contains("/new/"));
     let error = programs::unpack(&machine.node("a:b").paths, &archive).unwrap_err();
     assert!(matches!(error, Error::LibraryPath { .. }), "{error}");
 }
@@ -218,7 +218,7 @@ fn nodes_have_their_own_short_sockets() {
 }
 
 #[test]
-fn folder_with_other_files_is_not_taken_over() {
+fn directory_with_other_files_is_not_taken_over() {
     let machine = Machine::new();
     machine.put("srv/containerd/meta.db", "");
     let error = Paths::create(&machine.path("srv"), &machine.path("run")).unwrap_err();
@@ -229,7 +229,8 @@ fn folder_with_other_files_is_not_taken_over() {
 fn config_follows_the_machine_and_the_drop_ins() {
     let machine = Machine::new();
     let mut node = machine.node("a\"b");
-    (node.host.has_systemd, node.host.can_lower_oom_score) = (true, false);
+    node.host.has_systemd = true;
+    node.host.can_lower_oom_score = false;
     machine.put("bin/crun", "");
     let drop_in = |value: bool| {
         format!("\u{feff}version = 3\r\n[plugins.'{RUNTIME}']\r\nenable_cdi = {value}\r\n")

@@ -133,7 +133,8 @@ mod tests {
         assert_eq!(location(&filter, Some(80)), "302 http://x.io/c/b?q");
         filter.scheme = Some("https".into());
         assert_eq!(location(&filter, Some(8080)), "302 https://x.io/c/b?q");
-        (filter.port, filter.status_code) = (Some(8443), Some(301));
+        filter.port = Some(8443);
+        filter.status_code = Some(301);
         filter.hostname = Some("y.io".into());
         assert_eq!(location(&filter, None), "301 https://y.io:8443/c/b?q");
     }

@@ -119,7 +119,8 @@ impl Origin {
             }
             if let Some(host) = first(X_FORWARDED_HOST).and_then(|it| it.parse::<Authority>().ok())
             {
-                (origin.authority, port) = (header_value(host.as_str()), host.port_u16());
+                origin.authority = header_value(host.as_str());
+                port = host.port_u16();
             }
             port = first(X_FORWARDED_PORT).and_then(|it| it.parse().ok()).or(port);
         }
@@ -134,7 +135,8 @@ impl Origin {
         let hops: Vec<&[u8]> = headers::items(fields, X_FORWARDED_FOR).collect();
         let mut forwarded_for = self.address.to_string();
         for hop in hops.into_iter().rev().take(MAX_HOPS).map_while(parse_address) {
-            (self.address, forwarded_for) = (hop, format!("{hop}, {forwarded_for}"));
+            self.address = hop;
+            forwarded_for = format!("{hop}, {forwarded_for}");
             if !contains(trusted, hop) {
                 break;
             }

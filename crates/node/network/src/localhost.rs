@@ -169,7 +169,8 @@ mod tests {
 
     fn catalog(port: u16, node_port: u16, ready: bool) -> Catalog {
         let mut endpoint = Endpoint::for_test(Ipv4Addr::new(10, 244, 1, 2), 80);
-        (endpoint.ready, endpoint.serving) = (ready, ready);
+        endpoint.ready = ready;
+        endpoint.serving = ready;
         let target = Target::Virtual(Ipv4Addr::new(10, 96, 0, 7));
         let mut service = Service::for_test("default", "web", target, port, vec![endpoint]);
         service.ingress_ips = vec![Ipv4Addr::new(192, 0, 2, 1)];

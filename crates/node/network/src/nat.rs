@@ -87,7 +87,8 @@ impl Search {
             }
         };
         if next != self.endpoint {
-            (self.endpoint, self.n_silent) = (next, 0);
+            self.endpoint = next;
+            self.n_silent = 0;
         }
     }
 }

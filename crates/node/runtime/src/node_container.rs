@@ -13,7 +13,7 @@ static CURRENT: OnceLock<NodeContainer> = OnceLock::new();
 pub struct NodeContainer {
     /// The name of the container whose network namespace the agent has joined.
     pub network: String,
-    /// The path of each mounted folder as pods name it, and its path for the engine.
+    /// The path of each mounted directory as pods name it, and its path for the engine.
     pub folders: Vec<(PathBuf, PathBuf)>,
 }
 
@@ -23,7 +23,7 @@ impl NodeContainer {
         CURRENT.get_or_init(|| self);
     }
 
-    /// Translates a pod's path to the engine's, by the innermost folder that contains it.
+    /// Translates a pod's path to the engine's, by the innermost directory that contains it.
     fn translate(&self, path: &Path) -> Option<PathBuf> {
         let containing = self.folders.iter().filter(|(at, _)| path.starts_with(at));
         let (at, source) = containing.max_by_key(|(at, _)| at.components().count())?;

@@ -14,7 +14,7 @@ pub struct Registries {
     pub owner: String,
     /// The mirrors of each registry, which are tried in order, and before the registry itself.
     pub mirrors: BTreeMap<String, Vec<Mirror>>,
-    /// Further certificate authorities of registries and mirrors, in PEM format.
+    /// Additional CA certificates for registries and mirrors, in PEM format.
     pub authorities: BTreeMap<String, String>,
     pub insecure: BTreeMap<String, Insecure>,
 }

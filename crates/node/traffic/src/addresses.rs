@@ -79,7 +79,8 @@ enum Feed {
 
 impl AddressHolder {
     pub fn set(&mut self, wanted: PoolAddresses) {
-        (self.wanted, self.inputs) = (wanted, None);
+        self.wanted = wanted;
+        self.inputs = None;
     }
 
     pub fn note_update(&mut self) {

@@ -59,8 +59,8 @@ impl Directory {
                 }
                 created => created?,
             }
-            let folder = File::open(&self.0)?;
-            UnixListener::bind(short_path(&folder, generation))
+            let directory = File::open(&self.0)?;
+            UnixListener::bind(short_path(&directory, generation))
         };
         listen().map_err(|error| {
             let reason = format!("cannot create {}: {error}", self.socket(generation).display());
@@ -70,15 +70,15 @@ impl Directory {
 
     /// Connects to a process, or removes its socket if it has ended.
     pub async fn connect(&self, generation: u64) -> io::Result<Connection> {
-        let folder = File::open(&self.0)?;
-        let stream = UnixStream::connect(short_path(&folder, generation)).await;
+        let directory = File::open(&self.0)?;
+        let stream = UnixStream::connect(short_path(&directory, generation)).await;
         if stream.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
             let _ = fs::remove_file(self.socket(generation));
         }
         Connection::new(stream?)
     }
 
-    /// Removes the folder. Files of others stay, because a data directory may be shared.
+    /// Removes the directory. Files of others stay, because a data directory may be shared.
     pub fn remove(&self) {
         let is_own = |name: &String| {
             name.ends_with(SOCKET_SUFFIX) || matches!(name.split('.').next(), Some(STATE | LOG))
@@ -100,8 +100,8 @@ fn socket_name(generation: u64) -> String {
 }
 
 /// The address of a socket has at most 108 bytes, which the path of a data directory can exceed.
-fn short_path(folder: &File, generation: u64) -> String {
-    format!("/proc/self/fd/{}/{}", folder.as_raw_fd(), socket_name(generation))
+fn short_path(directory: &File, generation: u64) -> String {
+    format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), socket_name(generation))
 }
 
 #[cfg(test)]

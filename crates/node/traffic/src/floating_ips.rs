@@ -46,7 +46,8 @@ impl FloatingIps {
     }
 
     pub fn set(&mut self, wanted: BTreeSet<IpAddr>) {
-        (self.wanted, self.renewed_at) = (wanted, None);
+        self.wanted = wanted;
+        self.renewed_at = None;
     }
 
     /// Adds, renews and removes addresses if that is due.

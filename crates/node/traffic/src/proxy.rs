@@ -166,7 +166,8 @@ impl ProxyServer {
             && let (Some(workers), Loader::Idle(config)) = (&self.workers, &mut self.loader)
         {
             let job = workers.load(std::mem::take(config), state.clone());
-            (self.loader, self.is_outdated) = (Loader::Busy(job), false);
+            self.loader = Loader::Busy(job);
+            self.is_outdated = false;
         }
     }
 

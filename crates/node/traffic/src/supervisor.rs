@@ -151,7 +151,8 @@ impl Supervisor {
                 tracing::warn!(%error, "lost the traffic process. Starting it again.");
                 self.reap();
                 if started.elapsed() >= STABLE_PERIOD && error.kind() != ErrorKind::TimedOut {
-                    (backoff, n_failures) = (RESTART, 0);
+                    backoff = RESTART;
+                    n_failures = 0;
                 }
                 n_failures += 1;
                 if n_failures > MAX_FAILURES_WITH_SOCKETS {
@@ -309,7 +310,8 @@ impl Supervisor {
         report.address_problems = status.address_problems;
         report.held_addresses = status.held_addresses;
         if session.has_applied {
-            (report.dns, report.dns_error) = (status.dns, status.dns_error);
+            report.dns = status.dns;
+            report.dns_error = status.dns_error;
         }
         if session.is_current {
             report.error = None;

@@ -64,7 +64,8 @@ impl Node {
     fn start(name: &str, engine: Fake, dir: Arc<TempDir>) -> Self {
         let clock = ManualClock::new(testing::EPOCH_MS);
         let mut node = testing::node_info(clock, Some(dir.to_path_buf()));
-        (node.name, node.thresholds.disk) = (name.into(), Threshold::Bytes(0));
+        node.name = name.into();
+        node.thresholds.disk = Threshold::Bytes(0);
         let replica = Arc::new(FakeReplica::default());
         let sources = CredentialSources::default();
         let images = testing::agent_with_replica(node, &engine, sources, replica.clone()).images;

@@ -77,7 +77,8 @@ pub async fn get(
     if username == TOKEN_USER {
         credentials.identity_token = secret;
     } else {
-        (credentials.username, credentials.password) = (username, secret);
+        credentials.username = username;
+        credentials.password = secret;
     }
     Ok(Some(credentials))
 }

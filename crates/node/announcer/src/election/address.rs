@@ -180,7 +180,8 @@ impl Address {
     /// Discards what may have become outdated while the process was paused for `gap`.
     pub fn resume(&mut self, gap: Duration, now: Instant) {
         self.vacant_at = self.vacant_at.max(now + INTERVAL);
-        (self.rivalry, self.worse_holder_since) = (None, None);
+        self.rivalry = None;
+        self.worse_holder_since = None;
         match &mut self.state {
             State::Bidding { .. } => self.state = State::Standby,
             State::Holding { .. } if gap > LIFETIME => self.give_up(true, now),
@@ -319,14 +320,16 @@ impl Address {
 
     fn give_up(&mut self, must_remove: bool, now: Instant) {
         self.state = State::Yielded { until: now + 2 * INTERVAL };
-        (self.must_add, self.must_remove) = (false, must_remove);
+        self.must_add = false;
+        self.must_remove = must_remove;
     }
 
     /// Adds and announces a held address again. Neighbours may have learnt the address from another
     /// holder, and a holder on this machine may have removed it from the kernel.
     fn announce_again(&mut self, now: Instant) {
         if let State::Holding { announce_at, n_announced } = &mut self.state {
-            (*announce_at, *n_announced) = (now.min(*announce_at), 0);
+            *announce_at = now.min(*announce_at);
+            *n_announced = 0;
             self.must_add = true;
         }
     }

@@ -100,7 +100,8 @@ impl Link {
         self.machines[n].election = Election::new(self.machines[n].own, self.now);
         self.set_eligible(n, true);
         let machine = &mut self.machines[n];
-        (machine.runs, machine.inbox) = (true, Vec::new());
+        machine.runs = true;
+        machine.inbox = Vec::new();
         machine.kernel.keys().for_each(|ip| machine.election.adopt(*ip, self.now));
     }
 

@@ -145,7 +145,8 @@ impl Codec for Http1 {
         self.encoder = Encoder::start(request, body.length(), &mut self.output);
         let keeps_case = request.raw_head.is_some() && request.parts.version != Version::HTTP_2;
         self.parser.start(request.parts.method == Method::HEAD, keeps_case);
-        (self.n_written, self.read_bytes) = (0, MIN_READ_BYTES);
+        self.n_written = 0;
+        self.read_bytes = MIN_READ_BYTES;
         Ok(())
     }
 
@@ -177,7 +178,8 @@ impl Codec for Http1 {
     fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<()>, Error>> {
         loop {
             if let Some(head) = self.parser.parse(&mut self.input)? {
-                (self.decoder, self.is_persistent) = (head.decoder, head.is_persistent);
+                self.decoder = head.decoder;
+                self.is_persistent = head.is_persistent;
                 return Poll::Ready(Ok(head.response));
             }
             if !ready!(self.poll_read_input(cx))? {
@@ -252,7 +254,8 @@ mod tests {
             let stream = TcpStream::connect(pod.local_addr().unwrap()).await.unwrap();
             drop(pod.accept().await.unwrap());
             let mut codec = Http1::new(Box::new(stream), false);
-            (codec.decoder, codec.write_failure) = (Decoder::UntilClose, write_failure);
+            codec.decoder = Decoder::UntilClose;
+            codec.write_failure = write_failure;
             let end = poll_fn(|cx| codec.poll_frame(cx)).await;
             assert_eq!(end.map(Result::unwrap_err), expected.map(Error::Failed));
         }

@@ -163,7 +163,8 @@ fn wireguard_connects_or_blocks_but_never_sends_clear_text() {
     let routes = Announcement { backend: Backend::Routes, ..own.announcement.unwrap() };
     let mut keyless = second.peer();
     let mut willing = own;
-    (keyless.announcement, willing.announcement) = (None, Some(routes));
+    keyless.announcement = None;
+    willing.announcement = Some(routes);
     drop(first.try_configure(&[keyless]));
     second.configure(&[willing]);
     assert!(matches!(first.path_to(&second), Path::Blocked(_)));

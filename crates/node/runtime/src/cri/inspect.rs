@@ -127,7 +127,8 @@ impl Cri {
                     && let Some(message) = self.aborted_starts.get(&status.id)
                 {
                     status.set_state(messages::ContainerState::Exited);
-                    (status.reason, status.message) = (START_ERROR.into(), message);
+                    status.reason = START_ERROR.into();
+                    status.message = message;
                     status.exit_code = START_ERROR_CODE;
                 }
                 container(status)

@@ -156,7 +156,8 @@ impl Demux {
             }
             let n_bytes = self.n_left.min(buffer.len() - seen);
             if start == end {
-                (start, end) = (seen, seen);
+                start = seen;
+                end = seen;
             } else {
                 buffer.copy_within(seen..seen + n_bytes, end);
             }

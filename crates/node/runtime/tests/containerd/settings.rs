@@ -160,7 +160,9 @@ async fn init_reaps_and_forwards_signals_and_commands_inherit_limits() {
     let node = Node::start().await;
     let sandbox = node.sandbox(&pod("web")).await;
     let mut spec = container(&sandbox, "app", "echo up; exec sleep 600");
-    (spec.init, spec.read_only_root, spec.user) = (true, true, Some("app".into()));
+    spec.init = true;
+    spec.read_only_root = true;
+    spec.user = Some("app".into());
     spec.stop_signal = Some("SIGINT".into());
     spec.ulimits.insert("nofile".into(), (100, 200));
     let id = node.run(&spec).await;
@@ -237,7 +239,9 @@ async fn namespaces_are_shared_as_requested() {
     assert_eq!(node.cri.sandbox_network(&host).await, Ok(None));
     let mut spec =
         container(&host, "app", "for n in net ipc pid; do readlink /proc/self/ns/$n; done");
-    (spec.network, spec.ipc, spec.pid) = (Namespace::Host, Namespace::Host, Namespace::Host);
+    spec.network = Namespace::Host;
+    spec.ipc = Namespace::Host;
+    spec.pid = Namespace::Host;
     spec.labels.insert(kontiki_runtime::labels::POD_NAME.into(), "host".into());
     let own = ["net", "ipc", "pid"].map(|name| {
         fs::read_link(format!("/proc/thread-self/ns/{name}")).unwrap().display().to_string()

@@ -55,7 +55,8 @@ impl DnsServer {
             return;
         }
         spare.add(self.sockets().cloned());
-        (self.server, self.error) = (None, None);
+        self.server = None;
+        self.error = None;
         if settings.disabled.dns {
             return;
         }

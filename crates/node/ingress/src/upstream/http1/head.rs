@@ -45,8 +45,11 @@ pub struct HeadParser {
 
 impl HeadParser {
     pub fn start(&mut self, is_head_request: bool, keeps_case: bool) {
-        (self.is_head_request, self.keeps_case) = (is_head_request, keeps_case);
-        (self.n_scanned, self.n_interim, self.n_blank) = (0, 0, 0);
+        self.is_head_request = is_head_request;
+        self.keeps_case = keeps_case;
+        self.n_scanned = 0;
+        self.n_interim = 0;
+        self.n_blank = 0;
     }
 
     /// Takes the head of the final response from the input. `None` if more input is needed.

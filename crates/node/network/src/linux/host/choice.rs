@@ -125,7 +125,8 @@ impl Choice {
         let (Some(mut current), Some(present)) = (self.current, find(self.current())) else {
             self.n_lost_polls = self.n_lost_polls.saturating_add(1);
             if best.is_some() && (self.current.is_none() || self.n_lost_polls > LOST_POLLS) {
-                (self.current, self.n_lost_polls) = (best, 0);
+                self.current = best;
+                self.n_lost_polls = 0;
                 self.first = self.first.or(self.current());
             }
             return;

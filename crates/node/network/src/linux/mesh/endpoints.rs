@@ -47,7 +47,8 @@ impl Endpoints {
         self.peers.retain(|pods, it| externals.contains_key(pods) || it.applied.is_some());
         for (pods, candidate) in &mut self.peers {
             if !externals.contains_key(pods) {
-                (candidate.search, candidate.external.is_ready) = (Search::default(), false);
+                candidate.search = Search::default();
+                candidate.external.is_ready = false;
             }
         }
         for (pods, external) in externals {

@@ -101,7 +101,8 @@ async fn add(handle: &Handle, family: AddressFamily, rule: &Rule) -> Result<()> 
         .priority(rule.priority);
     let message = request.message_mut();
     message.header.family = family;
-    (message.header.src_len, message.header.dst_len) = (rule.source_len, rule.destination_len);
+    message.header.src_len = rule.source_len;
+    message.header.dst_len = rule.destination_len;
     message.attributes.extend_from_slice(&rule.attributes);
     // A kernel without policy routing has no other table that could override the main one.
     let ignored: &[Errno] = match rule.table {

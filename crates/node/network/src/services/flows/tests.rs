@@ -106,7 +106,9 @@ fn flows_stay_with_a_terminating_endpoint_while_it_serves() {
     let before = translation(std::slice::from_ref(&service), None);
     for is_serving in [true, false] {
         let end = &mut service.ports[0].endpoints[1];
-        (end.ready, end.terminating, end.serving) = (false, true, is_serving);
+        end.ready = false;
+        end.terminating = true;
+        end.serving = is_serving;
         let now = translation(std::slice::from_ref(&service), None);
         let flow = flow(Udp, FRONTS[0], "10.244.2.2:80");
         assert_eq!(outdates(&before, &now, flow), !is_serving);

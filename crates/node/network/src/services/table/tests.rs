@@ -90,7 +90,8 @@ fn service_without_endpoints_is_rejected() {
 #[test]
 fn terminating_endpoints_serve_only_when_none_is_ready() {
     let mut ending = endpoint(2, 9);
-    (ending.ready, ending.terminating) = (false, true);
+    ending.ready = false;
+    ending.terminating = true;
     let usable = |ends: Vec<Endpoint>| {
         let service = service(ends);
         let usable = service.ports[0].usable(false).into_iter();
