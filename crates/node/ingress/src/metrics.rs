@@ -115,7 +115,8 @@ pub fn count_excess(exceeded: Exceeded) {
     });
 }
 
-/// Unregistered codes only show their class, so that one pod cannot use up the family's series.
+/// The label for a status code. An unregistered code only shows its class, such as `4xx`, so that
+/// one pod cannot use up the metric's series.
 fn code_label(status: StatusCode) -> String {
     if status.canonical_reason().is_some() || status == CLIENT_CLOSED {
         return status.as_str().to_owned();

@@ -48,8 +48,8 @@ const MAX_SENDS: usize = 3;
 /// Maximum number of endpoints that one request tries to reach. A dead machine may have had many
 /// of them.
 const MAX_ENDPOINTS: usize = 8;
-/// Maximum size of a response's headers, and of its trailers. With HTTP/2 this also keeps their
-/// number below 6,554, from where a `HeaderMap` may panic.
+/// Maximum size of a response's headers, and of its trailers. With HTTP/2, this also keeps the
+/// number of headers below 6,554, above which a `HeaderMap` may panic.
 const MAX_HEADER_BYTES: usize = 128 * 1024;
 
 /// A request as a pod gets it, without its body.

@@ -165,8 +165,8 @@ fn unavailable(resource: &str, requested: usize, available: usize) -> Error {
     Error::Unavailable { resource: resource.to_owned(), requested, available }
 }
 
-/// The containers of a pod in the order of their starts, and whether each one ends before the next
-/// one starts.
+/// The containers of a pod in start order, each with whether it exits before the next container
+/// starts.
 fn containers(pod: &Pod) -> impl Iterator<Item = (&Container, bool)> {
     let inits = pod.init_containers().iter().map(|it| (it, !is_sidecar(it)));
     inits.chain(pod.spec().containers.iter().map(|it| (it, false)))

@@ -38,7 +38,7 @@ use crate::upstream::identify;
 const MAX_UDP_SESSIONS: u64 = 16 * 1024;
 /// A session ends after this long without a datagram, like an entry of Linux's connection tracking.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same once the client has sent more after a reply.
+/// The idle timeout of a session in which the client has sent again after a reply.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// After the shutdown, replies are forwarded until this long after the client's last datagram.
 const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -17,9 +17,11 @@ use crate::{Cidr, NodeNetwork, Result};
 
 const FAMILY: &str = "bridge";
 
-/// The first of the node's link groups. Ports in it may use any address: they have been connected
-/// by an earlier release and are not adopted yet, or their address is not in the pod CIDR. Rules
-/// match on groups instead of the bridge's name, which needs a module that not all kernels have.
+/// The first of the node's link groups. Rules match on groups, because matching the bridge's name
+/// needs a module that not all kernels have.
+///
+/// A port in this group may use any address. Such a port was either connected by an earlier release
+/// and is not adopted yet, or has an address outside of the pod CIDR.
 fn first_group(hash: &str) -> u32 {
     // `ip` shows groups of 31 bits.
     u32::from_str_radix(hash, 16).unwrap_or_default() >> 1

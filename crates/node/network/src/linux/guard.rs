@@ -46,8 +46,9 @@ impl Guard {
             clear_text += &refuse_clear_text(&self.encrypted_ipv6, ipv6.pod_cidr);
             own_sources += &masquerade_own(names, ipv6.cluster_cidr);
         }
-        // A pod's packet to another machine is masqueraded, so it would pass for this node's, and
-        // the frame in it could have any source. That machine listens at all of its addresses.
+        // Keep pods from sending VXLAN packets to other machines. Masquerading would make such a
+        // packet look like this node's, and the frame inside could have any source. Other machines
+        // listen for VXLAN at all of their addresses.
         let cluster_cidr = network.cluster_cidr;
         let forged = format!("udp dport {VXLAN_PORT} ip daddr != {cluster_cidr}");
         // Clamping helps where ICMP is lost: on a link with a smaller MTU than the pods', and

@@ -42,8 +42,8 @@ pub enum Hop<A> {
     Unreachable,
 }
 
-/// One pass over the node's routes of a family: those that are neither set nor kept are removed at
-/// the end.
+/// One update of the node's routes for an address family. Routes that are neither set nor kept
+/// during the update are removed at the end.
 pub struct Routes<A> {
     handle: Handle,
     metric: u32,

@@ -103,8 +103,8 @@ impl Linux {
         let isolation = || {
             let ipam = self.ipam.lock();
             let pod = |uid: &str| ipam.ipv6_address(ipam.address(uid)?);
-            // A node's tunnels have its bridge's address, which policies name by its IPv4
-            // counterpart.
+            // A node's tunnels use the address of its bridge. Policies identify that address by the
+            // corresponding IPv4 address.
             let tunnels = network
                 .remote_peers()
                 .filter_map(|it| Some((it.ipv6?.1, Ipam::gateway(it.pod_cidr))));

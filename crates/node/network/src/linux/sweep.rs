@@ -19,7 +19,7 @@ use crate::services::flows::{Flow, Front, Scope, Translation, contains};
 use crate::services::table::Table;
 use crate::{Address, Cidr, Protocol, Result};
 
-/// The time in which an agent adopts its pods after its start, and thus learns their host ports.
+/// How long a restarted agent may take to adopt its pods, and thus to learn their host ports.
 const ADOPTION_PERIOD: Duration = Duration::from_secs(30);
 
 /// Plans and runs the sweeps of one address family.

@@ -74,8 +74,8 @@ pub fn assign<A: Address>(catalog: &Catalog<A>, machine: &Machine) -> Ownership<
     ownership
 }
 
-/// The granted ports at the addresses of a Service's load balancer, or all its ports at its
-/// `externalIPs`.
+/// The sockets that a Service claims. With `is_balancer`, these are the granted ports at the load
+/// balancer's addresses. Otherwise they are all ports at the `externalIPs`.
 fn claims<A: Address>(service: &Service<A>, is_balancer: bool) -> impl Iterator<Item = Socket<A>> {
     let ips = if is_balancer { &service.ingress_ips } else { &service.external_ips };
     service

@@ -24,7 +24,7 @@ const ELEMENTS: usize = 4096;
 
 pub struct Table<A = Ipv4Addr> {
     frame: Frame<A>,
-    /// Its family and name.
+    /// The table's family and name.
     name: String,
     /// Shared chains are never removed, because there are only a few.
     picks: BTreeSet<Pick>,

@@ -18,8 +18,8 @@ use crate::defaults::Defaults;
 use crate::masked_paths::MASKED_PATHS;
 use crate::{Error, Result};
 
-/// The JSON for containerd's setting `base_runtime_spec`: its default spec, with our limit of open
-/// files. Without it, each container costs containerd one more write to its database.
+/// The JSON for containerd's setting `base_runtime_spec`: containerd's default spec, with our limit
+/// of open files. Without this setting, each container costs containerd one more database write.
 pub fn base_runtime_spec(open_files: Option<u64>) -> String {
     let limit = Defaults::detect(open_files).open_files;
     let rlimits = Vec::from_iter((limit > 0).then(|| rlimit("nofile", limit, limit)));

@@ -146,7 +146,8 @@ fn set_user(context: &mut LinuxContainerSecurityContext, text: &str) {
     let user = if user.is_empty() && !group.is_empty() { "0" } else { user };
     context.run_as_group = number(group);
     if context.run_as_group.is_none() && !group.is_empty() {
-        // CRI has no field for a group's name, but containerd reads this one like an image's USER.
+        // CRI has no field for a group's name, but containerd parses the user name like an image's
+        // USER, which may include a group.
         context.run_as_username = format!("{user}:{group}");
     } else if let Some(id) = number(user) {
         context.run_as_user = Some(id);

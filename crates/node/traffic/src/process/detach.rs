@@ -14,7 +14,7 @@ pub fn detach() -> io::Result<UnixListener> {
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
     for descriptor in inherited.into_iter().filter(|it| *it > nix::libc::STDERR_FILENO) {
-        // That of the listing is closed already.
+        // Closing fails for the descriptor of the directory listing, which is closed already.
         let _ = nix::unistd::close(descriptor);
     }
     let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);

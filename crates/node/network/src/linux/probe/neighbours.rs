@@ -30,7 +30,7 @@ pub fn bridge_address(pod_cidr: Cidr) -> Ipv4Addr {
 pub struct Pinger {
     /// A raw socket sends and receives datagrams with the same calls as a UDP socket.
     socket: UdpSocket,
-    /// The same in all requests, so that each target needs one entry in connection tracking.
+    /// The token is the same in all requests, so that each target needs only one conntrack entry.
     token: Token,
 }
 
