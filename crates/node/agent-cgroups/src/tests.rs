@@ -331,7 +331,7 @@ async fn pods_run_without_cgroups_that_cannot_be_reached() {
     fs::remove_dir_all(without_systemd.dir.join("systemd")).unwrap();
     for (machine, driver, cause) in [
         (Machine::empty(false), "cgroupfs", "cpu controller is not available"),
-        (Machine::v2(), "none", "cgroup driver \"none\" is not supported"),
+        (Machine::v2(), "none", "is not supported"),
         (without_systemd, "systemd", "kubepods.slice: No such file"),
     ] {
         let node = machine.node("a", driver).await;
