@@ -29,6 +29,7 @@ use kontiki_agent_core::node::NodeInfo;
 use kontiki_agent_volumes::kubelet_dir::DEVICE_PLUGINS;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::quantity::{Format, Quantity};
+use kontiki_base::retry::{Policy, retry};
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -44,8 +45,8 @@ use self::messages::{DeviceIds, ListAndWatchResponse, Options};
 pub use self::record::{ContainerDevices, release};
 
 const VERSION: &str = "v1beta1";
-/// How long the devices of a plugin that is gone still count as capacity, and pods wait for it (the
-/// kubelet's `endpointStopGracePeriod`).
+/// How long the node waits for a plugin that is gone (the kubelet's `endpointStopGracePeriod`).
+/// Meanwhile, the plugin's devices still count as capacity, and pods wait for them.
 const GRACE: Duration = Duration::from_secs(300);
 /// How long a plugin has to answer after it has registered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +64,7 @@ pub enum Error {
     InvalidName(String),
     #[error("invalid endpoint {0:?}: expected the name of a socket next to kubelet.sock")]
     InvalidEndpoint(String),
-    #[error("the node already has {MAX_RESOURCES} resources of device plugins")]
+    #[error("the node already has the maximum of {MAX_RESOURCES} device plugin resources")]
     TooManyResources,
     #[error("the device plugins of this machine belong to {0}")]
     Taken(String),
@@ -88,7 +89,7 @@ impl Error {
     pub fn is_temporary(&self) -> bool {
         match self {
             Self::NotRegistered(_) => true,
-            // A connection that breaks has no status of its own, only a source.
+            // A status that has a source comes from a broken connection, not from the plugin.
             Self::Call(kubelet_plugin::Error::Rpc(status)) => {
                 std::error::Error::source(status).is_some()
             }
@@ -107,7 +108,7 @@ impl From<Status> for Error {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceCounts {
     pub capacity: BTreeMap<String, usize>,
-    /// The healthy ones.
+    /// The number of healthy devices.
     pub allocatable: BTreeMap<String, usize>,
 }
 
@@ -204,8 +205,9 @@ impl DevicePlugins {
         }
     }
 
-    /// A resource whose plugin is gone stays with a count of zero, because the control plane keeps
-    /// extended resources that a node does not mention.
+    /// Counts the devices of each resource. A resource whose plugin is gone is reported with a
+    /// count of zero, because the control plane keeps the extended resources that a node does not
+    /// mention.
     pub fn counts(&self) -> DeviceCounts {
         let mut counts = DeviceCounts::default();
         for (name, resource) in self.resources.lock().iter() {
@@ -312,7 +314,8 @@ impl DevicePlugins {
         tracing::warn!(
             resource = name,
             error,
-            "lost a device plugin; its devices are unhealthy until it registers again"
+            "lost a device plugin. Its devices count as unhealthy until the plugin registers \
+             again."
         );
         update(&mut Resource::disconnect);
     }
@@ -337,14 +340,8 @@ impl DevicePlugins {
 impl Plugin {
     /// Some plugins register a moment before they listen, so this retries.
     async fn connect(name: &str, socket: &Path) -> Result<Self, Error> {
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
-        let channel = loop {
-            match connect(socket).await {
-                Ok(channel) => break channel,
-                Err(error) if Instant::now() > deadline => return Err(error.into()),
-                Err(_) => tokio::time::sleep(CONNECT_PAUSE).await,
-            }
-        };
+        let policy = Policy::within(CONNECT_TIMEOUT, CONNECT_PAUSE);
+        let channel = retry(policy, |_| true, || connect(socket)).await?;
         let options = call(channel.clone(), messages::GET_OPTIONS, Empty {});
         let options = tokio::time::timeout(CONNECT_TIMEOUT, options)
             .await

@@ -1,12 +1,15 @@
-//! Lets a replica share the API's virtual IP with the nodes, for which it may be a pool address.
+//! Coordinates a replica that holds the API's virtual IP with the nodes. Nodes may want the same
+//! address, because it can also be in the load balancer pool.
 //!
-//! A replica does not stand for election: the leader chooses it, and its claim beats any node's.
+//! A replica takes no part in the nodes' election. The leader chooses the replica, and a replica's
+//! claim beats any node's claim.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_base::retry::Policy;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::Result;
 use kontiki_network::linux::virtual_ip::{Broadcasts, HardwareAddress, VirtualIp};
@@ -132,18 +135,17 @@ impl ReplicaClaim {
     /// Release the address afterwards.
     pub async fn hand_over(&self) {
         let start = Instant::now();
-        let deadline = start + HANDOVER_TIME;
         {
             let mut state = self.state.lock();
             state.receive();
             if state.held_until.take().is_none() || !state.has_heard_within(HOLDER_TTL) {
                 return;
             }
-            state.held_until = Some(deadline);
+            state.held_until = Some(start + HANDOVER_TIME);
             state.send();
         }
-        while Instant::now() < deadline {
-            sleep(TICK).await;
+        let mut attempts = Policy::within(HANDOVER_TIME, TICK).start();
+        while attempts.next().await {
             let mut state = self.state.lock();
             state.receive();
             if state.holders.values().any(|at| *at > start + TICK) {

@@ -1,4 +1,4 @@
-//! Where the files of a node's containerd are, and the operations on files that the crate shares.
+//! The paths of a node's containerd, and file operations that the whole crate uses.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind, Write as _};
@@ -10,22 +10,23 @@ use kontiki_io::atomic_file::{self, Durability, Mode};
 
 use crate::error::{Error, cannot};
 
-const FOLDER: &str = "containerd";
+const DIRECTORY: &str = "containerd";
 pub(crate) const ID: &str = "id";
 /// containerd keeps everything that belongs to CRI in this namespace.
 pub(crate) const CRI_NAMESPACE: &str = "k8s.io";
 const TASKS: &str = "io.containerd.runtime.v2.task";
 const ID_DIGITS: usize = 16;
-/// Below `/run`, the folder with one folder for each node.
+/// The directory below `/run` that has a subdirectory for each node.
 const NODES: &str = "kontiki/containerd";
-/// Root in a user namespace is another user, and must reach its root file system below `state/`.
+/// The mode that lets all users traverse a directory. Root in a user namespace is an ordinary user
+/// on the host, and must reach the container's root file system below `state/`.
 const SEARCHABLE: u32 = 0o711;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Paths {
-    /// The real path of the folder in the data directory.
-    pub folder: PathBuf,
-    /// The node's folder in `/run`.
+    /// The real path of containerd's directory in the data directory.
+    pub directory: PathBuf,
+    /// The node's directory in `/run`.
     pub run: PathBuf,
 }
 
@@ -34,40 +35,42 @@ impl Paths {
         if let Some(paths) = Self::find(data_dir, run_dir)? {
             return Ok(paths);
         }
-        let folder = data_dir.join(FOLDER);
-        // A purge deletes the whole folder. An administrator may have mounted a disk for it.
+        let directory = data_dir.join(DIRECTORY);
+        // Refuse a directory with unknown files, because a purge deletes all of it. The exceptions
+        // allow for a disk that an administrator has mounted there.
         let is_expected =
             |path: &PathBuf| ["root", "lost+found", "id.new"].iter().any(|it| path.ends_with(it));
-        if !list(&folder).iter().all(is_expected) {
-            let reason = "it has other files; move them, or choose another data directory";
-            return Err(cannot("use", &folder)(io::Error::other(reason)));
+        if !list(&directory).iter().all(is_expected) {
+            let reason = "the directory contains other files. Move them away, or choose another \
+                          data directory.";
+            return Err(cannot("use", &directory)(io::Error::other(reason)));
         }
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-        created.map_err(cannot("create", &folder))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        created.map_err(cannot("create", &directory))?;
         let id = format!("{:0ID_DIGITS$x}", SystemRandom.bits());
-        write(&folder.join(ID), &id)?;
-        Self::with_id(&folder, run_dir, &id)
+        write(&directory.join(ID), &id)?;
+        Self::with_id(&directory, run_dir, &id)
     }
 
     pub fn find(data_dir: &Path, run_dir: &Path) -> Result<Option<Self>, Error> {
-        let folder = data_dir.join(FOLDER);
-        let path = folder.join(ID);
+        let directory = data_dir.join(DIRECTORY);
+        let path = directory.join(ID);
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(cannot("read", &path))?,
         };
-        // The id becomes part of a path that a cleanup deletes.
+        // Validate the id, because it becomes part of a path that a cleanup deletes.
         let id = text.trim();
         if id.len() != ID_DIGITS || hex::decode(id).is_err() {
             let reason = format!("expected {ID_DIGITS} hexadecimal digits");
             return Err(cannot("use", &path)(io::Error::other(reason)));
         }
-        Self::with_id(&folder, run_dir, id).map(Some)
+        Self::with_id(&directory, run_dir, id).map(Some)
     }
 
-    fn with_id(folder: &Path, run_dir: &Path, id: &str) -> Result<Self, Error> {
-        let folder = folder.canonicalize().map_err(cannot("read", folder))?;
-        Ok(Self { folder, run: run_dir.join(NODES).join(id) })
+    fn with_id(directory: &Path, run_dir: &Path, id: &str) -> Result<Self, Error> {
+        let directory = directory.canonicalize().map_err(cannot("read", directory))?;
+        Ok(Self { directory, run: run_dir.join(NODES).join(id) })
     }
 
     pub fn create_run(&self) -> Result<(), Error> {
@@ -83,30 +86,30 @@ impl Paths {
         create().map_err(cannot("create", &self.run))
     }
 
-    /// The node's folder in `/run`, and those between it and `/run`.
+    /// The node's directory in `/run`, followed by its parents below `/run`.
     pub fn run_and_parents(&self) -> impl Iterator<Item = &Path> {
         self.run.ancestors().take(Path::new(NODES).components().count() + 1)
     }
 
     pub fn programs(&self) -> PathBuf {
-        self.folder.join("programs")
+        self.directory.join("programs")
     }
 
     pub fn current(&self) -> PathBuf {
-        self.folder.join("current")
+        self.directory.join("current")
     }
 
     pub fn root(&self) -> PathBuf {
-        self.folder.join("root")
+        self.directory.join("root")
     }
 
     pub fn log(&self) -> PathBuf {
-        self.folder.join("containerd.log")
+        self.directory.join("containerd.log")
     }
 
     /// A symbolic link to the socket, for users of `ctr`.
     pub fn socket_link(&self) -> PathBuf {
-        self.folder.join("containerd.sock")
+        self.directory.join("containerd.sock")
     }
 
     pub fn socket(&self) -> PathBuf {
@@ -125,22 +128,23 @@ impl Paths {
         self.run.join("containerd.pid")
     }
 
-    /// A hash of all that the running containerd was started with.
+    /// The file with a hash of the config, environment and CAs of the running containerd.
     pub fn fingerprint(&self) -> PathBuf {
         self.run.join("fingerprint")
     }
 
     /// The merged drop-in files with which containerd last worked.
     pub fn accepted_drop_ins(&self) -> PathBuf {
-        self.folder.join("accepted.toml")
+        self.directory.join("accepted.toml")
     }
 
-    /// Why the drop-in files, or some of their keys, are not in effect. Absent if all are.
+    /// The file that says why the drop-in files, or some of their keys, are not in effect. It is
+    /// absent if there is no problem.
     pub fn config_problem(&self) -> PathBuf {
         self.run.join("config-problem")
     }
 
-    /// The keys of its config that the running containerd does not know.
+    /// The file that lists the config keys that the running containerd does not know.
     pub fn ignored_keys(&self) -> PathBuf {
         self.run.join("ignored-keys")
     }
@@ -154,12 +158,12 @@ impl Paths {
         self.run.join("state")
     }
 
-    /// The state of each OCI runtime is in a folder with the name of its handler.
+    /// The directory in which the OCI runtime of a handler keeps its state.
     pub fn handler_root(&self, handler: &str) -> PathBuf {
         self.run.join(handler)
     }
 
-    /// The folder with the bundles of pods' containers.
+    /// The directory with the bundles of pods' containers.
     pub fn cri_bundles(&self) -> PathBuf {
         self.state().join(TASKS).join(CRI_NAMESPACE)
     }
@@ -187,7 +191,7 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
 
 /// Replaces a symbolic link atomically.
 pub(crate) fn link(path: &Path, target: &Path) -> Result<(), Error> {
-    // A node with a full disk must still start.
+    // Leave a correct link alone, so that a node with a full disk can still start.
     if fs::read_link(path).is_ok_and(|it| it == target) {
         return Ok(());
     }

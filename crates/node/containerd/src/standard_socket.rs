@@ -1,7 +1,7 @@
-//! Offers containerd's socket at the path where add-ons look for it.
+//! Offers containerd's socket at the standard path, where add-ons look for it.
 //!
-//! That path is only a second name, so a containerd that is installed later can take it without
-//! harm to the node. It is a hard link, because pods also mount the whole folder.
+//! The node itself does not use that path, so a containerd that is installed later can take it over
+//! without harm. The path is a hard link, because pods also mount the whole directory.
 
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
@@ -12,7 +12,7 @@ use crate::error::{Error, cannot};
 use crate::host::Host;
 use crate::paths::{self, Paths};
 
-/// Exists in a node's folder in `/run` once the node has used the standard paths.
+/// Exists in a node's directory in `/run` once the node has used the standard paths.
 const MARKER: &str = "uses-standard-paths";
 
 fn path(host: &Host) -> PathBuf {
@@ -49,7 +49,7 @@ pub(crate) fn release(paths: &Paths, host: &Host) -> Result<(), Error> {
     for socket in [&path(host), &nri].into_iter().filter(|socket| is_free(socket)) {
         paths::remove(socket)?;
     }
-    // A folder with other files stays.
+    // A directory with other files stays.
     let _ = nri.parent().map(fs::remove_dir);
     Ok(())
 }

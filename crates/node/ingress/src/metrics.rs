@@ -1,5 +1,5 @@
-//! The series of each route's metrics. A request finds them without a lock, and they are removed
-//! after their route.
+//! The metric series of each route. A request finds its series without taking a lock. The series
+//! are removed after their route is gone.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Weak};
@@ -68,7 +68,9 @@ impl RouteMetrics {
         self.requests.inc(status, || {
             FAMILIES.proxy_requests.with_labels(&self.route.labels(&code_label(status)))
         });
-        if let Some(cause) = cause.filter(|_| status.as_u16() >= 500) {
+        if status.as_u16() >= 500
+            && let Some(cause) = cause
+        {
             self.count_error(cause);
         }
     }
@@ -113,7 +115,8 @@ pub fn count_excess(exceeded: Exceeded) {
     });
 }
 
-/// Unregistered codes only show their class, so that one pod cannot use up the family's series.
+/// The label for a status code. An unregistered code only shows its class, such as `4xx`, so that
+/// one pod cannot use up the metric's series.
 fn code_label(status: StatusCode) -> String {
     if status.canonical_reason().is_some() || status == CLIENT_CLOSED {
         return status.as_str().to_owned();

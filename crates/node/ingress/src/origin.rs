@@ -70,7 +70,8 @@ impl Client {
         }
     }
 
-    /// Counts the connection against a namespace, and returns whether that has room for it.
+    /// Counts the connection against a namespace. Returns false if the namespace has no room for
+    /// it.
     pub fn assign(&self, namespace: &str) -> bool {
         self.slot.as_ref().is_none_or(|slot| slot.assign(namespace))
     }
@@ -118,7 +119,8 @@ impl Origin {
             }
             if let Some(host) = first(X_FORWARDED_HOST).and_then(|it| it.parse::<Authority>().ok())
             {
-                (origin.authority, port) = (header_value(host.as_str()), host.port_u16());
+                origin.authority = header_value(host.as_str());
+                port = host.port_u16();
             }
             port = first(X_FORWARDED_PORT).and_then(|it| it.parse().ok()).or(port);
         }
@@ -126,13 +128,15 @@ impl Origin {
         origin
     }
 
-    /// Each proxy appends its peer, so the last address that is not a trusted proxy is the earliest
-    /// one that cannot be forged.
+    /// Finds the client's address in `X-Forwarded-For`. Each proxy appends the address of its peer,
+    /// so this walks the list backwards to the first address that is not a trusted proxy. Earlier
+    /// entries could be forged.
     fn follow_hops(&mut self, fields: &HeaderMap, trusted: &[IpNet]) {
         let hops: Vec<&[u8]> = headers::items(fields, X_FORWARDED_FOR).collect();
         let mut forwarded_for = self.address.to_string();
         for hop in hops.into_iter().rev().take(MAX_HOPS).map_while(parse_address) {
-            (self.address, forwarded_for) = (hop, format!("{hop}, {forwarded_for}"));
+            self.address = hop;
+            forwarded_for = format!("{hop}, {forwarded_for}");
             if !contains(trusted, hop) {
                 break;
             }
@@ -166,7 +170,7 @@ fn header_value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).expect("addresses and authorities have no control characters")
 }
 
-/// Some load balancers add the client's port.
+/// Parses an item of `X-Forwarded-For`. Some load balancers add the client's port to the address.
 fn parse_address(item: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(item).ok()?;
     let with_port = || text.parse::<SocketAddr>().ok().map(|it| it.ip());

@@ -48,8 +48,8 @@ const MAX_SENDS: usize = 3;
 /// Maximum number of endpoints that one request tries to reach. A dead machine may have had many
 /// of them.
 const MAX_ENDPOINTS: usize = 8;
-/// Maximum size of a response's headers, and of its trailers. With HTTP/2 this also keeps their
-/// number below 6,554, from where a `HeaderMap` may panic.
+/// Maximum size of a response's headers, and of its trailers. With HTTP/2, this also keeps the
+/// number of headers below 6,554, above which a `HeaderMap` may panic.
 const MAX_HEADER_BYTES: usize = 128 * 1024;
 
 /// A request as a pod gets it, without its body.
@@ -96,7 +96,7 @@ impl Deadlines {
         let deadlines = Self {
             request: rule.request_timeout_ms.and_then(limit),
             attempt: rule.backend_timeout_ms.and_then(limit),
-            head: limit(rule.timeout_ms).filter(|_| shortest.is_none()),
+            head: if shortest.is_none() { limit(rule.timeout_ms) } else { None },
         };
         (deadlines, shortest.or(deadlines.head).unwrap_or_default().max(SILENCE_TIMEOUT))
     }

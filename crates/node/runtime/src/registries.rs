@@ -1,5 +1,5 @@
-//! How a runtime reaches registries: their mirrors, their certificate authorities, and those
-//! without verified TLS. A host is written as in an image's name, with its port if it has one.
+//! The settings by which a runtime reaches registries: mirrors, CAs, and registries without
+//! verified TLS. A host is written as in an image's name, with its port if it has one.
 
 pub(crate) mod files;
 
@@ -14,7 +14,7 @@ pub struct Registries {
     pub owner: String,
     /// The mirrors of each registry, which are tried in order, and before the registry itself.
     pub mirrors: BTreeMap<String, Vec<Mirror>>,
-    /// Further certificate authorities of registries and mirrors, in PEM format.
+    /// Additional CA certificates for registries and mirrors, in PEM format.
     pub authorities: BTreeMap<String, String>,
     pub insecure: BTreeMap<String, Insecure>,
 }

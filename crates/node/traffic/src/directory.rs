@@ -1,5 +1,6 @@
-//! The folder `traffic` in an agent's data directory: a socket for each generation of the process,
-//! the saved state, and a log if the agent's own cannot be shared. Only its owner can enter it.
+//! The directory `traffic` in an agent's data directory. It holds a socket for each generation of
+//! the traffic process, the saved state, and a log file if the process cannot share the agent's
+//! log. Only its owner can enter it.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -58,8 +59,8 @@ impl Directory {
                 }
                 created => created?,
             }
-            let folder = File::open(&self.0)?;
-            UnixListener::bind(short_path(&folder, generation))
+            let directory = File::open(&self.0)?;
+            UnixListener::bind(short_path(&directory, generation))
         };
         listen().map_err(|error| {
             let reason = format!("cannot create {}: {error}", self.socket(generation).display());
@@ -69,15 +70,15 @@ impl Directory {
 
     /// Connects to a process, or removes its socket if it has ended.
     pub async fn connect(&self, generation: u64) -> io::Result<Connection> {
-        let folder = File::open(&self.0)?;
-        let stream = UnixStream::connect(short_path(&folder, generation)).await;
+        let directory = File::open(&self.0)?;
+        let stream = UnixStream::connect(short_path(&directory, generation)).await;
         if stream.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
             let _ = fs::remove_file(self.socket(generation));
         }
         Connection::new(stream?)
     }
 
-    /// Removes the folder. Files of others stay, because a data directory may be shared.
+    /// Removes the directory. Files of others stay, because a data directory may be shared.
     pub fn remove(&self) {
         let is_own = |name: &String| {
             name.ends_with(SOCKET_SUFFIX) || matches!(name.split('.').next(), Some(STATE | LOG))
@@ -99,8 +100,8 @@ fn socket_name(generation: u64) -> String {
 }
 
 /// The address of a socket has at most 108 bytes, which the path of a data directory can exceed.
-fn short_path(folder: &File, generation: u64) -> String {
-    format!("/proc/self/fd/{}/{}", folder.as_raw_fd(), socket_name(generation))
+fn short_path(directory: &File, generation: u64) -> String {
+    format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), socket_name(generation))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Keeps floating IPs on the loopback interface, so that the machine accepts their packets.
 //!
-//! Every node that has a hook does this, not only the holder. The provider decides where packets
-//! go, and whichever machine gets them during or after a move then serves them.
+//! Every node with a `floating-ip-hook` does this, not only the current holder. The provider
+//! decides where the packets go, so any machine that gets them during or after a move can serve
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,13 +16,14 @@ use crate::Options;
 
 /// Linux gives the loopback interface this index in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
-/// The kernel removes an address this long after its last renewal, so a process that is killed
-/// leaves nothing behind, and one that is restarted interrupts nothing.
+/// The kernel removes an address this long after its last renewal. A killed process therefore
+/// leaves nothing behind, and a restart does not interrupt traffic.
 const LIFETIME: Duration = Duration::from_secs(60);
 const RENEWAL_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) struct FloatingIps {
-    /// Marks the addresses as held by a node, so that no agent takes one for the machine's own.
+    /// Marks the addresses as held by a node, so that no agent mistakes them for the machine's own
+    /// addresses.
     owner: Owner,
     wanted: BTreeSet<IpAddr>,
     added: BTreeSet<IpAddr>,
@@ -44,7 +46,8 @@ impl FloatingIps {
     }
 
     pub fn set(&mut self, wanted: BTreeSet<IpAddr>) {
-        (self.wanted, self.renewed_at) = (wanted, None);
+        self.wanted = wanted;
+        self.renewed_at = None;
     }
 
     /// Adds, renews and removes addresses if that is due.
@@ -58,17 +61,25 @@ impl FloatingIps {
             return;
         }
         let problem = |address: IpAddr, error: &kontiki_network::Error| {
-            (address, format!("the node cannot receive at the floating IP {address}: {error}"))
+            (
+                address,
+                format!("the node cannot receive traffic at the floating IP {address}: {error}"),
+            )
         };
         let leases = match Leases::read().await {
             Ok(leases) => leases,
             Err(error) => {
-                return self.problems.extend(self.wanted.iter().map(|it| problem(*it, &error)));
+                self.problems.extend(self.wanted.iter().map(|it| problem(*it, &error)));
+                return;
             }
         };
         for &address in self.added.difference(&self.wanted) {
             if let Err(error) = leases.release(address, Some(self.owner)).await {
-                tracing::warn!(%address, %error, "failed to remove a floating IP; it will expire");
+                tracing::warn!(
+                    %address,
+                    %error,
+                    "failed to remove a floating IP. The address will expire by itself."
+                );
             }
         }
         self.added.clone_from(&self.wanted);

@@ -1,4 +1,4 @@
-//! Transfers between nodes, the isolation of namespaces, pulls, and what removes a held image.
+//! Tests of cluster images: transfers between nodes, isolation of namespaces, pulls and removal.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use super::*;
 use crate::testing::{self, TempDir};
 use crate::{CredentialSources, ImageError};
 
-/// Gives its responses in turn, and then none.
+/// A replica that returns the queued responses in order, and then stops responding.
 #[derive(Default)]
 struct FakeReplica {
     responses: Mutex<VecDeque<BoxFuture<'static, Response>>>,
@@ -64,7 +64,8 @@ impl Node {
     fn start(name: &str, engine: Fake, dir: Arc<TempDir>) -> Self {
         let clock = ManualClock::new(testing::EPOCH_MS);
         let mut node = testing::node_info(clock, Some(dir.to_path_buf()));
-        (node.name, node.thresholds.disk) = (name.into(), Threshold::Bytes(0));
+        node.name = name.into();
+        node.thresholds.disk = Threshold::Bytes(0);
         let replica = Arc::new(FakeReplica::default());
         let sources = CredentialSources::default();
         let images = testing::agent_with_replica(node, &engine, sources, replica.clone()).images;

@@ -92,7 +92,7 @@ impl Link {
 
     fn set_with_route(&mut self, n: usize, (wanted, has_route): (Wanted, bool)) {
         let wanted = self.ips.iter().map(|ip| (*ip, wanted)).collect();
-        let unrouted = self.ips.iter().copied().filter(|_| !has_route).collect();
+        let unrouted = if has_route { BTreeSet::new() } else { self.ips.iter().copied().collect() };
         self.machines[n].election.set_wanted(&wanted, &unrouted, self.now);
     }
 
@@ -100,7 +100,8 @@ impl Link {
         self.machines[n].election = Election::new(self.machines[n].own, self.now);
         self.set_eligible(n, true);
         let machine = &mut self.machines[n];
-        (machine.runs, machine.inbox) = (true, Vec::new());
+        machine.runs = true;
+        machine.inbox = Vec::new();
         machine.kernel.keys().for_each(|ip| machine.election.adopt(*ip, self.now));
     }
 
@@ -175,7 +176,8 @@ impl Link {
         (0..self.machines.len()).filter(|n| self.machines[*n].kernel.contains_key(&ip)).collect()
     }
 
-    /// The holder of the first address. Each address must be only where the client thinks it is.
+    /// Returns the holder of the first address. Also asserts that each address is on exactly the
+    /// machine that the client expects.
     #[track_caller]
     fn holder(&self) -> usize {
         for ip in &self.ips {

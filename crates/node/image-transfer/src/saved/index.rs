@@ -1,7 +1,8 @@
-//! Finds the images of an archive.
+//! Finds the images in an archive.
 //!
-//! `index.json` lists those of an OCI layout. `manifest.json` is Docker's own list, the only one
-//! before Docker 25, and has only one platform of each image.
+//! An archive can list its images in two files. `index.json` belongs to the OCI layout.
+//! `manifest.json` is Docker's own format, and lists only one platform of each image. Docker before
+//! version 25 writes only `manifest.json`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -40,9 +41,10 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
         let rank = match selector {
             Selector::Id(id) if *id == image.id => 0,
             Selector::Id(_) => continue,
+            Selector::Architectures(_) if image.description.os != "linux" => usize::MAX,
             Selector::Architectures(all) => {
                 let found = all.iter().position(|it| *it == image.description.architecture);
-                found.filter(|_| image.description.os == "linux").unwrap_or(usize::MAX)
+                found.unwrap_or(usize::MAX)
             }
         };
         match &best {
@@ -53,7 +55,9 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
         }
     }
     if is_ambiguous {
-        return Err(Error::Invalid("its archive has several images; save only one".into()));
+        return Err(Error::Invalid(
+            "the archive has several images for the same platform. Save only one image.".into(),
+        ));
     }
     best.map(|(_, image)| image).ok_or_else(|| {
         Error::NoImage(match selector {
@@ -63,7 +67,8 @@ pub(super) fn find_image(file: File, selector: &Selector) -> Result<SavedImage> 
     })
 }
 
-/// One image may have several variants for an architecture, such as `amd64/v2`.
+/// The OS, architecture and variant of an image. An architecture can have several variants, such as
+/// `amd64/v2`.
 fn platform(image: &SavedImage) -> (&str, &str, Option<String>) {
     #[derive(Deserialize)]
     struct Config {
@@ -90,7 +95,7 @@ impl Entries {
         let mut archive = tar::Archive::new(&*file);
         for (index, entry) in archive.entries_with_seek()?.enumerate() {
             if index == MAX_ENTRIES {
-                return Err(Error::Invalid(format!("its archive has over {MAX_ENTRIES} files")));
+                return Err(Error::Invalid(format!("the archive has over {MAX_ENTRIES} files")));
             }
             let entry = entry?;
             let path = normalize(&entry.path()?);
@@ -98,7 +103,7 @@ impl Entries {
             let offset = entry.raw_file_position();
             let size = entry.size();
             if offset.saturating_add(size) > file_size {
-                return Err(Error::Invalid("its archive is incomplete".into()));
+                return Err(Error::Invalid("the archive is incomplete".into()));
             }
             let found = match entry.link_name()? {
                 _ if kind.is_file() => Entry::File(Section { file: file.clone(), offset, size }),
@@ -141,13 +146,15 @@ impl Entries {
         self.bytes(name)?.map(|json| decode(name, &json)).transpose()
     }
 
-    /// The images of both lists. Docker's comes first, because it has the engine's own platform.
+    /// The images in `manifest.json` and in `index.json`. Those of `manifest.json` come first,
+    /// because they are for the engine's own platform.
     fn manifests(&self) -> Result<Vec<DockerManifest>> {
         let mut found: Vec<DockerManifest> = self.json("manifest.json")?.unwrap_or_default();
         let mut queue = VecDeque::from(["index.json".to_owned()]);
         let mut n_listed = found.len();
         while let Some(name) = queue.pop_front() {
-            // An index also lists the platforms that the engine does not have.
+            // The document may be missing, because an index also lists platforms that the engine
+            // does not have.
             let document = self.json::<Document>(&name)?;
             let paths = |all: Option<Vec<Descriptor>>| -> Vec<String> {
                 all.iter().flatten().map(|it| blob_path(&it.digest)).collect()
@@ -163,13 +170,16 @@ impl Entries {
                 }));
             }
             if n_listed > MAX_MANIFESTS {
-                return Err(Error::Invalid(format!("it has over {MAX_MANIFESTS} manifests")));
+                return Err(Error::Invalid(format!(
+                    "the archive has over {MAX_MANIFESTS} manifests"
+                )));
             }
         }
         Ok(found)
     }
 
-    /// `None` for an attestation, and for an image whose blobs are not all in the archive.
+    /// Reads the image of a manifest. Returns `None` for an attestation, and for an image whose
+    /// blobs are not all in the archive.
     fn image(&self, manifest: &DockerManifest) -> Result<Option<SavedImage>> {
         let sections: Option<Vec<Section>> =
             manifest.layers.iter().flatten().map(|name| self.section(name)).collect();
@@ -181,7 +191,7 @@ impl Entries {
             return Ok(None);
         }
         if sections.len() != description.layers.len() {
-            return Err(Error::Invalid("its manifest and its config list different layers".into()));
+            return Err(Error::Invalid("the manifest and the config list different layers".into()));
         }
         let layers: BTreeMap<_, _> = description.layers.iter().cloned().zip(sections).collect();
         description.size_bytes = layers.values().map(|section| section.size).sum();

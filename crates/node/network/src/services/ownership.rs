@@ -74,8 +74,8 @@ pub fn assign<A: Address>(catalog: &Catalog<A>, machine: &Machine) -> Ownership<
     ownership
 }
 
-/// The granted ports at the addresses of a Service's load balancer, or all its ports at its
-/// `externalIPs`.
+/// The sockets that a Service claims. With `is_balancer`, these are the granted ports at the load
+/// balancer's addresses. Otherwise they are all ports at the `externalIPs`.
 fn claims<A: Address>(service: &Service<A>, is_balancer: bool) -> impl Iterator<Item = Socket<A>> {
     let ips = if is_balancer { &service.ingress_ips } else { &service.external_ips };
     service
@@ -89,7 +89,8 @@ fn warning<A: Address>(service: &Service<A>, socket: Socket<A>, user: &str) -> W
     let (ip, protocol, port) = socket;
     let protocol = protocol.as_str().to_ascii_uppercase();
     let message = format!(
-        "this node does not forward {protocol} port {port} of {ip} to the Service, because {user} uses it; choose another port"
+        "this node does not forward {protocol} port {port} of {ip} to the Service, because {user} \
+         uses that port. Choose another port."
     );
     Warning::for_service(&service.name, "PortInUse", message)
 }

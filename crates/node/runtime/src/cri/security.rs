@@ -87,8 +87,8 @@ impl Cri {
             && !self.features().await?.config.enable_selinux
         {
             return Err(Error::Refused(
-                "SELinux labels are disabled: set enable_selinux = true in containerd's \
-                 configuration"
+                "SELinux labels are disabled. Set enable_selinux = true in containerd's \
+                 configuration."
                     .into(),
             ));
         }
@@ -129,7 +129,11 @@ pub(super) fn selinux(parts: &[String]) -> Result<Option<SeLinuxOption>> {
             Some(("role", value)) => label.role = value.into(),
             Some(("type", value)) => label.kind = value.into(),
             Some(("level", value)) => label.level = value.into(),
-            _ => return Err(Error::Refused(format!("{part:?} is no part of an SELinux label"))),
+            _ => {
+                return Err(Error::Refused(format!(
+                    "{part:?} is not a valid part of an SELinux label"
+                )));
+            }
         }
     }
     Ok((!parts.is_empty()).then_some(label))
@@ -142,7 +146,8 @@ fn set_user(context: &mut LinuxContainerSecurityContext, text: &str) {
     let user = if user.is_empty() && !group.is_empty() { "0" } else { user };
     context.run_as_group = number(group);
     if context.run_as_group.is_none() && !group.is_empty() {
-        // CRI has no field for a group's name, but containerd reads this one like an image's USER.
+        // CRI has no field for a group's name, but containerd parses the user name like an image's
+        // USER, which may include a group.
         context.run_as_username = format!("{user}:{group}");
     } else if let Some(id) = number(user) {
         context.run_as_user = Some(id);

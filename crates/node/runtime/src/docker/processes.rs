@@ -6,6 +6,7 @@ use bollard::exec::StartExecResults;
 use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::{ResizeContainerTTYOptions, ResizeExecOptions};
 use futures::{FutureExt as _, TryStreamExt as _};
+use kontiki_base::retry::Policy;
 use kontiki_base::task::{TaskKind, spawn};
 use tokio::runtime::Handle;
 
@@ -16,22 +17,23 @@ use crate::{AttachSpec, Error, ExecResult, ExecSpec, Resize, Result, Session, Si
 
 /// The pause between checks whether a command has started or ended.
 const EXEC_POLL: Duration = Duration::from_millis(100);
-/// How often an abandoned command is checked until it has started. A busy engine can take longer
-/// than a probe's timeout.
-const START_POLLS: usize = 300;
-/// After the streams of a command have ended, its exit code is polled: the first and the longest
-/// interval.
+/// How many times to check whether an abandoned command has started, so that it can be killed. A
+/// busy engine can take longer to start a command than a probe's timeout.
+const START_POLLS: u32 = 300;
+/// The first and the longest interval for polling a command's exit code after its streams have
+/// ended.
 const FIRST_EXIT_POLL: Duration = Duration::from_millis(5);
 const MAX_EXIT_POLL: Duration = Duration::from_secs(1);
-/// The engine does not answer questions about a process while it waits for its last output.
+/// The timeout for asking for the PID of a process. The engine does not answer while it waits for
+/// the last output of that process.
 const PID_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells
 /// use. Kubernetes has no such feature, so this sequence is chosen such that nobody types it.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^";
 
-/// A command whose caller waits for its result. Docker would let it continue without the caller,
-/// for example after the timeout of a probe, so dropping this kills it.
+/// Kills a command when dropped, unless the command has ended. Docker would otherwise let it run on
+/// after the caller has given up, for example after the timeout of a probe.
 struct KillOnDrop {
     client: bollard::Docker,
     exec: String,
@@ -61,7 +63,8 @@ impl Drop for KillOnDrop {
 /// The processes of a command, once it has started. `None` if it never does, or if they are not
 /// processes of this machine.
 async fn process_tree(client: &bollard::Docker, exec: &str) -> Result<Option<ProcessTree>> {
-    for _ in 0..START_POLLS {
+    let mut attempts = Policy::attempts(START_POLLS).with_delay(EXEC_POLL).start();
+    while attempts.next().await {
         let found = client.inspect_exec(exec).await?;
         if let (Some(leader), Some(id)) = (pid(&found), &found.container_id) {
             let container = convert::container(client.inspect_container(id, None).await?);
@@ -74,7 +77,6 @@ async fn process_tree(client: &bollard::Docker, exec: &str) -> Result<Option<Pro
         if found.exit_code.is_some() {
             break;
         }
-        tokio::time::sleep(EXEC_POLL).await;
     }
     Ok(None)
 }
@@ -83,8 +85,8 @@ fn pid(found: &ExecInspectResponse) -> Option<i32> {
     i32::try_from(found.pid?).ok().filter(|pid| *pid > 1)
 }
 
-/// The engine reports a command that could not be started like one that has failed, with its own
-/// message as the output.
+/// Builds the result of a command. The engine reports a command that could not be started like an
+/// ordinary failure, with the engine's message as the output. That case becomes an error.
 fn exec_result(ended: &ExecInspectResponse, output: String) -> Result<ExecResult> {
     if pid(ended).is_none() && output.starts_with("OCI runtime exec failed") {
         return Err(Error::Refused(output.trim_end().to_owned()));
@@ -97,7 +99,9 @@ async fn wait_for_exit(client: bollard::Docker, exec: String) -> Result<i32> {
     let mut wait = FIRST_EXIT_POLL;
     loop {
         let found = client.inspect_exec(&exec).await?;
-        if let Some(code) = found.exit_code.filter(|_| found.running != Some(true)) {
+        if found.running != Some(true)
+            && let Some(code) = found.exit_code
+        {
             return Ok(code as i32);
         }
         tokio::time::sleep(wait).await;
@@ -117,7 +121,7 @@ async fn command_exit(client: bollard::Docker, exec: String) {
     }
 }
 
-/// The same for a container's main process.
+/// Like [`command_exit`], for a container's main process.
 async fn container_exit(client: bollard::Docker, id: String) {
     let found = tokio::time::timeout(PID_TIMEOUT, client.inspect_container(&id, None)).await;
     if let Ok(Ok(found)) = found {

@@ -19,7 +19,11 @@ impl Docker {
     async fn load_pause(&self) -> Result<Image> {
         self.load(archive_stream(build_pause())).await?;
         let loaded = self.image_inner(PAUSE_IMAGE).await?;
-        loaded.ok_or_else(|| Error::NotFound(format!("{PAUSE_IMAGE} is absent after its load")))
+        loaded.ok_or_else(|| {
+            Error::NotFound(format!(
+                "Docker reported a successful load, but does not have {PAUSE_IMAGE}"
+            ))
+        })
     }
 
     pub(super) async fn run_sandbox_inner(&self, spec: &SandboxSpec) -> Result<String> {
@@ -34,8 +38,8 @@ impl Docker {
 
     async fn start_sandbox(&self, id: &str) -> Result<()> {
         let started = self.start(id).await;
-        // An engine that has not answered may still be starting the sandbox. A removal would kill
-        // it as soon as it runs, so no sandbox would ever last on a slow machine.
+        // Do not remove the sandbox after a timeout, because the engine may still be starting it.
+        // On a slow machine, every sandbox would be killed as soon as it runs.
         if !matches!(started, Ok(()) | Err(Error::Unreachable(_))) {
             self.remove(id).await?;
         }

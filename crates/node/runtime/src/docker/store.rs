@@ -1,4 +1,4 @@
-//! The layers and tags of images on Docker, whose API has no call that reads a single layer.
+//! Implements `ImageStore` for Docker, whose API has no call that reads a single layer.
 
 use bollard::query_parameters::TagImageOptions;
 use futures::FutureExt as _;
@@ -30,7 +30,7 @@ impl ImageStore for Docker {
     }
 
     fn read_blob<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<Archive>> {
-        let error = Error::Refused(format!("Docker cannot read the blob {digest} by itself"));
+        let error = Error::Refused(format!("Docker has no API to read the single blob {digest}"));
         std::future::ready(Err(error)).boxed()
     }
 

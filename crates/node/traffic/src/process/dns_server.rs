@@ -55,8 +55,12 @@ impl DnsServer {
             return;
         }
         spare.add(self.sockets().cloned());
-        (self.server, self.error) = (None, None);
-        let Some(config) = state.dns().filter(|_| !settings.disabled.dns) else {
+        self.server = None;
+        self.error = None;
+        if settings.disabled.dns {
+            return;
+        }
+        let Some(config) = state.dns() else {
             return;
         };
         match self.start(&config, state, settings, spare) {

@@ -20,8 +20,8 @@ pub const MAX_HEADERS: usize = 1000;
 /// Maximum number of interim responses to one request. Some servers send `102 Processing`
 /// periodically.
 const MAX_INTERIM_RESPONSES: usize = 1000;
-/// Maximum size of all the empty lines before the heads of one request's responses. Each read
-/// counts as progress, so no time-out would end an endless stream of them.
+/// Maximum total size of the empty lines that may precede the responses to one request. Each read
+/// counts as progress, so no timeout would end an endless stream of empty lines.
 const MAX_BLANK_BYTES: usize = 16 * 1024;
 
 pub struct Head {
@@ -45,8 +45,11 @@ pub struct HeadParser {
 
 impl HeadParser {
     pub fn start(&mut self, is_head_request: bool, keeps_case: bool) {
-        (self.is_head_request, self.keeps_case) = (is_head_request, keeps_case);
-        (self.n_scanned, self.n_interim, self.n_blank) = (0, 0, 0);
+        self.is_head_request = is_head_request;
+        self.keeps_case = keeps_case;
+        self.n_scanned = 0;
+        self.n_interim = 0;
+        self.n_blank = 0;
     }
 
     /// Takes the head of the final response from the input. `None` if more input is needed.
@@ -56,7 +59,7 @@ impl HeadParser {
             input.advance(n_blank);
             self.n_blank += n_blank;
             if self.n_blank > MAX_BLANK_BYTES {
-                return Err(invalid("it begins with too many empty lines"));
+                return Err(invalid("the response begins with too many empty lines"));
             }
             // Parsing again after each read would take quadratic time for a head that trickles in.
             let is_worth_parsing = match self.n_scanned {
@@ -68,7 +71,7 @@ impl HeadParser {
             let Some((response, length)) = parsed else {
                 self.n_scanned = input.len();
                 if input.len() >= MAX_HEADER_BYTES {
-                    return Err(invalid("its headers are too large"));
+                    return Err(invalid("the headers are too large"));
                 }
                 return Ok(None);
             };
@@ -80,7 +83,7 @@ impl HeadParser {
             }
             self.n_interim += 1;
             if self.n_interim > MAX_INTERIM_RESPONSES {
-                return Err(invalid("it has too many interim responses"));
+                return Err(invalid("the pod sent too many interim responses"));
             }
         }
     }
@@ -100,7 +103,7 @@ impl HeadParser {
             return Ok(None);
         };
         let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
-        let status = status.ok_or_else(|| invalid("its status code is invalid"))?;
+        let status = status.ok_or_else(|| invalid("the status code is invalid"))?;
         let mut response = Response::new(());
         *response.status_mut() = status;
         *response.headers_mut() = header_map(&input[..length], parsed.headers)?;
@@ -148,8 +151,8 @@ pub fn has_empty_line(input: &[u8]) -> bool {
     input.windows(2).any(|it| it == b"\n\n") || input.windows(3).any(|it| it == b"\n\r\n")
 }
 
-/// Converts headers that were parsed from `raw`. The values share one copy of it, and not the
-/// larger read buffer, because HPACK's table may keep them for long.
+/// Converts headers that were parsed from `raw`. The values share one copy of `raw` instead of the
+/// larger read buffer, because HPACK's table may keep them alive for a long time.
 pub fn header_map(raw: &[u8], fields: &[httparse::Header<'_>]) -> Result<HeaderMap, Error> {
     let copy = Bytes::copy_from_slice(raw);
     let mut headers = HeaderMap::with_capacity(fields.len());
@@ -178,7 +181,7 @@ fn is_chunked(headers: &HeaderMap) -> Result<bool, Error> {
         if coding.eq_ignore_ascii_case(b"chunked") {
             is_chunked = true;
         } else if !coding.eq_ignore_ascii_case(b"identity") {
-            return Err(invalid("its Transfer-Encoding is not supported"));
+            return Err(invalid("the Transfer-Encoding is not supported"));
         }
     }
     Ok(is_chunked)
@@ -192,12 +195,14 @@ fn content_length(headers: &mut HeaderMap) -> Result<Option<u64>, Error> {
         let digits = str::from_utf8(item).ok().filter(|it| !it.starts_with('+'));
         let number = digits.and_then(|digits| digits.parse::<u64>().ok());
         if number.is_none() || (length.is_some() && length != number) {
-            return Err(invalid("its Content-Length is invalid"));
+            return Err(invalid("the Content-Length is invalid"));
         }
         length = number;
         n_items += 1;
     }
-    if let Some(length) = length.filter(|_| n_items > 1) {
+    if n_items > 1
+        && let Some(length) = length
+    {
         headers.insert(header::CONTENT_LENGTH, length.into());
     }
     Ok(length)

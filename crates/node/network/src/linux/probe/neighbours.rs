@@ -1,5 +1,5 @@
-//! The kernel's side of watching other machines: echoes that are sent and collected without
-//! waiting, and the removal of flows that lead to a machine that is gone.
+//! Kernel operations for monitoring other machines. Sends ICMP echoes and collects the replies
+//! without blocking, and deletes the conntrack entries that lead to a machine that is gone.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,7 +30,7 @@ pub fn bridge_address(pod_cidr: Cidr) -> Ipv4Addr {
 pub struct Pinger {
     /// A raw socket sends and receives datagrams with the same calls as a UDP socket.
     socket: UdpSocket,
-    /// The same in all requests, so that each target needs one entry in connection tracking.
+    /// The token is the same in all requests, so that each target needs only one conntrack entry.
     token: Token,
 }
 

@@ -54,7 +54,8 @@ impl Cri {
             Ok(mounts) => directories(mounts),
             Err(Error::Conflict(_)) => self.existing_view(&id).await?.ok_or_else(absent),
             Err(Error::NotFound(cause)) => Err(Error::Refused(format!(
-                "containerd has not unpacked {reference}; remove the image and pull it ({cause})"
+                "containerd has not unpacked {reference} ({cause}). Remove the image, and pull it \
+                 again."
             ))),
             Err(error) => Err(error),
         }
@@ -120,11 +121,15 @@ fn directories(view: pb::MountsResponse) -> Result<Vec<PathBuf>> {
             return Ok(vec![PathBuf::from(&mount.source)]);
         }
         let lower = mount.options.iter().find_map(|option| option.strip_prefix("lowerdir="));
-        if let Some(lower) = lower.filter(|_| mount.kind == "overlay") {
+        if mount.kind == "overlay"
+            && let Some(lower) = lower
+        {
             return Ok(lower.split(':').map(PathBuf::from).collect());
         }
     }
     Err(Error::Refused(
-        "containerd's snapshotter does not keep layers as directories; use overlayfs".into(),
+        "containerd's snapshotter does not keep layers as directories. Use the overlayfs \
+         snapshotter."
+            .into(),
     ))
 }
