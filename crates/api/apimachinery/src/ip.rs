@@ -26,7 +26,10 @@ const BAD_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db
 pub fn parse_cidr(text: &str) -> Option<IpNet> {
     let (address, bits) = text.split_once('/')?;
     let is_digits = !bits.is_empty() && bits.bytes().all(|byte| byte.is_ascii_digit());
-    let mut prefix: u8 = bits.parse().ok().filter(|_| is_digits)?;
+    if !is_digits {
+        return None;
+    }
+    let mut prefix: u8 = bits.parse().ok()?;
     let ip = parse(address)?;
     let written_bits = if address.contains(':') { 128 } else { 32 };
     if prefix > written_bits {
@@ -41,7 +44,10 @@ pub fn parse_cidr(text: &str) -> Option<IpNet> {
 /// Parses a network like Go's `netip.ParsePrefix`, and also rejects IPv4-mapped IPv6 addresses.
 /// Host bits are allowed.
 pub fn parse_strict_cidr(text: &str) -> Option<IpNet> {
-    parse_cidr(text).filter(|_| !has_leading_zeros(text) && !has_mapped_address(text))
+    if has_leading_zeros(text) || has_mapped_address(text) {
+        return None;
+    }
+    parse_cidr(text)
 }
 
 /// Parses an address leniently.

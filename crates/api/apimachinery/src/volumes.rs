@@ -116,8 +116,10 @@ pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
 /// The node of a local-path volume; `None` for other volumes.
 pub fn local_node(volume: &Value) -> Option<&str> {
     let source = &volume["spec"]["csi"];
-    let is_local_path = source["driver"] == LOCAL_PATH;
-    source["volumeAttributes"][NODE_ATTRIBUTE].as_str().filter(|_| is_local_path)
+    if source["driver"] != LOCAL_PATH {
+        return None;
+    }
+    source["volumeAttributes"][NODE_ATTRIBUTE].as_str()
 }
 
 /// The name of the VolumeAttachment of a volume and a node (upstream's `getAttachmentName`).

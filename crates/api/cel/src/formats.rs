@@ -70,7 +70,8 @@ fn error_unless(holds: bool, message: &str) -> Vec<String> {
 /// Whether `text` is a UUID. Each dash is optional.
 fn is_uuid(text: &str) -> bool {
     let rest = [8, 4, 4, 4, 12].into_iter().try_fold(text, |rest, n_digits| {
-        let rest = rest.strip_prefix('-').filter(|_| n_digits != 8).unwrap_or(rest);
+        let is_first_group = n_digits == 8;
+        let rest = if is_first_group { rest } else { rest.strip_prefix('-').unwrap_or(rest) };
         let (digits, rest) = rest.split_at_checked(n_digits)?;
         digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(rest)
     });

@@ -114,7 +114,7 @@ impl Url {
             return (!scheme.is_empty()).then_some(url).ok_or(Reason::Relative);
         }
         let has_host = !scheme.is_empty() || has_host_without_scheme && !path.starts_with("///");
-        if let Some(rest) = path.strip_prefix("//").filter(|_| has_host) {
+        if has_host && let Some(rest) = path.strip_prefix("//") {
             let authority;
             (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
             let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));

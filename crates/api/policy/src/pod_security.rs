@@ -76,8 +76,10 @@ impl Version {
         }
         let minor = text.strip_prefix("v1.")?;
         let is_canonical = minor == "0" || !minor.starts_with(['0', '+']);
-        let minor = minor.parse().ok().filter(|_| is_canonical)?;
-        Some(Self::Minor(minor))
+        if !is_canonical {
+            return None;
+        }
+        minor.parse().ok().map(Self::Minor)
     }
 
     fn minor(self) -> u32 {

@@ -72,7 +72,10 @@ impl ReservedHosts {
     /// Why a namespace may not take a port or an address at which all hosts are served, if it may
     /// not. The namespace of the setting itself is exempt.
     pub fn refuses_takeover(&self, namespace: &str) -> Option<String> {
-        let mut reserved = self.setting.iter().filter(|_| namespace != cluster_settings::NAMESPACE);
+        if namespace == cluster_settings::NAMESPACE {
+            return None;
+        }
+        let mut reserved = self.setting.iter();
         let (host, _) = reserved.find(|(_, owners)| !Owners(Some(owners)).allow(namespace))?;
         Some(format!(
             "it would take the traffic of {host}, which is reserved for other namespaces; an administrator can add {namespace} to it in the setting reserved-hosts"

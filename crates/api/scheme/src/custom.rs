@@ -186,7 +186,9 @@ impl CustomKind {
             errors.extend(found.filter(|error| !stored.contains(error)));
         }
         let mut found = embedded::validate(&schema.structural, new);
-        if let Some(old) = old.filter(|_| !found.is_empty()) {
+        if !found.is_empty()
+            && let Some(old) = old
+        {
             let stored = embedded::validate(&schema.structural, old);
             found.retain(|error| !stored.contains(error));
         }

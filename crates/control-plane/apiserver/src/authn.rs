@@ -105,7 +105,8 @@ impl ApiServer {
         if first.is_err() && may_lag() && self.try_catch_up(&User::default()).await {
             return self.authenticate(credentials);
         }
-        if let Some(token) = bearer.filter(|_| first.is_err())
+        if first.is_err()
+            && let Some(token) = bearer
             // Boxed, so that the HTTP client's future does not add to the size of every request's
             // future.
             && Box::pin(self.options().oidc.refresh_keys_for(token, self.now_unix_ms())).await

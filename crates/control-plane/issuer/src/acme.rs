@@ -160,7 +160,8 @@ fn refusal(problem: &Problem, hosts: &BTreeSet<String>) -> Error {
             || problem.detail.as_ref().is_some_and(|it| it.contains(&format!("\"{host}\"")))
     };
     let is_rejection = problem.r#type.as_deref() == Some(REJECTED_IDENTIFIER);
-    let hosts = Vec::from_iter(hosts.iter().filter(|_| is_rejection).filter(is_named).cloned());
+    let hosts =
+        if is_rejection { hosts.iter().filter(is_named).cloned().collect() } else { Vec::new() };
     let detail = describe(problem);
     if hosts.is_empty() { Error::Refused(detail) } else { Error::Validation { hosts, detail } }
 }

@@ -140,8 +140,10 @@ impl Order {
     /// The keys of the domains against whose limit the certificate counts.
     fn domain_keys(&self) -> BTreeSet<String> {
         let is_limited = self.directory.starts_with(LETS_ENCRYPT) && !self.is_renewal;
-        let hosts = self.hosts.iter().filter(|_| is_limited);
-        hosts.map(|host| self.key("domain", registered_domain(host))).collect()
+        if !is_limited {
+            return BTreeSet::new();
+        }
+        self.hosts.iter().map(|host| self.key("domain", registered_domain(host))).collect()
     }
 }
 

@@ -234,8 +234,10 @@ fn host_owners<'a>(
         if let Some(object) = snapshot.get(&parent_object_key(&parent.key)) {
             for listener in parent.listeners.iter().filter(|listener| listener.active.is_some()) {
                 owners.claim(&listener.host(), &object.key.namespace, object.created);
+                if listener.host() != Host::Any {
+                    continue;
+                }
                 let attached = route_hosts.get(&(object.key.clone(), listener.spec.name.clone()));
-                let attached = attached.filter(|_| listener.host() == Host::Any);
                 for (host, created) in attached.into_iter().flatten() {
                     owners.claim(host, &object.key.namespace, object.created.max(*created));
                 }

@@ -238,7 +238,9 @@ impl Scheduler {
                 && it.hosts.is_subset(&request.hosts)
                 && it.request_digest == request_digest(&pass.authority, &it.hosts)
         });
-        if let Some(held) = held.clone().filter(|_| !progress.is_stored) {
+        if !progress.is_stored
+            && let Some(held) = held
+        {
             self.store(request, stored, held);
             return None;
         }
@@ -247,7 +249,9 @@ impl Scheduler {
             return None;
         };
         let until_ms = self.order(pass, request, directory, stored.as_deref(), progress)?;
-        if let Some(held) = held.filter(|_| stored.is_none()) {
+        if stored.is_none()
+            && let Some(held) = held
+        {
             self.store(request, stored, held);
         }
         Some(until_ms)
@@ -283,14 +287,16 @@ impl Scheduler {
         order.is_renewal = own.is_some() && is_due && order.hosts.iter().all(is_covered);
         let Some((until_ms, limit)) = pass.ledger.wait(&order, pass.now_ms) else {
             // The server only accepts a predecessor that has one of the order's hosts.
-            let replaced = own.filter(|_| order.hosts.iter().any(is_covered));
+            let replaced = if order.hosts.iter().any(is_covered) { own } else { None };
             self.obtain(pass, request, Some(order), replaced.and_then(|it| it.id.clone()));
             return None;
         };
         // The event of the failure explains a back-off, until that event expires.
         if limit != Limit::BackOff || until_ms > pass.now_ms + REPEAT_MS {
-            let cause = progress.last_error.as_ref().filter(|_| limit == Limit::BackOff);
-            let cause = cause.map_or_else(String::new, |error| format!(": {error}"));
+            let cause = match &progress.last_error {
+                Some(error) if limit == Limit::BackOff => format!(": {error}"),
+                _ => String::new(),
+            };
             let until = rfc3339(until_ms);
             let message = format!("the next order waits until {until}, because {limit}{cause}");
             self.warn(request, progress, message, pass.now_ms);

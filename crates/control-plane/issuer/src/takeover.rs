@@ -67,7 +67,10 @@ pub fn at_risk_ms(certificate: &TlsCertificate) -> u64 {
 
 /// `None` if a Secret, which is not the issuer's, must be left alone.
 pub fn consider(object: &Object) -> Option<Takeover> {
-    let secret = object.typed::<Secret>().ok().filter(|_| !object.header.deleting)?;
+    if object.header.deleting {
+        return None;
+    }
+    let secret = object.typed::<Secret>().ok()?;
     let annotations = secret.metadata.annotations.as_ref()?;
     let is_requested = match annotations.get(TAKE_OVER_ANNOTATION) {
         Some(value) if value.eq_ignore_ascii_case("true") => true,

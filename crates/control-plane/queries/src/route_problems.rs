@@ -30,7 +30,10 @@ pub fn route_excess(snapshot: &Snapshot, object: &Value) -> Option<String> {
 /// The problems that keep a stored object from being served as specified, except those of
 /// `HostIndex`. `index` must be up to date with `snapshot`.
 pub fn route_problems(snapshot: &Snapshot, index: &GatewayIndex, object: &Object) -> Vec<Problem> {
-    let Some(decoded) = RouteObject::stored(object).filter(|_| is_enabled(snapshot)) else {
+    if !is_enabled(snapshot) {
+        return Vec::new();
+    }
+    let Some(decoded) = RouteObject::stored(object) else {
         return Vec::new();
     };
     let problems = match &decoded {
@@ -49,7 +52,10 @@ pub fn route_problems(snapshot: &Snapshot, index: &GatewayIndex, object: &Object
 /// An object is evaluated without the stored policies, so that a write costs the same however many
 /// there are.
 fn written_problems(snapshot: &Snapshot, object: &Value) -> Vec<Problem> {
-    let Some(decoded) = RouteObject::written(object).filter(|_| is_enabled(snapshot)) else {
+    if !is_enabled(snapshot) {
+        return Vec::new();
+    }
+    let Some(decoded) = RouteObject::written(object) else {
         return Vec::new();
     };
     let resolver = GatewayResolver::new(snapshot);

@@ -79,7 +79,8 @@ mod tests {
     fn each_namespace_keeps_some_events_under_overload() {
         let clock = ManualClock::new(0);
         let throttle = EventThrottle::new(clock.clone());
-        let n_admitted = |namespace| (0..200).filter(|_| throttle.admits(namespace)).count();
+        let n_admitted =
+            |namespace| (0..200).map(|_| usize::from(throttle.admits(namespace))).sum::<usize>();
         for _period in 0..2 {
             assert_eq!(n_admitted("red"), 200, "nobody has confirmed the overload");
             throttle.set_active(true);

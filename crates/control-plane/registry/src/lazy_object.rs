@@ -212,13 +212,15 @@ mod tests {
             return Value::Null;
         }
         match schema.resolved() {
-            Schema::Object(object) => object
-                .fields
-                .iter()
-                .filter(|(name, _)| name.as_ref() != "managedFields")
-                .filter(|_| depth == 0 || random.below(2) == 0)
-                .map(|(name, field)| (name.to_string(), sample(&field.schema, random, depth + 1)))
-                .collect(),
+            Schema::Object(object) => {
+                let mut members = serde_json::Map::new();
+                for (name, field) in object.fields.iter() {
+                    if name.as_ref() != "managedFields" && (depth == 0 || random.below(2) == 0) {
+                        members.insert(name.to_string(), sample(&field.schema, random, depth + 1));
+                    }
+                }
+                Value::Object(members)
+            }
             Schema::Map(item) => {
                 (0..random.below(4)).map(|_| (text(), sample(item, random, depth + 1))).collect()
             }

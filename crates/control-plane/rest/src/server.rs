@@ -289,7 +289,9 @@ async fn serve_connection(
         let log_timeout = is_log(request.uri().path()).then(|| Arc::clone(&stall_timeout));
         routers.select(&request).clone().oneshot(request).map_ok(|response| {
             // Unlike a watch, a log cannot be resumed, and its reader may be a pager.
-            if let Some(timeout) = log_timeout.filter(|_| response.status().is_success()) {
+            if response.status().is_success()
+                && let Some(timeout) = log_timeout
+            {
                 timeout.get_or_init(|| kontiki_streaming::DRAIN_TIMEOUT);
             }
             end_on_shutdown(response, draining)

@@ -231,7 +231,7 @@ impl Scheduler {
             self.queue.forget(&uid);
             self.drop_nomination(&uid, now_ms);
             let on_same_node = self.cache.node_of(&uid) == Some(node);
-            let old = self.cache.pod(&uid).filter(|_| on_same_node).cloned();
+            let old = if on_same_node { self.cache.pod(&uid).cloned() } else { None };
             // A pod that was only assumed so far counts as new for pods with affinity to it.
             let is_new = old.as_ref().is_none_or(|old| !old.is_bound);
             // The labels that binding adds do not count as a change.

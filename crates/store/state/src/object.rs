@@ -224,7 +224,8 @@ impl Object {
     fn write_with_revision(&self, bytes: &[u8], out: &mut Vec<u8>) {
         out.reserve(bytes.len() + 48);
         // An object that was never stored has no revision.
-        let Some(offset) = self.splice_offset(bytes).filter(|_| self.revision > 0) else {
+        let offset = if self.revision > 0 { self.splice_offset(bytes) } else { None };
+        let Some(offset) = offset else {
             out.extend_from_slice(bytes);
             return;
         };

@@ -449,7 +449,10 @@ impl<'a> Translator<'a> {
         let before = self.rest;
         let offset = self.pattern.len() - before.len();
         let is_closed = self.last_posix_end.is_some_and(|end| end >= offset + 2);
-        let inside = before.strip_prefix("[:").filter(|_| is_closed);
+        if !is_closed {
+            return Ok(None);
+        }
+        let inside = before.strip_prefix("[:");
         let Some((name, rest)) = inside.and_then(|inside| inside.split_once(":]")) else {
             return Ok(None);
         };

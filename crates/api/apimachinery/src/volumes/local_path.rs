@@ -113,7 +113,7 @@ pub fn relocate(
     let label = |key: &str| node.metadata.labels.as_ref()?.get(key);
     let host = label(HOSTNAME).ok_or(LocalVolumeError::NoHostname)?;
     let shared = |mode: &&String| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod");
-    let machine = label(MACHINE_LABEL).filter(|_| !is_btrfs_handle(handle));
+    let machine = if is_btrfs_handle(handle) { None } else { label(MACHINE_LABEL) };
     spec.node_affinity = Some(match (spec.access_modes.iter().flatten().find(shared), machine) {
         (None, _) => node_affinity(HOSTNAME, host),
         (Some(_), Some(machine)) => node_affinity(MACHINE_LABEL, machine),

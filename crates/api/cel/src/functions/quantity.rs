@@ -68,7 +68,10 @@ fn sign<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
 }
 
 fn integer(value: Quantity) -> Option<i64> {
-    i64::try_from(value.value()).ok().filter(|_| value.is_integer())
+    if !value.is_integer() {
+        return None;
+    }
+    i64::try_from(value.value()).ok()
 }
 
 fn order(args: &[Value<'_>]) -> Result<Ordering, EvalError> {

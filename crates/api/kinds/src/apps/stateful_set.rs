@@ -145,7 +145,7 @@ fn validate_spec_without_template(errors: &mut Errors, spec: &StatefulSetSpec) {
 
 fn validate_selector(errors: &mut Errors, object: &Value, spec: &StatefulSetSpec) {
     let path = SPEC.child("selector");
-    let selector = Some(&spec.selector).filter(|_| !object["spec"]["selector"].is_null());
+    let selector = if object["spec"]["selector"].is_null() { None } else { Some(&spec.selector) };
     label_selector::validate(errors, &path, selector);
     match selector {
         None => errors.required(path, ""),

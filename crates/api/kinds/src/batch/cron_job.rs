@@ -82,7 +82,10 @@ fn admit(
     old: Option<&Value>,
     admission: &AdmissionContext<'_>,
 ) -> Result<(), Denied> {
-    let Some(old) = old.filter(|_| admission.subresource.is_none()) else {
+    if admission.subresource.is_some() {
+        return Ok(());
+    }
+    let Some(old) = old else {
         return Ok(());
     };
     let schedule_of =

@@ -151,8 +151,8 @@ fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem)
         let bounds = Bounds {
             min: get(&item.min),
             max: get(&item.max),
-            limit: get(&item.default).filter(|_| !is_pod),
-            request: get(&item.default_request).filter(|_| !is_pod),
+            limit: if is_pod { None } else { get(&item.default) },
+            request: if is_pod { None } else { get(&item.default_request) },
             max_ratio: get(&item.max_limit_request_ratio),
         };
         validate_order(errors, path, name, &bounds);

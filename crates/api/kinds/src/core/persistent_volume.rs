@@ -77,7 +77,10 @@ fn admit(
     admission: &AdmissionContext<'_>,
 ) -> Result<(), Denied> {
     const SINCE: &str = "/status/lastPhaseTransitionTime";
-    let Some(old) = old.filter(|_| admission.subresource.is_some()) else {
+    if admission.subresource.is_none() {
+        return Ok(());
+    }
+    let Some(old) = old else {
         return Ok(());
     };
     let sent = text(new, SINCE);

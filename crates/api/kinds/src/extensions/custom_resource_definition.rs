@@ -107,7 +107,9 @@ fn default_status(object: &mut Value) {
     status.entry("acceptedNames").or_insert_with(|| json!({"kind": "", "plural": ""}));
     status.entry("conditions").or_insert(Value::Null);
     let stored = status.entry("storedVersions").or_insert(Value::Null);
-    if let Some(storage) = storage.filter(|_| stored.as_array().is_none_or(Vec::is_empty)) {
+    if stored.as_array().is_none_or(Vec::is_empty)
+        && let Some(storage) = storage
+    {
         *stored = json!([storage]);
     }
 }

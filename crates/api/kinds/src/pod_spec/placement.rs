@@ -108,8 +108,10 @@ fn validate_label_requirement(
         }
     }
     names::validate_label_key(errors, path.child("key"), &requirement.key);
-    for (i, value) in values.iter().enumerate().filter(|_| check_values) {
-        errors.check(values_path.index(i), value, names::label_value);
+    if check_values {
+        for (i, value) in values.iter().enumerate() {
+            errors.check(values_path.index(i), value, names::label_value);
+        }
     }
 }
 

@@ -86,10 +86,10 @@ pub fn pod(new: &Value, annotations: &Annotations, spec: &PodSpec) -> Vec<String
 /// The warnings of a workload whose name becomes the prefix of its pods' names. `path` is that of
 /// its pod template.
 pub fn workload(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
-    let mut warnings: Vec<String> = name_warning(new, "Pod names and hostnames")
-        .filter(|_| old.is_none())
-        .into_iter()
-        .collect();
+    let mut warnings = Vec::new();
+    if old.is_none() {
+        warnings.extend(name_warning(new, "Pod names and hostnames"));
+    }
     warnings.extend(template(new, old, path));
     warnings
 }

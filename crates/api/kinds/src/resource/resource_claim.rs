@@ -73,7 +73,8 @@ fn validate_in_cluster(
     };
     let field = match old {
         None => requested_admin_access(&new["spec"]),
-        Some(old) => allocated(new).filter(|_| allocated(old).is_none()),
+        Some(old) if allocated(old).is_none() => allocated(new),
+        Some(_) => None,
     };
     validate_admin_access(field, new, objects)
 }

@@ -20,8 +20,9 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         prepare_update: |new, _| with_claim(new, claim::drop_disabled),
         validate,
         validate_in_cluster: |new, old, objects| {
-            let field = requested_admin_access(&new["spec"]["spec"]);
-            validate_admin_access(field.filter(|_| old.is_none()), new, objects)
+            let field =
+                if old.is_none() { requested_admin_access(&new["spec"]["spec"]) } else { None };
+            validate_admin_access(field, new, objects)
         },
         dropped_warnings: |new| claim::warnings(new, "/spec/spec"),
         ..Hooks::NONE

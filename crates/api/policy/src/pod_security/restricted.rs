@@ -59,7 +59,7 @@ fn escalation(pod: &PodView<'_>) -> CheckResult {
 }
 
 fn escalation_25(pod: &PodView<'_>) -> CheckResult {
-    escalation(pod).filter(|_| !is_windows(pod))
+    if is_windows(pod) { None } else { escalation(pod) }
 }
 
 fn capabilities(pod: &PodView<'_>) -> CheckResult {
@@ -101,7 +101,7 @@ fn capabilities(pod: &PodView<'_>) -> CheckResult {
 }
 
 fn capabilities_25(pod: &PodView<'_>) -> CheckResult {
-    capabilities(pod).filter(|_| !is_windows(pod))
+    if is_windows(pod) { None } else { capabilities(pod) }
 }
 
 fn volumes(pod: &PodView<'_>) -> CheckResult {
@@ -188,7 +188,7 @@ fn non_root(pod: &PodView<'_>) -> CheckResult {
 }
 
 fn non_root_35(pod: &PodView<'_>) -> CheckResult {
-    non_root(pod).filter(|_| !has_user_namespace(pod.spec))
+    if has_user_namespace(pod.spec) { None } else { non_root(pod) }
 }
 
 fn user(pod: &PodView<'_>) -> CheckResult {
@@ -203,7 +203,7 @@ fn user(pod: &PodView<'_>) -> CheckResult {
 }
 
 fn user_35(pod: &PodView<'_>) -> CheckResult {
-    user(pod).filter(|_| !has_user_namespace(pod.spec))
+    if has_user_namespace(pod.spec) { None } else { user(pod) }
 }
 
 fn seccomp(pod: &PodView<'_>) -> CheckResult {
@@ -231,5 +231,5 @@ fn seccomp(pod: &PodView<'_>) -> CheckResult {
 }
 
 fn seccomp_25(pod: &PodView<'_>) -> CheckResult {
-    seccomp(pod).filter(|_| !is_windows(pod))
+    if is_windows(pod) { None } else { seccomp(pod) }
 }

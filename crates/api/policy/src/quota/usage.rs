@@ -31,7 +31,10 @@ pub(super) fn object_count_usage(resource: &ResourceId) -> Amounts {
 /// A terminated pod only counts against `count/pods`.
 pub(super) fn pod_usage(pod: &Pod, now_ms: u64) -> Amounts {
     let mut usage = Amounts::from([("count/pods".to_owned(), number(1))]);
-    let Some(spec) = pod.spec.as_ref().filter(|_| is_charged(pod, now_ms)) else {
+    if !is_charged(pod, now_ms) {
+        return usage;
+    }
+    let Some(spec) = &pod.spec else {
         return usage;
     };
     usage.insert("pods".to_owned(), number(1));

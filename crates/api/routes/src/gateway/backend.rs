@@ -39,7 +39,7 @@ impl Backends<'_> {
         let group = reference.group.as_deref().unwrap_or_default();
         let kind = reference.kind.as_deref().unwrap_or("Service");
         let name = &reference.name;
-        let Some(number) = reference.port.filter(|_| (group, kind) == ("", "Service")) else {
+        let ("", "Service", Some(number)) = (group, kind, reference.port) else {
             let message = format!("{kind} {name} is not a Service with a port");
             return Err(ConditionReason::new("InvalidKind", message));
         };

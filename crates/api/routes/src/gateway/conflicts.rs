@@ -200,7 +200,7 @@ fn check_others(
 
 /// The protocol of a listener, unless it has been refused.
 fn accepted_protocol(listener: &ListenerState) -> Option<ListenerProtocol> {
-    listener.protocol.filter(|_| listener.refusal().is_none())
+    if listener.refusal().is_some() { None } else { listener.protocol }
 }
 
 /// Marks the accepted listeners of one object that cannot be told apart.

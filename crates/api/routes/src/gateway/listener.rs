@@ -62,7 +62,9 @@ impl ListenerState {
         };
         let namespace = owner.name.namespace.as_str();
         state.resolve_kinds(protocol);
-        if let Some(validation) = validation.filter(|_| protocol == ListenerProtocol::MutualHttps) {
+        if protocol == ListenerProtocol::MutualHttps
+            && let Some(validation) = validation
+        {
             let namespace = gateway.metadata.namespace.as_deref().unwrap_or_default();
             state.resolve_validation(validation, Referrer { kind: "Gateway", namespace, resolver });
         }

@@ -38,7 +38,7 @@ impl<'a> Annotations<'a> {
     /// does an empty one, which is what a manifest's template produces for an unset variable.
     pub fn restriction<T>(&mut self, name: &str, syntax: Syntax<T>) -> Option<T> {
         let value = self.unread.remove(name)?;
-        let parsed = (syntax.parse)(value).filter(|_| !value.is_empty());
+        let parsed = if value.is_empty() { None } else { (syntax.parse)(value) };
         if parsed.is_none() {
             let cause = invalid(name, value, syntax.expected);
             self.problems.push(Problem::closed(cause));

@@ -74,7 +74,7 @@ pub const URL: Syntax<String> = Syntax {
     expected: "a URL or an absolute path, with at most 16 variables, and only common ones such as $host and $request_uri",
     parse: |text| {
         let starts = ["http://", "https://", "$scheme://", "$pass_access_scheme://", "/"];
-        template(text).filter(|_| starts.iter().any(|start| text.starts_with(start)))
+        if starts.iter().any(|start| text.starts_with(start)) { template(text) } else { None }
     },
 };
 

@@ -174,7 +174,7 @@ impl<'a> PortRoutes<'a> {
     pub fn stream(self) -> Option<StreamRule<'a>> {
         let listener = self.port.listeners.get(&Host::Any)?;
         let is_stream = matches!(listener.protocol, ListenerProtocol::Tcp | ListenerProtocol::Udp);
-        stream_rule(listener, "", Owners::default()).filter(|_| is_stream)
+        if is_stream { stream_rule(listener, "", Owners::default()) } else { None }
     }
 
     fn owners(self, host: &str) -> Owners<'a> {
@@ -294,7 +294,7 @@ impl<'a> HostRules<'a> {
             let closes_host = it.policy.as_ref().is_some_and(|it| it.closes_hosts);
             closes_host && !it.rule.is_default && found.policy.is_some()
         });
-        let enforced = found.policy.as_ref().filter(|_| !found.is_acme_challenge());
+        let enforced = if found.is_acme_challenge() { None } else { found.policy.as_ref() };
         for policy in by_path.chain(by_host).filter_map(Candidate::restrictive_policy) {
             if !guards.iter().chain(enforced).any(|it| Arc::ptr_eq(it, policy)) {
                 guards.push(Arc::clone(policy));

@@ -120,7 +120,7 @@ fn defaulted(schema: &Structural) -> impl Iterator<Item = (&str, &Structural, &V
 /// allow.
 fn item_default<'a>(schema: &'a Structural, item: &Value) -> Option<&'a Value> {
     let is_replaced = item.is_null() && !schema.nullable;
-    schema.default.as_ref().filter(|_| is_replaced)
+    if is_replaced { schema.default.as_ref() } else { None }
 }
 
 /// Like `item_default`, for a value of a map.

@@ -33,8 +33,8 @@ fn walk(path: &Path<'_>, schema: &Structural, value: &Value, errors: &mut Vec<Fi
         Value::Array(items) => {
             let is_keyed = matches!(schema.list, Some(ListKind::Map(_)));
             let is_malformed = |item: &Value| is_keyed && !item.is_object() && !item.is_null();
-            if let Some(idx) =
-                items.iter().position(is_malformed).filter(|_| errors.len() < MAX_REPORTED)
+            if errors.len() < MAX_REPORTED
+                && let Some(idx) = items.iter().position(is_malformed)
             {
                 let detail = "must be an object for an array of list-type map";
                 errors.push(FieldError::invalid(path.index(idx).to_string(), &items[idx], detail));

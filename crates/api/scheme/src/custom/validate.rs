@@ -329,7 +329,7 @@ impl Validator {
                     // The old object has been converted to the new one's version, so its type
                     // would always count as unchanged.
                     let is_type = path.is_empty() && matches!(&**name, "apiVersion" | "kind");
-                    let old = old.filter(|_| !is_type).and_then(|old| old.get(name));
+                    let old = if is_type { None } else { old.and_then(|old| old.get(name)) };
                     let child = path.child(name);
                     match (schema.field(name), &schema.additional) {
                         (Some(child_schema), _) => self.value(&child, child_schema, value, old),

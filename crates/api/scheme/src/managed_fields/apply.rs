@@ -116,7 +116,9 @@ impl FieldManager<'_> {
             return Ok(Err(conflicts));
         }
         managers.retain(|other, managed| {
-            if let Some(changes) = changes_for(managed).filter(|_| *other != key) {
+            if *other != key
+                && let Some(changes) = changes_for(managed)
+            {
                 managed.fields.remove_all(&changes.changed);
                 managed.fields.remove_all(&changes.removed);
             }

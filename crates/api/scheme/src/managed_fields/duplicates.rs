@@ -29,14 +29,16 @@ pub fn duplicate_keys(shape: Shape<'_>, value: &Value) -> Vec<String> {
             }
         }
         Value::Array(items) => {
-            let mut seen = BTreeSet::new();
-            for item in items.iter().filter(|_| items.len() > 1) {
-                let element = shape.element(item);
-                if !seen.contains(&element) {
-                    seen.insert(element);
-                } else if messages.len() < MAX_REPORTED {
-                    let key = truncated(element.to_string(), MAX_PATH_BYTES);
-                    messages.push(format!(": duplicate entries for key {key}"));
+            if items.len() > 1 {
+                let mut seen = BTreeSet::new();
+                for item in items {
+                    let element = shape.element(item);
+                    if !seen.contains(&element) {
+                        seen.insert(element);
+                    } else if messages.len() < MAX_REPORTED {
+                        let key = truncated(element.to_string(), MAX_PATH_BYTES);
+                        messages.push(format!(": duplicate entries for key {key}"));
+                    }
                 }
             }
             for item in items {

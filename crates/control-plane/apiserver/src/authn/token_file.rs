@@ -98,7 +98,8 @@ fn split_columns(record: &str) -> Option<StringRecord> {
         let mut reader =
             ReaderBuilder::new().has_headers(false).trim(Trim::All).from_reader(text.as_bytes());
         let mut records = reader.records();
-        records.next()?.ok().filter(|_| records.next().is_none())
+        let first = records.next()?.ok()?;
+        if records.next().is_some() { None } else { Some(first) }
     };
     let mut columns = parse(record)?;
     // A spreadsheet that expects semicolons treats the line as one cell, and quotes it as a whole.

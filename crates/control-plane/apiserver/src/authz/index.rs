@@ -123,7 +123,7 @@ impl Index {
         user: &'a User,
         namespace: &str,
     ) -> impl Iterator<Item = &'a (Arc<Grant>, usize)> {
-        let local = self.namespaces.get(namespace).filter(|_| !namespace.is_empty());
+        let local = if namespace.is_empty() { None } else { self.namespaces.get(namespace) };
         let scopes = std::iter::once(&self.cluster).chain(local);
         scopes.flat_map(move |scope| {
             let groups = user.groups.iter().filter_map(|group| scope.groups.get(group));

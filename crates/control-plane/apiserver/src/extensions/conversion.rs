@@ -37,7 +37,10 @@ impl ApiServer {
             .filter(|(_, object)| object["apiVersion"] != api_version)
             .map(|(idx, _)| idx)
             .collect();
-        let Some(webhook) = webhook.filter(|_| !pending.is_empty()) else {
+        if pending.is_empty() {
+            return Ok(objects);
+        }
+        let Some(webhook) = webhook else {
             return Ok(objects);
         };
         let sent: Vec<&Value> = pending.iter().map(|idx| &objects[*idx]).collect();

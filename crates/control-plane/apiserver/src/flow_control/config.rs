@@ -130,7 +130,8 @@ fn schemas(snapshot: &Snapshot) -> Vec<Schema> {
         .collect();
     for (name, _) in flow_schemas() {
         let is_known = schemas.iter().any(|schema| schema.name == name);
-        if let Some(spec) = mandatory_flow_schema(name).filter(|_| !is_known)
+        if !is_known
+            && let Some(spec) = mandatory_flow_schema(name)
             && let Some(spec) = ok_or_warn(kontiki_base::json::from_value::<FlowSchemaSpec>(&spec))
         {
             schemas.push(Schema::new(name, "", spec));
@@ -153,7 +154,8 @@ fn stored_levels(snapshot: &Snapshot) -> Vec<StoredLevel> {
         .collect();
     for (name, _) in priority_levels() {
         let is_known = levels.iter().any(|level| level.name == name);
-        if let Some(spec) = mandatory_priority_level(name).filter(|_| !is_known)
+        if !is_known
+            && let Some(spec) = mandatory_priority_level(name)
             && let Some(spec) = ok_or_warn(kontiki_base::json::from_value(&spec))
         {
             levels.push(StoredLevel { name: name.to_owned(), uid: String::new(), spec });

@@ -86,13 +86,13 @@ impl ApiServer {
             }
         }
         let n_remaining = changes.len() - items.len();
-        let last = changes[..items.len()].last().filter(|_| n_remaining > 0);
+        let last = if n_remaining > 0 { changes[..items.len()].last() } else { None };
         let token = last.map(|it| format!("{}/{}/{}", it.revision, it.key.namespace, it.key.name));
         let resource = target.kind.resource();
         let current = name.and_then(|name| snapshot.find(resource, &target.namespace, &name));
-        let current = match current.filter(|_| after.is_none()) {
-            Some(current) => Some(self.version(&target.kind, current).await?),
-            None => None,
+        let current = match current {
+            Some(current) if after.is_none() => Some(self.version(&target.kind, current).await?),
+            _ => None,
         };
         let metadata = json!({"revision": snapshot.revision(), "continue": token, "remaining": n_remaining,
             "kept": snapshot.format() >= format::HISTORY});
@@ -161,8 +161,10 @@ fn selected_name(text: &str) -> Result<String, Status> {
     let name = selector.as_ref().and_then(FieldSelector::name);
     let unsupported =
         || Status::bad_request("fieldSelector: the history only supports metadata.name=NAME");
-    let name = name.filter(|_| has_one_term).ok_or_else(unsupported)?;
-    Ok(name.to_owned())
+    if !has_one_term {
+        return Err(unsupported());
+    }
+    name.map(str::to_owned).ok_or_else(unsupported)
 }
 
 fn not_json(error: serde_json::Error) -> Status {

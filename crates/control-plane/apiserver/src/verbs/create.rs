@@ -118,7 +118,7 @@ impl ApiServer {
         write.mutate(&mut object).await?;
         warnings.append(&mut write.context.effects.warnings);
         let revision =
-            Meta::new(&object).get("resourceVersion").filter(|_| options.dry_run).cloned();
+            if options.dry_run { Meta::new(&object).get("resourceVersion").cloned() } else { None };
         let answer = self.name_and_store(&request, object, warnings).await?;
         Ok(echo(answer, "resourceVersion", revision))
     }
@@ -226,8 +226,7 @@ impl ApiServer {
     fn create_error(&self, target: &Target, result: &OpResult) -> Status {
         let mut status = op_error(&target.kind, &target.name, result);
         let is_taken = status.has_local_reason(Reason::AlreadyExists);
-        let existing = self.find(target).filter(|_| is_taken);
-        if existing.is_some_and(|existing| existing.header.deleting) {
+        if is_taken && self.find(target).is_some_and(|existing| existing.header.deleting) {
             status.message.insert_str(0, "object is being deleted: ");
         }
         status

@@ -213,7 +213,10 @@ fn pending(object: ResponseObject, options: &DeleteOptions) -> WriteResponse {
 
 /// Some kinds warn if the client does not say what happens to dependents.
 fn default_warning(target: &Target, options: &DeleteOptions) -> Option<String> {
-    target.kind.deletion_warning().filter(|_| options.propagation.is_none()).map(str::to_owned)
+    if options.propagation.is_some() {
+        return None;
+    }
+    target.kind.deletion_warning().map(str::to_owned)
 }
 
 fn deleted(target: &Target, old: Value) -> ResponseObject {

@@ -243,7 +243,7 @@ fn take_page(
         }
         n_seen += 1;
     }
-    if let Some(last) = items.last().filter(|_| more) {
+    if more && let Some(last) = items.last() {
         // With a selector, the number of remaining objects is unknown, so it is left out as
         // upstream does.
         let everything = selection.is_everything();

@@ -70,7 +70,11 @@ impl Controller for EndpointSliceController {
         let spec = service.spec.as_ref();
         let external = spec.and_then(|spec| spec.type_.as_deref()) == Some("ExternalName");
         if selector(&service).is_none() || external {
-            slices.iter().filter(|_| external).for_each(|slice| plan.delete(&slice.object));
+            if external {
+                for slice in &slices {
+                    plan.delete(&slice.object);
+                }
+            }
             return Ok(plan);
         }
         if hints::is_proportional(&service) {
@@ -94,8 +98,10 @@ impl Controller for EndpointSliceController {
 }
 
 fn slice_to_service(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let ours = object.header.label(MANAGED_BY) == Some(MANAGER);
-    let service = object.header.label(SERVICE_NAME).filter(|_| ours);
+    if object.header.label(MANAGED_BY) != Some(MANAGER) {
+        return Vec::new();
+    }
+    let service = object.header.label(SERVICE_NAME);
     service.map(|name| WorkKey::new(object.key.namespace.clone(), name)).into_iter().collect()
 }
 

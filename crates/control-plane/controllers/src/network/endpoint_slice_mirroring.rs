@@ -82,8 +82,10 @@ impl Controller for EndpointSliceMirroring {
 }
 
 fn slice_to_endpoints(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let ours = object.header.label(MANAGED_BY) == Some(MANAGER);
-    let service = object.header.label(SERVICE_NAME).filter(|_| ours);
+    if object.header.label(MANAGED_BY) != Some(MANAGER) {
+        return Vec::new();
+    }
+    let service = object.header.label(SERVICE_NAME);
     service.map(|name| WorkKey::new(object.key.namespace.clone(), name)).into_iter().collect()
 }
 

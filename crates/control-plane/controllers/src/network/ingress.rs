@@ -177,7 +177,10 @@ fn proxy_address(node: &Stored<Node>) -> Option<String> {
     let is_serving = takes_traffic(node)
         && has_condition(node, NODE_CONDITION)
         && node.object.header.label(NODE_LABEL) != Some("false");
-    let addresses = node.status.as_ref().filter(|_| is_serving)?.addresses.as_deref()?;
+    if !is_serving {
+        return None;
+    }
+    let addresses = node.status.as_ref()?.addresses.as_deref()?;
     let of_type = |kind: &str| addresses.iter().find(|address| address.type_ == kind);
     Some(of_type("ExternalIP").or_else(|| of_type("InternalIP"))?.address.clone())
 }

@@ -139,8 +139,10 @@ fn disrupted(
     let mut pending = BTreeMap::new();
     let recorded = budget.status.as_ref().and_then(|status| status.disrupted_pods.as_ref());
     for pod in pods {
-        let since = recorded.and_then(|recorded| recorded.get(pod.name()));
-        let Some(since) = since.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
+        if pod.metadata.deletion_timestamp.is_some() {
+            continue;
+        }
+        let Some(since) = recorded.and_then(|recorded| recorded.get(pod.name())) else {
             continue;
         };
         let until_ms = unix_ms(since) + DELETION_TIMEOUT_MS;

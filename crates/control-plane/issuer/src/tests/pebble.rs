@@ -75,10 +75,10 @@ async fn serve_challenges(fixture: Arc<Fixture>) -> u16 {
         let data = config_map_data(&fixture.store.snapshot(), CONFIG_MAP);
         let mut challenges = data.values().filter_map(|value| Challenge::from_entry(value));
         let found = challenges.find(|it| it.host == host && it.path() == uri.path());
-        found
-            .filter(|_| !host.starts_with("bad") && !fixture.moved.lock().contains(host))
-            .map(|it| it.response)
-            .ok_or(StatusCode::NOT_FOUND)
+        if host.starts_with("bad") || fixture.moved.lock().contains(host) {
+            return Err(StatusCode::NOT_FOUND);
+        }
+        found.map(|it| it.response).ok_or(StatusCode::NOT_FOUND)
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();

@@ -123,7 +123,7 @@ pub(super) fn carry_over(new: &mut Value, old: &Value) {
 fn keep_field(new: &mut Value, old: &Value, field: &str) {
     let is_absent =
         new["spec"][field].is_null() || (field == "clusterIP" && cluster_ip(new).is_empty());
-    if let Some(value) = old["spec"].get(field).filter(|_| is_absent) {
+    if is_absent && let Some(value) = old["spec"].get(field) {
         spec_mut(new).insert(field.into(), value.clone());
     }
 }

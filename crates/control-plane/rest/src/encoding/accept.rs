@@ -204,8 +204,10 @@ fn match_clause(clause: &Clause<'_>, endpoint: EndpointType) -> Option<Negotiate
             "watch" => format.stream_type().is_some(),
             _ => false,
         };
-        let transform =
-            requested_transform(clause, endpoint, format).filter(|_| is_stream_supported)?;
+        if !is_stream_supported {
+            return None;
+        }
+        let transform = requested_transform(clause, endpoint, format)?;
         let meta_version = match clause.version {
             "v1beta1" => "meta.k8s.io/v1beta1",
             _ => "meta.k8s.io/v1",

@@ -121,7 +121,7 @@ impl ParsedRequest {
     pub fn field_selector(&self, verb: &str) -> Option<&str> {
         let is_legacy_watch = matches!(&self.route, Route::Resource(resource) if resource.watch);
         let selects = matches!(verb, "list" | "watch" | "deletecollection") && !is_legacy_watch;
-        self.query.get("fieldSelector").filter(|_| selects)
+        if selects { self.query.get("fieldSelector") } else { None }
     }
 
     /// Whether flow control applies. It applies to watches until they are established, but not to

@@ -118,7 +118,7 @@ impl<'a> HardConstraint<'a> {
             (pods, n_domains, minimum)
         };
         let too_few_domains = (n_domains as i64) < spread.min_domains;
-        let minimum = minimum.filter(|_| !too_few_domains).map_or(0, i64::from);
+        let minimum = if too_few_domains { 0 } else { minimum.map_or(0, i64::from) };
         let self_match = i64::from(cycle.cache.counters.is_in(&spread.pods, cycle.pod));
         Self { spread, column, pods, max_count: spread.max_skew + minimum - self_match }
     }

@@ -28,8 +28,10 @@ fn binding_failure<'a>(
     // A claim that is being provisioned sticks to its selected node while that node exists. A
     // static volume that was picked earlier may have been bound to another claim since, so it is
     // searched for again.
-    let selected_node = unbound.selected_node().filter(|_| unbound.is_dynamic());
-    if let Some(selected_node) = selected_node.filter(|it| table.find(it).is_some()) {
+    if unbound.is_dynamic()
+        && let Some(selected_node) = unbound.selected_node()
+        && table.find(selected_node).is_some()
+    {
         return (selected_node != node.name).then_some(NO_VOLUME_TO_BIND);
     }
     let free = cycle

@@ -33,8 +33,10 @@ impl<'a> JsonMembers<'a> {
     /// if their name is in `names` and their parent is split.
     pub fn parse_nested(text: &'a [u8], names: &[&str]) -> Result<Self> {
         let mut scanner = Scanner { rest: text };
-        let members = scanner.object(names).filter(|_| scanner.rest.is_empty());
-        members.ok_or_else(|| Error::custom("expected a compact JSON object"))
+        match scanner.object(names) {
+            Some(members) if scanner.rest.is_empty() => Ok(members),
+            _ => Err(Error::custom("expected a compact JSON object")),
+        }
     }
 
     /// Decodes a member; null if it is missing.

@@ -28,9 +28,11 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
     }
     if let Some(policy) = &spec.success_policy {
         let path = path.child("successPolicy");
-        match spec.completions.filter(|_| is_indexed(spec)) {
-            Some(completions) => validate_success_policy(errors, &path, policy, completions),
-            None => errors.invalid(path, to_value(policy), "requires indexed completion mode"),
+        match spec.completions {
+            Some(completions) if is_indexed(spec) => {
+                validate_success_policy(errors, &path, policy, completions);
+            }
+            _ => errors.invalid(path, to_value(policy), "requires indexed completion mode"),
         }
     }
     let supported: &[&str] = match spec.pod_failure_policy {

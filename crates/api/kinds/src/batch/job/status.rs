@@ -81,7 +81,7 @@ fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus, is_
     }
     for (field, new, old) in [
         ("failed", status.failed, old.failed),
-        ("succeeded", status.succeeded, old.succeeded.filter(|_| !is_elastic)),
+        ("succeeded", status.succeeded, if is_elastic { None } else { old.succeeded }),
     ] {
         let new = new.unwrap_or_default();
         if old.is_some_and(|old| new < old) {
@@ -202,6 +202,9 @@ fn validate_indexes(errors: &mut Errors, spec: &JobSpec, status: &JobStatus) {
 
 /// Counts the indexes in a list such as `1,3-5`. They must be ascending and below `completions`.
 pub fn parse_indexes(text: &str, completions: i32) -> Result<i32, String> {
+    if text.is_empty() {
+        return Ok(0);
+    }
     let mut total = 0;
     let mut last: Option<i32> = None;
     let number = |text: &str| -> Result<i32, String> {
@@ -213,7 +216,7 @@ pub fn parse_indexes(text: &str, completions: i32) -> Result<i32, String> {
         }
         Ok(index)
     };
-    for interval in text.split(',').filter(|_| !text.is_empty()) {
+    for interval in text.split(',') {
         let (from, to) = interval.split_once('-').unwrap_or((interval, interval));
         if to.contains('-') {
             return Err(format!(

@@ -28,9 +28,11 @@ pub fn default(pod: &mut Value) {
     for list in ["containers", "initContainers"] {
         for container in items_mut(spec, list) {
             defaults::requests_from_limits(container);
-            for port in items_mut(container, "ports").filter(|_| host_network) {
-                let number = port.get("containerPort").and_then(Value::as_i64);
-                default_if_zero(port, "hostPort", number.unwrap_or_default());
+            if host_network {
+                for port in items_mut(container, "ports") {
+                    let number = port.get("containerPort").and_then(Value::as_i64);
+                    default_if_zero(port, "hostPort", number.unwrap_or_default());
+                }
             }
         }
     }

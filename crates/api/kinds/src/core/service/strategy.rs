@@ -230,8 +230,10 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     for field in dropped {
         spec.remove(field);
     }
-    for port in items_mut(spec, "ports").filter(|_| drop_ports) {
-        port.remove("nodePort");
+    if drop_ports {
+        for port in items_mut(spec, "ports") {
+            port.remove("nodePort");
+        }
     }
 }
 

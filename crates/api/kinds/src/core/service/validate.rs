@@ -179,7 +179,9 @@ fn validate_load_balancer(errors: &mut Errors, meta: Meta<'_>, spec: &ServiceSpe
     for (i, range) in ranges.iter().enumerate() {
         validate_cidr(errors, path.index(i), range.trim());
     }
-    if let Some(annotated) = meta.annotation(SOURCE_RANGES).filter(|_| ranges.is_empty()) {
+    if ranges.is_empty()
+        && let Some(annotated) = meta.annotation(SOURCE_RANGES)
+    {
         let path = Path::root("metadata.annotations");
         let path = path.key(SOURCE_RANGES);
         if !is_load_balancer {

@@ -81,7 +81,8 @@ impl Walk<'_> {
         let mut filled = default.clone();
         let has_unknown_fields = !prune(schema, &mut filled).is_empty();
         if let Err(error) = apply_defaults(schema, &mut filled, &mut self.budget.size) {
-            return self.errors.push(FieldError::forbidden(path, error.0));
+            self.errors.push(FieldError::forbidden(path, error.0));
+            return;
         }
         if place == Place::MapValue {
             return;

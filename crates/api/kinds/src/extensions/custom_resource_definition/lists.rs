@@ -51,7 +51,8 @@ pub(super) fn validate_list_type(path: &str, schema: &Value, errors: &mut Vec<Fi
             Some(specified) => errors.push(FieldError::invalid(field_path, specified, detail)),
         }
     }
-    if let Some(kind @ ("map" | "set")) = specified.filter(|_| schema["items"]["nullable"] == true)
+    if schema["items"]["nullable"] == true
+        && let Some(kind @ ("map" | "set")) = specified
     {
         let detail = format!("cannot be nullable when {KEYWORD} is {kind}");
         errors.push(FieldError::forbidden(format!("{path}.items.nullable"), detail));
@@ -84,7 +85,8 @@ fn validate_map_list_items(
         let detail = "must be object if parent array's x-kubernetes-list-type is map";
         let kind = text(&items["type"]);
         let field = format!("{path}.items.type");
-        return errors.push(FieldError::invalid(field, kind, detail));
+        errors.push(FieldError::invalid(field, kind, detail));
+        return;
     }
     let mut seen: Vec<&str> = Vec::new();
     for key in keys.iter().filter_map(Value::as_str) {

@@ -175,7 +175,9 @@ async fn get_json(url: &Url, trust: &Trust) -> Result<Value, FetchError> {
         let status = response.status();
         let location = response.headers().get(LOCATION);
         let location = location.and_then(|value| url.join(value.to_str().ok()?).ok());
-        if let Some(location) = location.filter(|_| status.is_redirection()) {
+        if status.is_redirection()
+            && let Some(location) = location
+        {
             url = location;
             continue;
         }

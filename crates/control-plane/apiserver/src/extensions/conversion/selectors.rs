@@ -59,7 +59,8 @@ impl ApiServer {
                 continue;
             }
             let revision = view.revision();
-            let next = items.last().filter(|_| more).map(|last| {
+            let continue_after = if more { items.last() } else { None };
+            let next = continue_after.map(|last| {
                 let (namespace, name) = key_parts(last);
                 let revision = Some(revision);
                 let left = None;

@@ -33,7 +33,7 @@ pub(super) fn approve(view: &View<'_>, request: &Request, plan: &mut Plan) -> Re
     );
     let any =
         ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
-    let own = Some(own).filter(|_| user == csr.common_name);
+    let own = if user == csr.common_name { Some(own) } else { None };
     for (subresource, message) in own.into_iter().chain([any]) {
         let ask = RequestAttributes {
             verb: "create",

@@ -29,7 +29,7 @@ pub(super) fn due_ms(request: &Request) -> Option<u64> {
         since("Denied", DENIED_MS),
         since("Failed", DENIED_MS),
         pending.map(|at_ms| at_ms + PENDING_MS),
-        end_ms.filter(|_| is_issued(request)),
+        if is_issued(request) { end_ms } else { None },
     ]
     .into_iter()
     .flatten()

@@ -42,8 +42,8 @@ pub fn set(view: &View<'_>, service: &Service, endpoints: &mut [&mut Endpoint]) 
     }
     for endpoint in ready {
         let zone = endpoint.zone.clone().map(|name| vec![ForZone { name }]);
-        let node =
-            endpoint.node_name.clone().filter(|_| by_node).map(|name| vec![ForNode { name }]);
+        let node_name = if by_node { endpoint.node_name.clone() } else { None };
+        let node = node_name.map(|name| vec![ForNode { name }]);
         endpoint.hints = (zone.is_some() || node.is_some())
             .then_some(EndpointHints { for_nodes: node, for_zones: zone });
     }

@@ -105,7 +105,8 @@ impl Allocations {
             // A return is only complete once the status shows it, and that write may fail.
             let is_returning =
                 request.lost_lately.contains(&address) && !request.current.contains(&address);
-            let lost_ms = self.owners.get(&address).filter(|_| is_returning).and_then(|it| it.1);
+            let lost_ms =
+                if is_returning { self.owners.get(&address).and_then(|it| it.1) } else { None };
             owners.insert(address, Owner(request.uid().to_owned(), lost_ms));
         }
         self.owners = owners;

@@ -208,7 +208,7 @@ impl<'a> Allocator<'a> {
     fn keep(&mut self, request: &mut Request, candidates: &[IpAddr]) {
         let Request { owner, wishes, namespace, assigned, .. } = request;
         wishes.retain(|wish| {
-            let sharing = namespace.as_deref().filter(|_| matches!(wish, Wish::Named(_)));
+            let sharing = if matches!(wish, Wish::Named(_)) { namespace.as_deref() } else { None };
             let mut matching = candidates.iter().copied().filter(|it| wish.matches(*it));
             let kept = matching.find(|it| self.claim(*it, owner.as_deref(), sharing).is_ok());
             assigned.extend(kept);

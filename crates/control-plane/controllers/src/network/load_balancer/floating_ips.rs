@@ -97,7 +97,10 @@ fn successor<'a>(
 
 /// `None` if the holder needs no endpoint of its own.
 fn nodes_with_endpoints(view: &View<'_>, entry: &Entry) -> Option<BTreeSet<String>> {
-    let (namespace, name) = entry.service.as_ref().filter(|_| entry.needs_endpoint)?;
+    if !entry.needs_endpoint {
+        return None;
+    }
+    let (namespace, name) = entry.service.as_ref()?;
     // The record names only Services that have been decoded, or that keep what they had.
     let service = view.get::<Service>(namespace, name).ok()??;
     Some(serving_nodes(view, &service))

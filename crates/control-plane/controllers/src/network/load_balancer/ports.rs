@@ -178,8 +178,10 @@ fn node_ports(service: &Service) -> BTreeSet<i32> {
 
 /// The ports that a Service asks for. One that is being deleted gives up all of them.
 pub(super) fn requested_ports(service: &Service) -> Ports {
-    let is_deleted = service.metadata.deletion_timestamp.is_some();
-    let spec = service.spec.as_ref().filter(|_| !is_deleted);
+    if service.metadata.deletion_timestamp.is_some() {
+        return Ports::new();
+    }
+    let spec = service.spec.as_ref();
     let ports = spec.and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
     let pair = |port: &k8s_openapi::api::core::v1::ServicePort| {
         (port.protocol.clone().unwrap_or_default(), port.port)

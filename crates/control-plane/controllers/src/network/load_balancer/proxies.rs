@@ -67,7 +67,8 @@ impl Proxies {
         let of_gateways = gateway_node_ports(view.snapshot, index.gateways())
             .into_iter()
             .map(|(transport, port)| (transport.as_str(), i32::from(port)));
-        proxies.ports = to_ports(PROXY_PORTS.into_iter().filter(|_| is_served).chain(of_gateways));
+        let defaults: &[_] = if is_served { &PROXY_PORTS } else { &[] };
+        proxies.ports = to_ports(defaults.iter().copied().chain(of_gateways));
         for parent in index.gateways().parents().filter(|it| it.key.kind == ParentKind::Gateway) {
             is_shared |= matches!(parent.addresses, GatewayAddresses::Shared);
             proxies.gateways.extend(GatewayRequest::new(view, parent, allocator));

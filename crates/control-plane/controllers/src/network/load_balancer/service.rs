@@ -92,9 +92,8 @@ impl Balancer {
             plan.edit_status(&self.service.object, |value| set_status(value, &addresses, &granted));
         }
         let is_served = !addresses.is_empty() || waits;
-        if let Some(cause) =
-            self.request.failures.last().or(refusal.as_ref().filter(|_| !is_served))
-        {
+        let refusal = if is_served { None } else { refusal.as_ref() };
+        if let Some(cause) = self.request.failures.last().or(refusal) {
             let namespace = self.service.namespace();
             let name = self.service.name();
             let object = ObjectRef::new(SERVICES.as_str(), "Service", namespace, name);

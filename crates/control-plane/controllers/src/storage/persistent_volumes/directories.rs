@@ -73,10 +73,12 @@ pub fn delete(
     if Record::of(volume).is_some_and(|it| it.other_copies().next().is_some()) {
         return Ok(());
     }
-    let owner = view.get::<Node>("", node)?;
-    let Some(owner) = owner.filter(|_| !is_shared(view, volume, node)) else {
-        plan.delete_released(&volume.object, PV_PROTECTION_FINALIZER);
-        return Ok(());
+    let owner = match view.get::<Node>("", node)? {
+        Some(owner) if !is_shared(view, volume, node) => owner,
+        _ => {
+            plan.delete_released(&volume.object, PV_PROTECTION_FINALIZER);
+            return Ok(());
+        }
     };
     if !is_connected(&owner) {
         let message = format!("node {node} is not ready; if it is gone for good, delete the Node");

@@ -137,7 +137,9 @@ impl Reconciler<'_> {
         }
         // Create the replacement before deleting the failed pod, because it carries the failure
         // count on.
-        if let Some(num_failures) = num_failures.filter(|_| should_run && ended.len() == pods.len())
+        if should_run
+            && ended.len() == pods.len()
+            && let Some(num_failures) = num_failures
         {
             self.create_after(node, num_failures);
         }

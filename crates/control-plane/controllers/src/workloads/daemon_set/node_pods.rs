@@ -52,7 +52,7 @@ pub fn target(pod: &Pod) -> Option<&str> {
     let mut fields = terms.flat_map(|term| term.match_fields.iter().flatten());
     let named = fields.find(|field| field.key == NODE_FIELD && field.operator == "In")?;
     let values = named.values.as_deref().unwrap_or_default();
-    values.first().filter(|_| values.len() == 1).map(String::as_str)
+    if let [node] = values { Some(node) } else { None }
 }
 
 /// The pods of a DaemonSet by node. On each node, bound pods come first, then older ones.

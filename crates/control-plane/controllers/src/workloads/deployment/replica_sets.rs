@@ -163,7 +163,9 @@ fn set_min_ready_seconds(spec: &mut Value, seconds: Option<i32>) {
         return;
     }
     spec["minReadySeconds"] = json!(seconds);
-    if let Some(fields) = spec.as_object_mut().filter(|_| seconds == 0) {
+    if seconds == 0
+        && let Some(fields) = spec.as_object_mut()
+    {
         fields.remove("minReadySeconds");
     }
 }

@@ -60,7 +60,7 @@ impl Reconciler<'_> {
 
     fn deadline_seconds(&self) -> Option<u64> {
         let seconds = self.spec.progress_deadline_seconds.unwrap_or(600);
-        u64::try_from(seconds).ok().filter(|_| seconds != i32::MAX)
+        if seconds == i32::MAX { None } else { u64::try_from(seconds).ok() }
     }
 
     /// Sets the `Progressing` condition if the Deployment has a progress deadline.

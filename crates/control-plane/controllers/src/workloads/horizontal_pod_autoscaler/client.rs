@@ -70,8 +70,11 @@ impl<'a> MetricsClient<'a> {
             let containers = pod["containers"].as_array()?.iter();
             let selected: Vec<&Value> =
                 containers.filter(|it| container.is_empty() || it["name"] == container).collect();
+            if selected.is_empty() {
+                return None;
+            }
             let used = selected.iter().map(|it| milli(it["usage"][resource].as_str()?));
-            let value = used.sum::<Option<i64>>().filter(|_| !selected.is_empty())?;
+            let value = used.sum::<Option<i64>>()?;
             let window = pod["window"].as_str().and_then(|text| duration::parse(text).ok());
             Some((
                 pod["metadata"]["name"].as_str()?.to_owned(),

@@ -70,8 +70,10 @@ impl Reconciler<'_> {
                 continue;
             }
             if has_succeeded {
-                succeeded += i32::from(self.has_valid_index(&pod));
-                completed.extend(index_of(&pod).filter(|_| self.has_valid_index(&pod)));
+                if self.has_valid_index(&pod) {
+                    succeeded += 1;
+                    completed.extend(index_of(&pod));
+                }
             } else {
                 let action_for = self.action_for(&pod);
                 let ignored = action_for == Some(Action::Ignore);

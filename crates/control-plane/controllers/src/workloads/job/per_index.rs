@@ -58,7 +58,10 @@ impl Failures {
 impl Reconciler<'_> {
     /// `backoffLimitPerIndex`, if the Job is indexed and sets it.
     pub fn limit_per_index(&self) -> Option<u32> {
-        let limit = self.spec.backoff_limit_per_index.filter(|_| self.indexed())?;
+        if !self.indexed() {
+            return None;
+        }
+        let limit = self.spec.backoff_limit_per_index?;
         Some(u32::try_from(limit).unwrap_or(0))
     }
 

@@ -91,8 +91,10 @@ impl Reconciler<'_> {
         }
         // Failure takes precedence over the success policy.
         let completed = parse(self.status.completed_indexes.as_deref().unwrap_or_default());
-        let policy = self.spec.success_policy.as_ref().filter(|_| self.indexed());
-        if let Some(message) = policy.and_then(|policy| success_policy::met(policy, &completed)) {
+        if self.indexed()
+            && let Some(policy) = &self.spec.success_policy
+            && let Some(message) = success_policy::met(policy, &completed)
+        {
             return Some(Ending { success: true, reason: "SuccessPolicy".into(), message });
         }
         let complete = match self.spec.completions {

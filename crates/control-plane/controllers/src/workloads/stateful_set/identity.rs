@@ -18,7 +18,10 @@ pub const REVISION_LABEL: &str = "controller-revision-hash";
 pub fn parse(name: &str) -> Option<(&str, i32)> {
     let (parent, digits) = name.rsplit_once('-')?;
     let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    Some((parent, digits.parse().ok().filter(|_| plain)?))
+    if !plain {
+        return None;
+    }
+    Some((parent, digits.parse().ok()?))
 }
 
 pub fn ordinal(pod: &Pod) -> Option<i32> {

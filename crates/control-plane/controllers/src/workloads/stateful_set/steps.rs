@@ -191,9 +191,10 @@ impl Reconciler<'_> {
             let is_unavailable = replica.is_none_or(|pod| self.is_unavailable(pod));
             unavailable += i32::from(is_unavailable);
             let is_due = |pod: &&Stored<Pod>| revision_of(pod) != update && !is_deleting(pod);
-            let due = replica.filter(is_due).filter(|_| idx >= partition);
-            let side = if is_unavailable { &mut broken } else { &mut serving };
-            side.extend(due);
+            if idx >= partition {
+                let side = if is_unavailable { &mut broken } else { &mut serving };
+                side.extend(replica.filter(is_due));
+            }
         }
         let budget = usize::try_from(max_unavailable - unavailable).unwrap_or(0);
         // Replacing an unavailable pod costs no availability, and the update may fix it.

@@ -106,7 +106,7 @@ impl ItemEncoder {
     }
 
     fn remembered_size(&self, object: &Object) -> Option<usize> {
-        object.served_size().filter(|_| self.is_as_stored(object))
+        if self.is_as_stored(object) { object.served_size() } else { None }
     }
 
     fn remember_size(&self, object: &Object, size_bytes: usize) {

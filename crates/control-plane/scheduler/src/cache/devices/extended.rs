@@ -75,15 +75,20 @@ impl Devices {
         node: Option<&Node>,
         allocatable: &Resources,
     ) -> Option<ExtendedClaim> {
-        let spec = pod.spec().filter(|_| self.backs_a_request_of(pod))?;
+        if !self.backs_a_request_of(pod) {
+            return None;
+        }
+        let spec = pod.spec()?;
         let inits = spec.init_containers.or_empty();
         let mut needs = Vec::new();
         for (position, container) in inits.iter().chain(&spec.containers).enumerate() {
             let amounts = container.resources.iter().flat_map(|it| it.requests.iter().flatten());
             let wanted = amounts.filter_map(|(resource, amount)| {
                 let count = i64::try_from(amount.0.parse::<Quantity>().ok()?.value()).ok()?;
+                if count <= 0 {
+                    return None;
+                }
                 Some((resource, count, self.class_for(resource, node, allocatable)?))
-                    .filter(|_| count > 0)
             });
             needs.extend(wanted.enumerate().map(|(n, (resource, count, class))| Need {
                 container: &container.name,

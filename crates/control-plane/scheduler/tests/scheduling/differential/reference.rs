@@ -258,7 +258,7 @@ impl Reference {
                 *pods.entry(domain(constraint, other_node)).or_default() += i64::from(counted);
             }
             let enough = pods.len() as i64 >= constraint["minDomains"].as_i64().unwrap_or(1);
-            let min_count = pods.values().min().copied().filter(|_| enough).unwrap_or(0);
+            let min_count = if enough { pods.values().min().copied().unwrap_or(0) } else { 0 };
             let node_domain = domain(constraint, node);
             let after = pods.get(&node_domain).copied().unwrap_or(0) + i64::from(selected(pod));
             node_domain.is_some() && after - min_count <= constraint["maxSkew"].as_i64().unwrap()

@@ -153,8 +153,7 @@ impl Reconciler<'_> {
         let node = pods.iter().find_map(|pod| {
             let uses = pod_claim_names(pod).iter().any(|name| name == self.claim.name());
             let is_running = pod.phase() == PodPhase::Running;
-            let node = pod.spec.as_ref()?.node_name.clone();
-            node.filter(|_| uses && is_running)
+            if uses && is_running { pod.spec.as_ref()?.node_name.clone() } else { None }
         });
         let Some(node) = node else {
             self.plan.requeue_after_ms(RETRY_MS);
