@@ -16,6 +16,7 @@ use instant_acme::{
     Identifier, NewOrder, OrderStatus, Problem, RetryPolicy,
 };
 use kontiki_apimachinery::cluster_settings::ClusterSettings;
+use kontiki_base::retry::Policy;
 use kontiki_outbound::{Proxies, Trust, env_var};
 use kontiki_routes::HTTP_PORT;
 use kontiki_routes::challenges::Challenge;
@@ -30,8 +31,9 @@ use crate::{Context, Error, digest};
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(600);
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::from_secs(120));
-/// How often the certificate of a finalized order is asked for, as it already counts as issued.
-const MAX_DOWNLOADS: usize = 3;
+/// The attempts to download the certificate of a finalized order. The server already counts that
+/// certificate against its rate limits, so a failed download is worth repeating.
+const DOWNLOAD_ATTEMPTS: Policy = Policy::attempts(3);
 /// The number of characters of a server's text that a message repeats.
 const MAX_QUOTED_CHARS: usize = 600;
 const REJECTED_IDENTIFIER: &str = "urn:ietf:params:acme:error:rejectedIdentifier";
@@ -187,12 +189,14 @@ async fn complete(
         }
     }
     let key_pem = placed.finalize().await?;
-    let mut downloaded = placed.poll_certificate(&POLLING).await;
-    for _ in 1..MAX_DOWNLOADS {
-        if downloaded.is_err() {
-            downloaded = placed.poll_certificate(&POLLING).await;
+    let mut attempts = DOWNLOAD_ATTEMPTS.start();
+    let downloaded = loop {
+        attempts.next().await;
+        let downloaded = placed.poll_certificate(&POLLING).await;
+        if downloaded.is_ok() || attempts.is_last() {
+            break downloaded;
         }
-    }
+    };
     let issued =
         Issued::new(&order.directory, &order.hosts, order.request_digest(), downloaded?, key_pem)?;
     if issued.not_after_ms <= context.cluster.clock.unix_ms() {

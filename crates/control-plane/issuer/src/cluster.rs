@@ -7,6 +7,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kontiki_base::clock::SharedClock;
 use kontiki_base::resources::{CONFIG_MAPS, SECRETS};
+use kontiki_base::retry::{Policy, retry};
 use kontiki_kinds::core::{config_map, secret};
 use kontiki_registry::{Component, Ownership};
 use kontiki_replication::{Lane, ReplicatedStore};
@@ -15,8 +16,8 @@ use serde_json::{Value, json};
 
 use crate::{Context, Error, SYSTEM_NAMESPACE};
 
-/// How often a change of one of the issuer's ConfigMaps is tried.
-const MAX_EDIT_ATTEMPTS: usize = 3;
+/// The attempts to change one of the issuer's ConfigMaps.
+const EDIT_ATTEMPTS: Policy = Policy::attempts(3);
 
 pub type Data = BTreeMap<String, String>;
 
@@ -86,8 +87,7 @@ impl Context {
     ) -> Result<(), Error> {
         let _guard = self.own_objects.lock().await;
         let key = Key::new(CONFIG_MAPS, SYSTEM_NAMESPACE, name);
-        let mut n_attempts = 0;
-        loop {
+        let attempt = || async {
             let snapshot = self.cluster.snapshot();
             let stored = snapshot.get(&key);
             let old = config_map_data(&snapshot, name);
@@ -98,12 +98,9 @@ impl Context {
             }
             let mut object = object_or_new(&key, stored.as_deref());
             object["data"] = json!(new);
-            let written = self.cluster.write(&key, stored.as_deref(), object).await;
-            n_attempts += 1;
-            if written.is_ok() || n_attempts == MAX_EDIT_ATTEMPTS {
-                return written;
-            }
-        }
+            self.cluster.write(&key, stored.as_deref(), object).await
+        };
+        retry(EDIT_ATTEMPTS, |_| true, attempt).await
     }
 
     /// The data of one of the issuer's Secrets, which is created with `generate` if it is missing.

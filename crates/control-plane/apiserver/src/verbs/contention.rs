@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kontiki_base::retry::{Attempts, Policy};
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::Key;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -18,7 +19,7 @@ use crate::server::ApiServer;
 
 /// The number of races that one write may lose. The timeout of a client's request usually ends it
 /// first.
-const MAX_LOST_RACES: usize = 1_000;
+const MAX_LOST_RACES: u32 = 1_000;
 /// The longest pause of a write that has reached the front of its queue.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
@@ -42,14 +43,18 @@ impl WriteQueues {
 /// The state of one write across its attempts. Dropping it lets the next write of the queue run.
 pub(crate) struct Contention {
     started: Duration,
-    n_lost_races: usize,
+    lost_races: Attempts,
     turn: Option<OwnedMutexGuard<()>>,
 }
 
 impl Contention {
     /// Call this before the first attempt.
     pub(crate) fn new(server: &ApiServer) -> Self {
-        Self { started: server.options().clock.monotonic(), n_lost_races: 0, turn: None }
+        Self {
+            started: server.options().clock.monotonic(),
+            lost_races: Policy::attempts(MAX_LOST_RACES).start(),
+            turn: None,
+        }
     }
 
     /// Waits until it is this write's turn, and this replica has applied the write that has won.
@@ -61,8 +66,7 @@ impl Contention {
     ) -> Result<(), Status> {
         let resource = target.kind.resource().clone();
         let key = Key::new(resource, target.namespace.as_str(), target.name.as_str());
-        self.n_lost_races += 1;
-        if self.n_lost_races > MAX_LOST_RACES {
+        if !self.lost_races.next().await {
             let message = format!(
                 "Timeout: {key} was changed by other requests during each of {MAX_LOST_RACES} \
                  attempts to write it. Try again, or write it less often."

@@ -2,6 +2,7 @@
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
+use kontiki_base::retry::Policy;
 use kontiki_base::status::{Reason, Status};
 use kontiki_registry::{LazyObject, Validated, is_service};
 use kontiki_scheme::kind::{Review, Subresource};
@@ -19,10 +20,10 @@ use crate::server::ApiServer;
 use crate::verbs::write::{definition_check, echo, field_manager, namespace_check, op_error};
 
 /// Attempts to find a generated name that is free; upstream's `maxNameGenerationCreateAttempts`.
-const MAX_NAME_ATTEMPTS: usize = 8;
+const MAX_NAME_ATTEMPTS: u32 = 8;
 /// Attempts to commit while other requests take the chosen addresses, or change the usage of the
 /// same quotas on other replicas.
-const MAX_CONFLICT_RETRIES: usize = 64;
+const MAX_CONFLICT_RETRIES: u32 = 64;
 const _: () = assert!(MAX_NAME_ATTEMPTS < MAX_CONFLICT_RETRIES);
 
 /// The result of one attempt to store a new object.
@@ -139,7 +140,8 @@ impl ApiServer {
         let may_choose_again = generates || is_service(&target.kind);
         let mut n_taken = 0;
         let n_warnings = warnings.len();
-        for _ in 0..MAX_CONFLICT_RETRIES {
+        let mut attempts = Policy::attempts(MAX_CONFLICT_RETRIES).start();
+        while attempts.next().await {
             // Drop the warnings of the previous attempt, which this one repeats.
             warnings.truncate(n_warnings);
             // A copy is only needed if there may be another attempt: with another name or address,

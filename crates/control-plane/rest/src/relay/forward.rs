@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::watch::relay::{Client, Replicas};
 use kontiki_base::metrics::METRICS;
+use kontiki_base::retry::Policy;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::TaskKind;
 use kontiki_base::trace;
@@ -18,8 +19,8 @@ use kontiki_base::trace;
 use crate::encoding::respond::Response;
 use crate::reverse_proxy;
 
-/// The maximum number of attempts for a read whose replica disconnects before responding.
-const READ_ATTEMPTS: usize = 3;
+/// The attempts of a read whose replica disconnects before responding.
+const READ_ATTEMPTS: Policy = Policy::attempts(3);
 
 /// Forwards a request. With `continues_watch`, the replica only begins the watch, and this gateway
 /// continues it.
@@ -93,16 +94,14 @@ async fn send_with_retries(
     request: http::Request<Body>,
 ) -> Result<http::Response<Incoming>, Status> {
     let (parts, _) = request.into_parts();
-    let mut attempt = 1;
+    let mut attempts = READ_ATTEMPTS.start();
     loop {
+        attempts.next().await;
         let request = http::Request::from_parts(parts.clone(), Body::empty());
         match send(replicas, client, request).await? {
             Ok(response) => return Ok(response),
-            Err(error) if attempt < READ_ATTEMPTS => {
-                tracing::debug!(%error, attempt, "retrying a read");
-                attempt += 1;
-            }
-            Err(error) => return Err(disconnected(&error)),
+            Err(error) if attempts.is_last() => return Err(disconnected(&error)),
+            Err(error) => tracing::debug!(%error, attempt = attempts.count(), "retrying a read"),
         }
     }
 }

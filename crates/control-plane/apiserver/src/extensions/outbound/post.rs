@@ -8,15 +8,16 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use kontiki_base::limits;
+use kontiki_base::retry::Policy;
 use kontiki_yaml::Limits;
 use serde_json::Value;
 use url::{Position, Url};
 
 use super::{Body, Client, Error, ExchangeError, Peer, read_body};
 
-/// How often a request is repeated after a redirect or a `Retry-After`. client-go allows ten of
-/// each.
-const MAX_REPEATS: usize = 10;
+/// A request is repeated up to ten times after a redirect or a `Retry-After`. client-go allows ten
+/// repeats for each of the two.
+const REQUESTS: Policy = Policy::attempts(11);
 
 impl Client {
     /// POSTs JSON and reads the body of a successful response, all within `timeout`.
@@ -28,17 +29,21 @@ impl Client {
     ) -> Result<Bytes, ExchangeError> {
         let exchange = async {
             let mut path = peer.destination.path_with_timeout(timeout);
-            let mut response = self.exchange(peer, post(&path, &body)?).await?;
-            for _ in 0..MAX_REPEATS {
+            let mut attempts = REQUESTS.start();
+            let response = loop {
+                attempts.next().await;
+                let response = self.exchange(peer, post(&path, &body)?).await?;
+                if attempts.is_last() {
+                    break response;
+                }
                 if let Some(location) = redirect_within_server(peer, &path, &response) {
                     path = location;
                 } else if let Some(delay) = retry_after(&response) {
                     tokio::time::sleep(delay).await;
                 } else {
-                    break;
+                    break response;
                 }
-                response = self.exchange(peer, post(&path, &body)?).await?;
-            }
+            };
             if !(StatusCode::OK..=StatusCode::PARTIAL_CONTENT).contains(&response.status()) {
                 return Err(Error::Code(response.status().as_u16()).into());
             }
