@@ -18,7 +18,7 @@ pub fn namespace_of(object: &impl Metadata<Ty = ObjectMeta>) -> &str {
     object.metadata().namespace.or_empty()
 }
 
-/// `None` if the time is absent, or is Go's zero time.
+/// A time in Unix milliseconds. `None` if the time is absent, or is Go's zero time.
 pub fn unix_ms(time: Option<&Time>) -> Option<u64> {
     u64::try_from(time?.0.as_millisecond()).ok()
 }
@@ -90,7 +90,7 @@ pub fn terminated(container: &ContainerStatus) -> Option<&ContainerStateTerminat
     container.state.as_ref()?.terminated.as_ref()
 }
 
-/// The end of the container's previous run.
+/// The terminated state of the container's previous run.
 pub fn last_terminated(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     container.last_state.as_ref()?.terminated.as_ref()
 }
@@ -112,7 +112,7 @@ pub fn last_seen_ms(event: &Event) -> Option<u64> {
 /// The newest event that satisfies a condition.
 pub fn newest(events: &[Event], is_wanted: impl Fn(&Event) -> bool) -> Option<&Event> {
     let wanted = events.iter().filter(|event| is_wanted(event));
-    // Times have whole seconds, so the revision decides between the events of one second.
+    // Timestamps only have whole seconds, so the revision orders the events within one second.
     wanted.max_by_key(|event| {
         (last_seen_ms(event), event.metadata.resource_version.or_empty().parse::<u64>().ok())
     })

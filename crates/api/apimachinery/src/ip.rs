@@ -10,8 +10,8 @@ use ipnet::IpNet;
 
 use crate::field_error::go_quote;
 
-/// Clouds' metadata services, which return credentials, other than the link-local one: those of
-/// AWS over IPv6, Alibaba and Oracle.
+/// The addresses of cloud metadata services that are not link-local: AWS over IPv6, Alibaba and
+/// Oracle. These services return credentials.
 pub const METADATA_SERVICES: [IpAddr; 3] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),

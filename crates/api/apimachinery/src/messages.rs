@@ -1,8 +1,9 @@
-//! Parts of upstream's messages by which clients recognize a failure, because its `Status` or Event
-//! has no field for the cause. Writers and readers share them. They must keep upstream's wording,
-//! because commands also talk to Kubernetes and to older replicas.
+//! Fragments of upstream's messages. Clients recognize some failures by these words, because the
+//! `Status` or the Event has no field for the cause. The code that writes a message and the code
+//! that reads it share the constant. The wording must stay upstream's, because commands also talk
+//! to Kubernetes and to older replicas.
 
-/// The admission of a pod says that an object which the pod names does not exist.
+/// Admission has refused a pod, because an object that the pod names does not exist.
 pub const MISSING_SERVICE_ACCOUNT: &str = "error looking up service account";
 pub const MISSING_PRIORITY_CLASS: &str = "no PriorityClass with name";
 pub const MISSING_RUNTIME_CLASS: &str = "pod rejected: RuntimeClass";

@@ -25,10 +25,11 @@ pub const AUTHORITIES_ANNOTATION: &str = "kontiki.io/authorities";
 /// its WireGuard key.
 pub const POD_NETWORK_ANNOTATION: &str = "kontiki.io/pod-network";
 
-/// Label of a Service that names the proxy which implements it. All other proxies leave it alone.
+/// The label of a Service that names the proxy which implements the Service. All other proxies
+/// ignore such a Service.
 pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 
-/// The value of [`PROXY_NAME_LABEL`] that stands for the built-in Services.
+/// The value of [`PROXY_NAME_LABEL`] that selects Kontiki's built-in implementation of Services.
 pub const PROXY_NAME: &str = "kontiki";
 
 pub const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating \

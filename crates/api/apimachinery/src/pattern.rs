@@ -54,7 +54,8 @@ pub fn with_budget<T>(validate: impl FnOnce() -> T) -> T {
     validate()
 }
 
-/// Runs `work`, and also returns an upper bound of the size of the patterns that it has compiled.
+/// Runs `work`, and also returns an upper bound for the total size of the patterns that `work` has
+/// compiled.
 pub fn measure<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = BYTES_COMPILED.get();
     let result = work();
@@ -101,7 +102,8 @@ fn build(pattern: &str, translated: &str, max_bytes: usize) -> (Result<Regex, Er
     BYTES_COMPILED.set(BYTES_COMPILED.get().wrapping_add(limit));
     let compiled = compiled.map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => Error::TooLarge(max_bytes),
-        // A translated pattern can only exceed the crate's limit on nesting.
+        // Apart from its size, a translated pattern can only fail because of the `regex` crate's
+        // limit on nesting.
         _ => Error::Syntax { reason: TOO_DEEP, part: pattern.to_owned() },
     });
     (compiled, limit)

@@ -16,7 +16,7 @@ pub const CONNECT: &str = "connect";
 pub const HEAD: &str = "head";
 /// How long the pod has to answer.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
-/// The agent's path for a pod's listening sockets. The pod's uid follows it.
+/// The path at which an agent lists the listening sockets of a pod. The pod's UID is appended.
 pub const LISTENERS_PATH: &str = "/listeners/";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

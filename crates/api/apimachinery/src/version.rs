@@ -14,8 +14,8 @@ pub fn is_agent_of_1_35(kubelet_version: &str) -> bool {
     kubelet_version.starts_with("v1.35.0-kontiki.")
 }
 
-/// Whether a Node runs Kubernetes' own kubelet instead of an agent. One that has not reported a
-/// version yet does not.
+/// Whether a Node runs Kubernetes' own kubelet instead of an agent. False if the Node has not
+/// reported a version yet.
 pub fn runs_stock_kubelet(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     let version = info.map_or("", |info| info.kubelet_version.as_str());

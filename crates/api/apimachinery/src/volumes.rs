@@ -236,7 +236,8 @@ pub fn find_matching_volume<'a>(
     found
 }
 
-/// A path without `.`, `..` and extra slashes. A relative one starts at the root.
+/// Normalizes a path by removing `.`, `..` and extra slashes. A relative path is resolved against
+/// the root.
 pub fn clean_path(path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {

@@ -8,8 +8,8 @@ pub(crate) fn parse_duration(text: &str) -> Option<TimeDelta> {
     duration::parse_nanos(text).ok().map(TimeDelta::nanoseconds)
 }
 
-/// The units of a schema's format `duration`: their abbreviations, the start of their full name,
-/// and their nanoseconds.
+/// The units of the schema format `duration`. Each entry has the abbreviations, the start of the
+/// full name, and the length in nanoseconds.
 const SCHEMA_UNITS: [(&[&str], &str, i64); 8] = [
     (&["ns"], "nano", 1),
     (&["us", "µs"], "micro", 1_000),

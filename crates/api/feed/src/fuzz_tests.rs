@@ -1,4 +1,5 @@
-//! Fuzzes a node's reader of the feed. A panic would end the agent of every node at once.
+//! Fuzzes the code with which a node reads the feed. A panic there would end the agents of all
+//! nodes at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const SLICE: &str = r#"{"metadata": {"labels": {"kubernetes.io/service-name": "w
     "endpoints": [{"addresses": ["10.0.0.1", "fd00::1"], "conditions": {"ready": false}},
     {"addresses": ["10.0.0.1"], "hostname": "a", "hints": {"forZones": [{"name": "z"}]}}]}"#;
 
-/// What an agent knows from the changes that the cache has passed on.
+/// The state that an agent builds from the changes that its `FeedCache` passes on.
 #[derive(Debug, Default, PartialEq)]
 struct Known {
     objects: BTreeMap<[String; 3], Bytes>,
@@ -83,8 +84,8 @@ fn whole(resource: &ResourceId, json: &[u8]) -> Vec<Change> {
     vec![AssignmentChange { resource, name, object_json, ..AssignmentChange::default() }.into()]
 }
 
-/// Applies changes after the update `first`. Returns what an agent knows then, unless the cache
-/// has failed.
+/// Applies the update `first`, and then `changes`. Returns the agent's resulting state, or `None`
+/// if the cache has rejected the changes.
 fn read(first: &[u8], changes: Vec<Change>) -> Option<Known> {
     let mut cache = FeedCache::default();
     let known = Known::default().with(cache.apply(true, plain(first)).unwrap());
@@ -110,7 +111,8 @@ fn damaged_update_is_rejected_or_leaves_the_state_of_a_resume() {
         };
         let resumed = Known::default().with(cache.apply(true, changes).unwrap());
         assert!(observed.is_ok() && tracker.request() == cache.request());
-        // Without a position, changes are held back. A reset passes on no removals.
+        // The two states only agree for an ordinary update. The cache holds back an update without
+        // a position, and passes on no removals for a reset.
         let update = FeedUpdate::decode(input).unwrap();
         if update.position.is_some() && !update.reset {
             assert_eq!(known, resumed);
@@ -146,7 +148,7 @@ fn damaged_patch_adds_no_more_than_its_own_size() {
 fn damaged_slice_is_the_same_in_json_and_in_the_compact_feed() {
     let tokens = ["\"10.0.0.1\",", "\"::\",", "null", "{", "}", "[", "]", ",", "\""];
     fuzz::run(&[SLICE], &tokens, ROUNDS, |json| {
-        // No JSON means a removal.
+        // Empty JSON stands for a removal, so it is skipped.
         if !json.is_empty() {
             let update = slice_update(CompactSlice::from_json("", "web-1", json)).encode_to_vec();
             let known = read(&[], whole(ENDPOINT_SLICES, json)).unwrap();

@@ -32,6 +32,9 @@ pub enum Error {
     Malformed(#[from] prost::DecodeError),
     #[error("failed to decompress a message of the feed")]
     Corrupt,
-    #[error("a change of {namespace}/{name} does not fit what was received before")]
+    #[error(
+        "a change of {namespace}/{name} does not apply to the state that this node has received \
+         before"
+    )]
     Mismatch { namespace: String, name: String },
 }

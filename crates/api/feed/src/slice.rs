@@ -11,10 +11,9 @@ use kontiki_proto::node::{FeedEndpoint, FeedPort, FeedSliceHeader};
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The field `endpoints` of `FeedSlice`.
 const ENDPOINTS_FIELD: u32 = 5;
-/// The size limit for a slice's additional addresses: all but the first of each endpoint, which is
-/// the only address that has a meaning in Kubernetes. Each additional address repeats its
-/// endpoint's details, so a valid slice could otherwise outgrow the largest message that an agent
-/// accepts.
+/// The size limit for the additional addresses in a slice. Kubernetes only gives a meaning to the
+/// first address of each endpoint. Each additional address repeats the details of its endpoint, so
+/// without this limit a valid slice could outgrow the largest message that an agent accepts.
 const MAX_FURTHER_ADDRESS_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 4;
 
 /// An address, and the number of earlier endpoints that have it too.
@@ -31,7 +30,7 @@ impl CompactSlice {
     /// Converts an EndpointSlice. A malformed one is logged, and has no endpoints.
     pub fn from_json(namespace: &str, name: &str, json: &[u8]) -> Self {
         let slice: EndpointSlice = kontiki_base::json::from_slice(json).unwrap_or_else(|error| {
-            tracing::warn!(namespace, name, %error, "nodes get no endpoints of a malformed slice");
+            tracing::warn!(namespace, name, %error, "an EndpointSlice is malformed, so nodes get none of its endpoints");
             EndpointSlice::default()
         });
         let mut labels = slice.metadata.labels.unwrap_or_default();
@@ -63,7 +62,8 @@ impl CompactSlice {
             tracing::warn!(
                 namespace,
                 name,
-                "nodes get only the first address of some endpoints of a huge slice"
+                "an EndpointSlice is too large, so nodes get only the first address of some \
+                 endpoints"
             );
         }
         Self { header, endpoints }

@@ -1,6 +1,6 @@
 //! The list of built-in kinds, and lookups in it.
 //!
-//! To add a kind, add a file to the folder of its API group and a line to [`KINDS`]. Routes,
+//! To add a kind, add a file to the directory of its API group and a line to [`KINDS`]. Routes,
 //! discovery, key prefixes, tables and OpenAPI are derived from the list.
 
 use kontiki_base::resources::ResourceId;

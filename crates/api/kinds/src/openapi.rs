@@ -1,8 +1,9 @@
 //! OpenAPI v3 documents, one for each group version. kubectl uses them for `explain`, to validate
 //! fields, and to merge lists.
 //!
-//! The parts of a document are built on demand and not kept, because their descriptions alone
-//! outweigh all other data about the kinds. The HTTP layer assembles, hashes and caches them.
+//! The parts of a document are built on demand and are not kept, because the descriptions alone
+//! take more memory than all other data about the kinds. The HTTP layer assembles, hashes and
+//! caches the documents.
 
 use kontiki_apimachinery::version::VERSION;
 use kontiki_scheme::kind::Kind;

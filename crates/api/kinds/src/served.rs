@@ -22,11 +22,11 @@ pub struct Kinds(Arc<CustomIndex>);
 /// The kinds of CustomResourceDefinitions.
 #[derive(Default)]
 struct CustomIndex {
-    /// In discovery order. Sorted on first use, because most sets are replaced before that while
-    /// definitions are installed.
+    /// The served custom kinds in discovery order. They are sorted on first use, because while many
+    /// CRDs are being installed, most sets are replaced before anybody uses them.
     served: OnceLock<Vec<Kind>>,
-    /// The compiled kinds and their revision, by the name of the definition, which is also the id
-    /// of its resource.
+    /// The revision and the compiled kinds of each CRD, by the CRD's name. That name is also the ID
+    /// of the resource.
     families: imbl::OrdMap<Arc<str>, (u64, Arc<CustomKinds>)>,
 }
 
@@ -60,7 +60,7 @@ impl Kinds {
         removed.fold(kinds, |kinds, name| kinds.without_definition(name))
     }
 
-    /// The set in which one definition is added or replaced.
+    /// Returns a copy of the set in which one CRD is added or replaced.
     pub fn with_definition(&self, name: &str, revision: u64, definition: &Value) -> Self {
         let family = Arc::new(kinds_from_crd(definition, revision));
         let families = self.0.families.update(name.into(), (revision, family));

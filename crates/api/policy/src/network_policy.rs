@@ -1,6 +1,6 @@
 //! Limits on the work that one NetworkPolicy causes. Admission rejects a policy that exceeds them.
-//! If one is already stored, the dispatcher drops its rules, so it isolates its pods and allows
-//! nothing.
+//! If such a policy is already stored, the dispatcher drops its rules. The policy then still
+//! isolates the selected pods, and allows no traffic.
 
 use k8s_openapi::api::networking::v1::{NetworkPolicyPeer, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -16,7 +16,7 @@ pub fn policy_excess(spec: &NetworkPolicySpec) -> Option<String> {
     let ingress = spec.ingress.iter().flatten();
     let egress = spec.egress.iter().flatten();
     if ingress.clone().count() + egress.clone().count() > MAX_RULES {
-        return Some(format!("it has more than {MAX_RULES} rules; merge them"));
+        return Some(format!("it has more than {MAX_RULES} rules. Merge some of the rules."));
     }
     let of_ingress = ingress.map(|rule| terms(rule.from.as_deref()));
     let of_egress = egress.map(|rule| {
@@ -26,7 +26,9 @@ pub fn policy_excess(spec: &NetworkPolicySpec) -> Option<String> {
     });
     (of_ingress.chain(of_egress).sum::<usize>() > MAX_SELECTOR_TERMS).then(|| {
         format!(
-            "its peers have more than {MAX_SELECTOR_TERMS} selectors, labels and values, counted again for each named egress port; use fewer selectors, or port numbers"
+            "its peers have more than {MAX_SELECTOR_TERMS} selectors, labels and values. The \
+             peers of an egress rule count again for each named port. Use fewer selectors, or use \
+             port numbers instead of names."
         )
     })
 }

@@ -46,7 +46,7 @@ pub fn allows(rule: &PolicyRule, request: &RequestAttributes<'_>) -> bool {
 }
 
 /// Like upstream, this compares patterns with the text `RESOURCE/SUBRESOURCE`. So an access review
-/// may also give that whole text as its resource, as the Prometheus operator does.
+/// may also put that whole text into its `resource` field, as the Prometheus operator does.
 fn resource_matches(resources: &[String], request: &RequestAttributes<'_>) -> bool {
     resources.iter().any(|pattern| {
         if pattern == ALL {

@@ -1,8 +1,8 @@
-//! Parses TLS Secrets. The control plane reports on a Secret with the same parser with which the
-//! proxies load it, so a certificate is served exactly if no event says otherwise.
+//! Parses TLS Secrets. The proxies load certificates with this parser, and the control plane uses
+//! the same parser to report problems. So Events always agree with what the proxies serve.
 //!
-//! rustls' own loader is stricter than nginx and Go: it refuses certificates of X.509 version 1 and
-//! P-521 keys.
+//! The loader of rustls is not used, because it is stricter than nginx and Go: it refuses X.509
+//! version 1 certificates and P-521 keys.
 
 #[cfg(test)]
 mod fuzz_tests;
@@ -29,7 +29,7 @@ use crate::{Host, Problem, ProblemKind};
 
 /// The sizes of RSA keys with which ring signs.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=4096;
-/// The number of names that a message lists.
+/// The maximum number of host names that a message lists.
 const MAX_LISTED_NAMES: usize = 5;
 const MAX_WARNING_PERIOD_MS: u64 = 21 * 24 * 3_600_000;
 
@@ -48,12 +48,12 @@ pub struct TlsCertificate {
     pub not_after_ms: u64,
 }
 
-/// Where a time lies in a certificate's life.
+/// Whether a certificate is valid at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Validity {
     NotYetValid,
     Valid,
-    /// Still valid, but within [`TlsCertificate::warning_period_ms`] of its end.
+    /// Still valid, but expires within [`TlsCertificate::warning_period_ms`].
     Expiring,
     Expired,
 }
@@ -67,7 +67,7 @@ pub enum Error {
     InvalidCertificate,
     #[error("tls.key contains no private key in PEM format")]
     NoKey,
-    #[error("tls.key is encrypted; remove its passphrase with `openssl pkey`")]
+    #[error("tls.key is encrypted. Remove the passphrase with `openssl pkey`.")]
     EncryptedKey,
     #[error("the RSA key has {0} bits: expected 2048, 3072 or 4096")]
     RsaKeySize(usize),
@@ -105,8 +105,8 @@ impl TlsCertificate {
         self.names.iter().any(|own| own.covers(name))
     }
 
-    /// Whether the certificate is of use for a host. One matching name is enough for a wildcard,
-    /// because a listener may have several certificates.
+    /// Whether the certificate is useful for a host. For a wildcard host, one matching name is
+    /// enough, because a listener may have several certificates.
     pub fn suits(&self, host: &Host) -> bool {
         *host == Host::Any || self.names.iter().any(|own| own.intersects(host))
     }
@@ -115,9 +115,9 @@ impl TlsCertificate {
         self.not_after_ms.saturating_sub(self.not_before_ms)
     }
 
-    /// How long before its end a certificate counts as expiring: an eighth of its life, and at most
-    /// three weeks. ACME clients usually renew with a third or a sixth of the life left, so a
-    /// certificate that is looked after never gets there.
+    /// How long before expiry a certificate counts as expiring: an eighth of its lifetime, and at
+    /// most three weeks. ACME clients usually renew with a third or a sixth of the lifetime left,
+    /// so a certificate that is renewed on time causes no warning.
     pub fn warning_period_ms(&self) -> u64 {
         (self.lifetime_ms() / 8).min(MAX_WARNING_PERIOD_MS)
     }
@@ -139,7 +139,7 @@ impl TlsCertificate {
         let (kind, cause) = match self.validity(now_ms) {
             Validity::Valid => return None,
             Validity::NotYetValid => (invalid, format!("is not valid before {}", start())),
-            Validity::Expired => (invalid, format!("expired at {}; renew it", end())),
+            Validity::Expired => (invalid, format!("expired at {}. Renew the certificate.", end())),
             Validity::Expiring => {
                 (ProblemKind::Expiring, format!("expires at {} and has not been renewed", end()))
             }
@@ -148,7 +148,7 @@ impl TlsCertificate {
     }
 }
 
-/// The problem of a Secret that cannot be served, or that is not for all of its hosts.
+/// Reports a Secret that cannot be served, or whose certificate does not cover all of `hosts`.
 pub fn problem(secret: &str, parsed: &Parsed, hosts: &[Host]) -> Option<Problem> {
     let message = match parsed {
         Err(error) => format!("the TLS Secret {secret} cannot be served: {error}"),
@@ -158,7 +158,8 @@ pub fn problem(secret: &str, parsed: &Parsed, hosts: &[Host]) -> Option<Problem>
                 return None;
             }
             format!(
-                "the certificate in the TLS Secret {secret} is not valid for {}; it is for {}",
+                "the certificate in the TLS Secret {secret} is not valid for {}. It is valid for \
+                 {}.",
                 list(missing),
                 list(&certificate.names),
             )
@@ -167,7 +168,7 @@ pub fn problem(secret: &str, parsed: &Parsed, hosts: &[Host]) -> Option<Problem>
     Some(Problem::new(ProblemKind::InvalidReference, message))
 }
 
-/// A host for a message.
+/// Formats a host for a message.
 pub fn host_text(host: &Host) -> String {
     if *host == Host::Any { "*".to_owned() } else { host.text() }
 }
@@ -184,7 +185,8 @@ pub fn list<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> String {
     }
 }
 
-/// Removes byte order marks, which a chain of concatenated files also has in its middle.
+/// Removes all byte order marks. A chain that was concatenated from several files can also have
+/// them in the middle.
 fn normalized(pem: &[u8]) -> String {
     String::from_utf8_lossy(pem).replace('\u{feff}', "")
 }
@@ -197,7 +199,7 @@ fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
     })
 }
 
-/// Loads a key, if it is the one of the certificate's public key.
+/// Loads a private key, and checks that it matches the certificate's public key.
 fn signing_key(
     der: &PrivateKeyDer<'_>,
     certified: &SubjectPublicKeyInfo<'_>,

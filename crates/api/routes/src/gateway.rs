@@ -95,8 +95,8 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// Sorts the objects that win a conflict first: the oldest, and then by name. An object that is
-/// being created may have no creation time yet.
+/// The sort key that decides conflicts: the oldest object wins, and then the first by name. An
+/// object that is being created may have no creation time yet.
 fn precedence(metadata: &ObjectMeta) -> (bool, String, String) {
     let created = crate::created(metadata);
     (created.is_empty(), created, ObjectName::of(metadata).to_string())
@@ -115,8 +115,8 @@ pub trait ObjectResolver {
     fn has_ca_bundle(&self, config_map: &ObjectName) -> bool;
     fn reserved_hosts(&self) -> Arc<ReservedHosts>;
     fn addresses(&self, gateway: &Gateway) -> GatewayAddresses;
-    /// Who keeps Gateways from a port, such as `the API`. `address` is a Gateway's dedicated
-    /// address, or `None` for the shared ones.
+    /// Describes what already uses a port, so that Gateways cannot have it. An example is `the
+    /// API`. `address` is a Gateway's dedicated address, or `None` for the shared addresses.
     fn port_user(&self, address: Option<IpAddr>, transport: Transport, port: u16)
     -> Option<String>;
     /// The hosts of the rules of all served Ingresses, as users write them.

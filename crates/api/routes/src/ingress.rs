@@ -37,9 +37,9 @@ use crate::{
 pub const CONTROLLER: &str = "kontiki.io/ingress";
 /// The name of the built-in IngressClass.
 pub const CLASS: &str = "kontiki";
-/// The classes that are served as long as no IngressClass has their name. Kontiki does not create
-/// these IngressClasses: that would make the installation of their own controllers fail, and older
-/// replicas would serve them without their annotations.
+/// The classes that Kontiki serves as long as no IngressClass has their name. Kontiki does not
+/// create these IngressClasses, for two reasons: installing ingress-nginx or Traefik would then
+/// fail, and older replicas would serve the Ingresses while ignoring their annotations.
 const ADOPTED_CLASSES: [&str; 2] = [NGINX_CLASS, "traefik"];
 const NGINX_CLASS: &str = "nginx";
 /// The maximum number of rules, paths and TLS hosts. It is checked before anything is built from
@@ -112,7 +112,10 @@ pub fn translate(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Tr
     let tls_hosts = certificates(ingress).into_iter().map(|it| it.1.len());
     let items = spec_rules(ingress).map(|rule| 1 + paths(rule).count());
     if items.chain(tls_hosts).sum::<usize>() > MAX_ITEMS {
-        let cause = format!("it has more than {MAX_ITEMS} rules, paths and TLS hosts; split it");
+        let cause = format!(
+            "it has more than {MAX_ITEMS} rules, paths and TLS hosts. Split it into several \
+             Ingresses."
+        );
         return too_large(ingress, &cause);
     }
     let translation = translate_without_limits(ingress, claim, resolver);
@@ -245,7 +248,8 @@ fn report_literal_patterns(ingress: &Ingress, problems: &mut Vec<Problem>) {
     let texts = paths.filter_map(|path| path.path.as_deref());
     for text in texts.filter(|text| text.contains(['*', '|', '^', '\\'])) {
         problems.push(Problem::ignored(format!(
-            "the path {} is matched literally; for a regular expression, set {}use-regex to \"true\"",
+            "the path {} is matched literally. For a regular expression, set {}use-regex to \
+             \"true\".",
             crate::problem::quote(text),
             annotations::PREFIX,
         )));

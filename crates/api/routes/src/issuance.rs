@@ -1,4 +1,5 @@
-//! The names through which users, the issuer of certificates and its readers communicate.
+//! The annotations, labels and Events of the certificate issuer. They are shared by the issuer and
+//! by the tools that report on certificates.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -26,7 +27,8 @@ pub fn event_message(secret: &str, text: &str) -> String {
     format!("TLS Secret {secret}: {text}")
 }
 
-/// What an event says about a Secret. `None` if it is not the issuer's, or is about another one.
+/// Extracts the text from an issuer's Event about `secret`. `None` if the Event is not from the
+/// issuer, or is about another Secret.
 pub fn event_text<'a>(secret: &str, reason: &str, message: &'a str) -> Option<&'a str> {
     let (_, text) = message.split_once(&event_message(secret, ""))?;
     [ISSUING, ISSUED, ISSUE_FAILED, NOT_ISSUED].contains(&reason).then_some(text)

@@ -57,5 +57,6 @@ pub const CERTIFICATES: &ResourceId = kontiki_base::resources::INGRESS_CERTIFICA
 pub const NODE_LABEL: &str = "node-restriction.kubernetes.io/ingress";
 /// The node condition that reports whether the proxy accepts requests.
 pub const NODE_CONDITION: &str = "kontiki.io/IngressServing";
-/// Appears in the message of that condition if the proxy uses other ports than 80 and 443.
+/// These words appear in the message of [`NODE_CONDITION`] if the proxy uses ports other than 80
+/// and 443.
 pub const MOVED_PORTS: &str = "Ingresses use port";

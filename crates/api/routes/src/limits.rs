@@ -20,10 +20,15 @@ pub(crate) fn exceeded_limit(routes: &Routes) -> Option<String> {
         .sum();
     if n_entries > MAX_TABLE_ENTRIES {
         return Some(format!(
-            "it has more than {MAX_TABLE_ENTRIES} combinations of listeners, hosts and matches; split it"
+            "it has more than {MAX_TABLE_ENTRIES} combinations of listeners, hosts and matches. \
+             Split it into several objects."
         ));
     }
     let fits = serde_json::to_vec(routes).is_ok_and(|json| json.len() <= MAX_ROUTES_BYTES);
     let limit_mib = MAX_ROUTES_BYTES >> 20;
-    (!fits).then(|| format!("its routes need more than {limit_mib} MiB on each node; split it"))
+    (!fits).then(|| {
+        format!(
+            "its routes need more than {limit_mib} MiB on each node. Split it into several objects."
+        )
+    })
 }

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Host;
 
-/// The port of Ingresses for HTTP. A node may bind another number for it.
+/// The HTTP port of Ingresses. A node may be configured to bind another port in its place.
 pub const HTTP_PORT: u16 = 80;
-/// The port of Ingresses for HTTPS. A node may bind another number for it.
+/// The HTTPS port of Ingresses. A node may be configured to bind another port in its place.
 pub const HTTPS_PORT: u16 = 443;
 
 /// A port of the proxy and a host pattern. A request is only handled by the most specific listener.
@@ -19,8 +19,8 @@ pub struct Listener {
     /// meaning if `frontend` is set.
     pub secure: bool,
     pub host: Host,
-    /// Any other addresses, port or protocol. Older agents ignore this field, so such a listener is
-    /// never in `Routes::rules`.
+    /// Set if the listener has other addresses, another port or another protocol than Ingresses
+    /// have. Older agents ignore this field, so such a listener is never in `Routes::rules`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frontend: Option<Frontend>,
 }
@@ -29,8 +29,8 @@ pub struct Listener {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Frontend {
-    /// A Gateway's dedicated addresses. If empty, the shared addresses, which are all that no
-    /// Gateway owns.
+    /// A Gateway's dedicated addresses. If this is empty, the listener is at the shared addresses,
+    /// which are all addresses that no Gateway owns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<IpAddr>,
     pub port: u16,
@@ -42,8 +42,9 @@ pub struct Frontend {
 pub enum ListenerProtocol {
     Http,
     Https,
-    /// HTTPS with validation of client certificates. It is a protocol of its own, so that a rule
-    /// that reaches a proxy before its Gateway's settings is not served without them.
+    /// HTTPS with validation of client certificates. This is a separate protocol for safety: a rule
+    /// may reach a proxy before its Gateway's settings do, and must not be served without
+    /// validation.
     MutualHttps,
     /// The proxy ends TLS, and forwards the decrypted bytes.
     TlsTerminate,
@@ -53,7 +54,8 @@ pub enum ListenerProtocol {
     Udp,
 }
 
-/// What the clients of a port speak first. All listeners of a port must agree on it.
+/// The protocol with which clients open a connection to a port. All listeners of a port must agree
+/// on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PortProtocol {
     Http,
@@ -75,7 +77,8 @@ impl Listener {
         Self { secure, host, frontend: None }
     }
 
-    /// A listener at any frontend, in the form that older agents understand if there is one.
+    /// Creates a listener for any frontend. If possible, it uses the form without `frontend`, which
+    /// older agents understand.
     pub fn new(frontend: Frontend, host: Host) -> Self {
         match (frontend.addresses.is_empty(), frontend.port, frontend.protocol) {
             (true, HTTP_PORT, ListenerProtocol::Http) => Self::shared(false, host),

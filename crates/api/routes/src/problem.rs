@@ -1,7 +1,7 @@
 //! Problems that keep an Ingress, a Gateway or a route from being served as specified. Users see
 //! them as warnings and as events.
 
-/// The number of characters of a user's text that a message repeats.
+/// The maximum number of characters that a message quotes from a user's text.
 const MAX_QUOTED_CHARS: usize = 120;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum ProblemKind {
     NotServed,
     /// A backend or certificate cannot be used.
     InvalidReference,
-    /// A certificate is close to its end.
+    /// A certificate expires soon.
     Expiring,
     /// The object does not answer for a host that is reserved for other namespaces.
     HostReserved,

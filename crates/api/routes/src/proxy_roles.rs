@@ -41,8 +41,9 @@ impl Role {
         self.labels.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
 
-    /// The labels that its namespace is taken to have, even if it does not exist. A controller's
-    /// namespace also has those that its manifests or its users usually give it.
+    /// The labels that this role's namespace is assumed to have, even if the namespace does not
+    /// exist. For an ingress controller, these include the labels that its manifests or its users
+    /// usually add.
     pub fn namespace_labels(&self) -> BTreeMap<String, String> {
         let usual: &[&str] = if self.namespace == SYSTEM { &[] } else { &["name", NAME, INSTANCE] };
         let keys = usual.iter().chain(&["kubernetes.io/metadata.name"]);

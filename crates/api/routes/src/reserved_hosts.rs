@@ -1,8 +1,8 @@
 //! The setting `reserved-hosts`, which restricts hosts to some namespaces.
 //!
-//! The control plane drops whatever names a host that is reserved for others. Wildcards, rules
-//! without a host and default backends still serve their other hosts, so the proxies check each
-//! request against the reservations too.
+//! The control plane drops rules and certificates that name a host reserved for other namespaces.
+//! It cannot drop wildcards, rules without a host and default backends, because these also serve
+//! other hosts. So the proxies check each request against the reservations too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ pub struct ReservedHosts {
     /// The setting: the namespaces by exact host or pattern.
     setting: BTreeMap<String, Vec<String>>,
     by_host: HostMap<Vec<String>>,
-    /// The keys of `setting` by their reversed text, so that the hosts of a domain are adjacent.
+    /// The keys of `setting`, indexed by their reversed text, so that the hosts of a domain are
+    /// adjacent.
     by_reversed: BTreeMap<String, String>,
 }
 
@@ -34,8 +35,8 @@ impl Owners<'_> {
     }
 }
 
-/// The namespaces that have rules for all hosts of a listener on the shared ports 80 and 443, by
-/// the listener's wildcard.
+/// For each wildcard listener on the shared ports 80 and 443, the namespaces that have rules for
+/// all of the listener's hosts.
 pub type WildcardUsers = BTreeMap<Host, BTreeSet<String>>;
 
 impl ReservedHosts {
@@ -53,7 +54,7 @@ impl ReservedHosts {
         self.setting.is_empty()
     }
 
-    /// The owners of a name in lower case, or of the text of a wildcard.
+    /// The owners of a host. `name` is a name in lower case, or the text of a wildcard.
     pub(crate) fn owners(&self, name: &str) -> Owners<'_> {
         Owners(self.by_host.find(name).next().map(Vec::as_slice))
     }
@@ -63,14 +64,14 @@ impl ReservedHosts {
         self.owners(name).0.is_some()
     }
 
-    /// Whether a namespace may name a host. A wildcard that it may name can still contain hosts
-    /// that are reserved for others.
+    /// Whether a namespace may use a host in its objects. An allowed wildcard can still contain
+    /// hosts that are reserved for other namespaces.
     pub fn allows(&self, host: &Host, namespace: &str) -> bool {
         self.is_empty() || self.owners(&host.text()).allow(namespace)
     }
 
-    /// Why a namespace may not take a port or an address at which all hosts are served, if it may
-    /// not. The namespace of the setting itself is exempt.
+    /// Checks whether a namespace may take over a port or an address at which all hosts are served.
+    /// Returns the reason if it may not. The namespace that holds the cluster settings always may.
     pub fn refuses_takeover(&self, namespace: &str) -> Option<String> {
         if namespace == cluster_settings::NAMESPACE {
             return None;
@@ -78,11 +79,12 @@ impl ReservedHosts {
         let mut reserved = self.setting.iter();
         let (host, _) = reserved.find(|(_, owners)| !Owners(Some(owners)).allow(namespace))?;
         Some(format!(
-            "it would take the traffic of {host}, which is reserved for other namespaces; an administrator can add {namespace} to it in the setting reserved-hosts"
+            "it would take the traffic of {host}, which is reserved for other namespaces. An \
+             administrator can add {namespace} to that host in the setting reserved-hosts."
         ))
     }
 
-    /// Removes the listeners of an Ingress whose hosts its namespace may not name.
+    /// Removes the listeners of an Ingress whose hosts are reserved for other namespaces.
     pub fn restrict(&self, routes: &mut Routes, namespace: &str) {
         let annotated = routes.annotated.as_mut().map(|annotated| &mut annotated.rules);
         for rules in annotated.into_iter().chain([&mut routes.rules]) {
@@ -108,14 +110,15 @@ impl ReservedHosts {
                 format!("{} is not served", host.text())
             };
             let message = format!(
-                "{effect}, because that host is reserved for other namespaces; an administrator can add {namespace} to it in the setting reserved-hosts"
+                "{effect}, because that host is reserved for other namespaces. An administrator \
+                 can add {namespace} to that host in the setting reserved-hosts."
             );
             Some(Problem::new(ProblemKind::HostReserved, message))
         };
         hosts.iter().filter_map(problem).collect()
     }
 
-    /// A reservation within a wildcard that leaves out a namespace.
+    /// Finds a reserved host that `wildcard` covers and that `namespace` may not use.
     fn first_reserved_for_others(&self, wildcard: &Host, namespace: &str) -> Option<&str> {
         let prefix = match wildcard {
             Host::Exact(_) => return None,
@@ -131,8 +134,8 @@ impl ReservedHosts {
 
     /// The object that tells the proxies about the reservations.
     ///
-    /// Older agents cannot check namespaces. They get rules without backends instead, which take
-    /// the requests for reserved hosts before another namespace's wildcard can.
+    /// Older agents cannot check namespaces. For them, the object also has rules without backends.
+    /// These rules catch the requests for reserved hosts before another namespace's wildcard can.
     pub fn routes(&self, wildcard_users: &WildcardUsers) -> Routes {
         let mut wildcards = HostMap::default();
         for (wildcard, users) in wildcard_users {

@@ -25,8 +25,8 @@ pub struct Routes {
     /// then contains only the rules that are safe to serve without the policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotated: Option<AnnotatedRules>,
-    /// Replaces `rules` if it is set, in the same way, for rules that use more than older agents
-    /// know. [`Routes::new`] decides that.
+    /// Like `annotated`, replaces `rules` if it is set. It is used for rules with features that
+    /// older agents do not know. See [`Routes::new`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extended: Option<Vec<Rule>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -113,8 +113,9 @@ pub struct Rule {
     /// HTTP/2.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_grpc: bool,
-    /// The proxy's own answer, in place of a backend's. Such a rule precedes all others, whatever
-    /// their listeners' hosts, and has no effect on the requests that it does not match.
+    /// A response that the proxy sends itself, without asking a backend. Such a rule precedes all
+    /// other rules, even those of more specific listeners. It has no effect on requests that it
+    /// does not match.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response: Option<FixedResponse>,
 }

@@ -130,9 +130,11 @@ impl Table {
         Self::from_compiled(&all.into_iter().map(compile).collect::<Vec<_>>())
     }
 
+    /// Builds a table from compiled routes.
+    ///
     /// The control plane sends no listeners with conflicting protocols, but the objects of one
-    /// change may arrive one after the other. Until all have, a Gateway's listener decides, and
-    /// rules for another protocol are left out.
+    /// change may arrive one after the other. Until all have arrived, a Gateway's listener decides
+    /// the protocol, and rules for another protocol are left out.
     pub fn from_compiled<'a>(all: impl IntoIterator<Item = &'a CompiledRoutes>) -> Self {
         let all: Vec<&CompiledRoutes> = all.into_iter().collect();
         let reserved_hosts = all.iter().find_map(|routes| routes.reserved_hosts.clone());
@@ -158,7 +160,7 @@ impl Table {
         table
     }
 
-    /// Adds everything of an object but its rules.
+    /// Adds the settings of an object, which is everything except the rules.
     fn add_settings(&mut self, routes: &CompiledRoutes) {
         self.has_policies |= routes.policy.is_some();
         self.has_restrictions |= routes.policy.as_ref().is_some_and(|it| it.is_restrictive());

@@ -86,9 +86,9 @@ pub struct Version {
 }
 
 impl Version {
-    /// Fills in the defaults, or none of them if they are too large. Writes report that by
-    /// `check_defaults`. Reads do not, so that an object stays readable when its definition gains a
-    /// large default.
+    /// Fills in the defaults. If they are too large, none are filled in. A write reports that case
+    /// through `check_defaults`. A read ignores it, so that an object stays readable when its CRD
+    /// gains a large default.
     pub(crate) fn default(&self, object: &mut Value) {
         let _ =
             apply_defaults(&self.schema.compiled().structural, object, &mut Budget::for_defaults());
@@ -114,7 +114,7 @@ impl CustomKind {
         self.prune_with(prune::prune, object)
     }
 
-    /// The same for an applied configuration.
+    /// Like `prune`, for an applied configuration.
     pub(crate) fn prune_applied(&self, object: &mut Value) -> Result<Vec<String>, schema::Error> {
         self.prune_with(prune::prune_applied, object)
     }
@@ -168,8 +168,8 @@ impl CustomKind {
         self.validate_after(Vec::new(), new, old)
     }
 
-    /// Like `validate`, but appends to the metadata's `errors`, which can also keep the rules from
-    /// being evaluated.
+    /// Like `validate`, but appends to the `errors` found in the metadata. These errors can also
+    /// keep the CEL rules from being evaluated.
     pub(crate) fn validate_after(
         &self,
         mut errors: Vec<FieldError>,
@@ -179,8 +179,8 @@ impl CustomKind {
         let schema = self.schema.compiled();
         errors.extend(schema.validate(new, old));
         if let Some(scale) = &self.scale {
-            // If the stored object already has the same error, its other fields can still be
-            // changed.
+            // An error that the stored object already has is ignored, so that the object's other
+            // fields can still be changed.
             let stored = old.map(|old| scale.validate(old)).unwrap_or_default();
             let found = scale.validate(new).into_iter();
             errors.extend(found.filter(|error| !stored.contains(error)));
@@ -239,7 +239,8 @@ impl CustomKind {
         self.stored.is_none() && revision > self.definition.revision
     }
 
-    /// Applies the defaults of the version that an object is in, which need not be this one.
+    /// Applies the defaults of the version in the object's `apiVersion`, which may differ from this
+    /// version.
     pub(crate) fn default_stored(&self, object: &mut Value) {
         let mut versions = self.definition.versions.iter();
         if let Some(version) = versions.find(|it| object["apiVersion"] == *it.api_version) {
@@ -247,8 +248,8 @@ impl CustomKind {
         }
     }
 
-    /// Converts an object of any version to the storage version. That version's defaults are stored
-    /// too, because reads of it return the stored bytes.
+    /// Converts an object of any version to the storage version. The defaults of the storage
+    /// version are filled in too, because reads of that version return the stored bytes unchanged.
     pub(crate) fn convert_to_storage(&self, object: &mut Value) {
         if let Some(Kind::Custom(stored)) = &self.stored {
             stored.convert_in_place(object);

@@ -12,7 +12,7 @@ pub struct Error {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    #[error("the text is not UTF-8, nor UTF-16 with a byte order mark; save it as UTF-8")]
+    #[error("the text is not UTF-8, nor UTF-16 with a byte order mark. Save the file as UTF-8.")]
     Encoding,
     /// Holds the parser's message.
     #[error("{0}")]
@@ -21,9 +21,9 @@ pub enum Problem {
     Separator,
     #[error("the value does not match its tag !!{0}")]
     Tag(String),
-    #[error("JSON has no infinity and no NaN; put the value in quotes")]
+    #[error("JSON has no infinity and no NaN. Put the value in quotes.")]
     NotFinite,
-    #[error("a key must be a string, a number or a boolean; is this a template with `{{{{ }}}}`?")]
+    #[error("a key must be a string, a number or a boolean. Is this a template with `{{{{ }}}}`?")]
     Key,
     #[error("the value of `<<` must be a mapping or a list of mappings")]
     Merge,

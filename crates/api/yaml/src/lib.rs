@@ -1,5 +1,5 @@
 //! Reads YAML into JSON trees as Kubernetes does, so that a manifest means the same in a command, a
-//! request body, the dashboard and a manifests folder.
+//! request body, the dashboard and a directory of manifests.
 //!
 //! Kubernetes reads YAML 1.1, in which `0644` is octal and `yes` is a boolean. [`first_document`]
 //! reads like the API server and the kubelet, and [`documents`] like kubectl. No tag includes a

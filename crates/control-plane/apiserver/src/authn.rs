@@ -85,16 +85,18 @@ impl ApiServer {
         Ok(authenticated(user))
     }
 
-    /// Identifies the user of a certificate that was presented to a node. This replica has not
-    /// verified its signature, so the certificate stays out of the metrics.
+    /// Identifies the user of a certificate that a client has presented to a node. This replica has
+    /// not verified the certificate's signature, so it does not count the certificate in its
+    /// metrics.
     pub fn review_certificate(&self, cert: &ClientCert) -> Result<User, Status> {
         self.user_of_checked_cert(cert).map(authenticated)
     }
 
-    /// Like `authenticate`, but before rejecting a token that this cluster has issued, it catches
-    /// up and tries again: its account or the pod that it is bound to may be missing because this
-    /// replica lags. Likewise, it fetches an OIDC provider's keys again before rejecting a
-    /// signature.
+    /// Like `authenticate`, but tries again before rejecting a token in two cases:
+    ///
+    /// - For a token that this cluster has issued, the replica first catches up with the leader.
+    ///   The token's ServiceAccount or pod may only be missing because this replica lags.
+    /// - For an OIDC token with an unknown signature, the provider's keys are fetched again.
     pub async fn authenticate_with_refresh(
         &self,
         credentials: Credentials<'_>,
@@ -128,8 +130,9 @@ impl ApiServer {
             .or_else(|| self.user_of_service_account_token(token, audiences))
             .or_else(|| {
                 let user = self.options().oidc.verify(token, self.now_unix_ms())?.ok()?;
-                // An OIDC provider may have the URL of `service-account-issuer`. It must not admit
-                // a token that was just refused, for example because its pod is deleted.
+                // An OIDC provider may have the same URL as `service-account-issuer`. It must not
+                // accept a ServiceAccount token that was just refused, for example because the
+                // token's pod is deleted.
                 if self.is_issued_by_cluster(token) {
                     return None;
                 }

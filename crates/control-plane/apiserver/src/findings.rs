@@ -1,4 +1,5 @@
-//! The leader's findings, reduced to what a user may read.
+//! Serves the findings of the leader's health checks. Each user only gets the parts of the report
+//! that they may read.
 
 use std::sync::Arc;
 
@@ -13,8 +14,9 @@ use crate::server::ApiServer;
 const NODES: &str = "nodes";
 const SITES: &[&str] = &["ingresses.networking.k8s.io", "httproutes.gateway.networking.k8s.io"];
 
-/// The main resources of each check. A user who may get all of them can tell that the check has
-/// found nothing. Checks that are not listed concern replicas or the whole cluster.
+/// The main resources of each check. A user who may get all of a check's resources sees all of its
+/// findings, so an empty list means that all is well. Checks that are not listed concern replicas
+/// or the whole cluster.
 static CHECKED_RESOURCES: [(Check, &[&str]); 10] = [
     (Check::ADDRESSES, &["services"]),
     (Check::HTTPS, SITES),
@@ -28,12 +30,13 @@ static CHECKED_RESOURCES: [(Check, &[&str]); 10] = [
     (Check::WORKLOADS, &["deployments.apps", "statefulsets.apps", "daemonsets.apps"]),
 ];
 
-/// Which report a request wants.
+/// How recent a report must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// One that is not older than the request, if the leader can afford that.
+    /// A report that is not older than the request, if the leader can afford to run the checks
+    /// again.
     New,
-    /// That of the leader's last round.
+    /// The report of the leader's last round of checks.
     Cached,
 }
 
@@ -71,7 +74,7 @@ struct View<'a> {
     /// Empty for the whole cluster.
     namespace: &'a str,
     is_superuser: bool,
-    /// Takes a resource, a namespace and a name.
+    /// Whether the user may get an object, given its resource, namespace and name.
     may_get: &'a dyn Fn(&str, &str, &str) -> bool,
 }
 
@@ -111,7 +114,8 @@ impl View<'_> {
             && (self.is_superuser || resources_of(check).is_some_and(|it| it.iter().all(may_get)))
     }
 
-    /// The texts of a check count and name objects of all namespaces, so only superusers get them.
+    /// Describes what a check has covered, as far as this user may know. The original texts count
+    /// and name objects of all namespaces, so only superusers get them.
     fn coverage(&self, coverage: &Coverage) -> Option<Coverage> {
         let resources = resources_of(&coverage.check);
         let is_namespaced = resources.is_some_and(|it| !it.contains(&NODES));
@@ -129,7 +133,7 @@ impl View<'_> {
         Some(Coverage { check: coverage.check.clone(), summary: summary.to_owned(), unchecked })
     }
 
-    /// The reasons why this user cannot conclude from an empty list that all is well.
+    /// The reasons why an empty list of findings does not prove to this user that all is well.
     fn gaps(&self, coverage: &Coverage, resources: &[&str]) -> Vec<String> {
         let denied = resources.iter().copied().filter(|it| !(self.may_get)(it, self.namespace, ""));
         let denied = denied.collect::<Vec<_>>().join(", ");
@@ -142,7 +146,10 @@ impl View<'_> {
         if self.is_superuser || coverage.unchecked.is_empty() {
             return coverage.unchecked.clone();
         }
-        vec!["a part of the cluster was not checked; members of system:masters see why".to_owned()]
+        vec![
+            "a part of the cluster was not checked. Only members of system:masters can see why."
+                .to_owned(),
+        ]
     }
 }
 

@@ -20,7 +20,7 @@ impl KindCache {
         self.0.get(updated).kinds().clone()
     }
 
-    /// The kinds at a snapshot, of which the cache may not have been notified yet.
+    /// The kinds at a snapshot, even if the cache has not been notified of that snapshot yet.
     pub(crate) fn at(&self, snapshot: &Snapshot) -> Kinds {
         updated(&self.0.get(updated), snapshot).kinds().clone()
     }

@@ -1,5 +1,9 @@
-//! What the API server gets from nodes: streams to their agents or kubelets, heartbeat times
-//! and the Leases that show them, resource metrics and their history, and the logs of deleted pods.
+//! Everything that the API server gets from nodes:
+//!
+//! - streams to agents and kubelets
+//! - heartbeat times, and the Leases that show them
+//! - resource metrics and their history
+//! - the logs of deleted pods
 
 pub(crate) mod heartbeats;
 pub(crate) mod kept_logs;

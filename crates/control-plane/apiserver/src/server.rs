@@ -59,7 +59,7 @@ pub struct Options {
     pub requests_in_flight: u32,
     /// Turns off the admission plugin `DenyServiceExternalIPs`.
     pub allow_service_external_ips: bool,
-    /// Without it, the replicas' keys of the cluster settings cannot be changed.
+    /// If this is `None`, the cluster settings that configure replicas cannot be changed.
     pub replica_settings: Option<Arc<dyn ReplicaSettings>>,
     /// `None` turns off the audit log.
     pub auditor: Option<Auditor>,

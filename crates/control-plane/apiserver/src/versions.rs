@@ -202,8 +202,8 @@ pub fn convert_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
     })
 }
 
-/// The size by which pages and chunks count an object. Defaults that its definition gained later
-/// can make a custom object far larger than it is stored.
+/// The size of an object for the limits of pages and chunks. A custom object can be far larger than
+/// its stored form, if its definition has gained defaults since it was stored.
 pub(crate) fn converted_size(kind: &Kind, object: &Object) -> usize {
     let converted = kind.definition().and_then(|_| convert_item(kind, object));
     converted.as_deref().unwrap_or(object).size_bytes()
@@ -231,8 +231,10 @@ pub(crate) fn read(kind: &Kind, object: &Object) -> Value {
 }
 
 /// Whether an object is stored in the current storage version, with that version's defaults.
-/// Otherwise even a write that changes nothing is stored, which is how clients migrate custom
-/// resources, and how a value that equals a new default outlasts that default.
+///
+/// If it is not, even a write that changes nothing is stored. Clients rely on this to migrate
+/// custom resources. It also makes a value that equals a new default permanent, even if the default
+/// changes again.
 pub(crate) fn is_current(kind: &Kind, object: &Object) -> bool {
     kind.definition().is_none() || {
         let stored = object.value();

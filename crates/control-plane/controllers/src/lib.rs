@@ -120,7 +120,8 @@ pub trait Controller: Send + Sync {
     fn initial_keys(&self) -> Vec<WorkKey> {
         Vec::new()
     }
-    /// Whether nodes route traffic by its writes, so that its keys go before all others.
+    /// Whether nodes route traffic based on this controller's writes. The keys of such a controller
+    /// are reconciled before all others.
     fn routes_traffic(&self) -> bool {
         false
     }

@@ -34,7 +34,7 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::f
 /// The attempts to download the certificate of a finalized order. The server already counts that
 /// certificate against its rate limits, so a failed download is worth repeating.
 const DOWNLOAD_ATTEMPTS: Policy = Policy::attempts(3);
-/// The number of characters of a server's text that a message repeats.
+/// The maximum number of characters that a message quotes from the ACME server.
 const MAX_QUOTED_CHARS: usize = 600;
 const REJECTED_IDENTIFIER: &str = "urn:ietf:params:acme:error:rejectedIdentifier";
 
@@ -68,9 +68,10 @@ fn transport(context: &Context, settings: &ClusterSettings) -> Result<Transport,
     Ok(Transport::new(trust, context.network.proxies.clone(), clock))
 }
 
-/// Obtains a certificate, and enters the order and its outcome in the ledger. `owners` are the
-/// objects at whose addresses the challenges are answered. `replaces` names the certificate that
-/// the same server has issued before.
+/// Obtains a certificate, and records the order and its outcome in the ledger.
+///
+/// `owners` are the Ingresses and Gateways at whose addresses the challenges are answered.
+/// `replaces` identifies the previous certificate from the same server, if there is one.
 pub async fn issue(
     context: &Context,
     settings: &ClusterSettings,
@@ -79,8 +80,9 @@ pub async fn issue(
     owners: &[Arc<Object>],
 ) -> Result<Issued, Error> {
     let transport = transport(context, settings)?;
-    // The order goes ahead whatever the result, because this replica may be unable to reach hosts
-    // that the server can. The result decides how long a host waits if its validation fails.
+    // The order is placed even if the self-check fails, because the ACME server may reach hosts
+    // that this replica cannot. The self-check only decides how long a host waits after a failed
+    // validation.
     let unreached = self_check::unreached(context, &order.hosts, owners).await;
     Ledger::update(context, |ledger, now_ms| ledger.begin(order, now_ms)).await?;
     let ordering = async {
@@ -93,8 +95,8 @@ pub async fn issue(
         Ok(_) => ledger.succeed(order, now_ms),
         Err(error) => ledger.fail(order, error, transport.retry_after(), &unreached, now_ms),
     });
-    // Neither failure is a reason to discard a certificate. The order stays entered as failed, and
-    // the scheduler removes challenges that are left over.
+    // The certificate is kept even if one of these two writes fails. In that case the ledger still
+    // counts the order as failed, or the scheduler removes the leftover challenges later.
     let withdrawn = challenges::withdraw(context, |it| order.hosts.contains(&it.host));
     for error in [entered.await.err(), withdrawn.await.err()].into_iter().flatten() {
         tracing::warn!(%error, "failed to record the end of an ACME order");
@@ -102,7 +104,8 @@ pub async fn issue(
     result
 }
 
-/// Looks up or registers the account. Its key is stored first, so no account is ever lost.
+/// Looks up or registers the ACME account. The account's key is stored before the registration, so
+/// a crash cannot lose an account.
 async fn account(
     context: &Context,
     settings: &ClusterSettings,
@@ -142,7 +145,8 @@ async fn place(
         match account.new_order(&NewOrder::new(&identifiers).replaces(replaced)).await {
             Ok(placed) => return Ok(placed),
             Err(error) if transport.retry_after().is_some() => return Err(error.into()),
-            // The server may lack ARI, or count the certificate as replaced or as another's.
+            // The server may not support ARI. It may also consider the old certificate to be
+            // replaced already, or to belong to another account.
             Err(error) => tracing::debug!(%error, "ordering again without `replaces`"),
         }
     }
@@ -152,12 +156,13 @@ async fn place(
     })
 }
 
-/// The error for a refused order. Hosts that the server names as unacceptable count as failed, so
-/// that the others can go on without them.
+/// Builds the error for a refused order. Hosts that the server names as unacceptable count as
+/// failed, so that the next order can leave them out.
 fn refusal(problem: &Problem, hosts: &BTreeSet<String>) -> Error {
     let is_named = |host: &&String| {
         let mut identifiers = problem.subproblems.iter().filter_map(|it| it.identifier.as_ref());
-        // Let's Encrypt only uses subproblems for several hosts, and quotes a single one.
+        // Let's Encrypt only sends subproblems if it rejects several hosts. A single rejected host
+        // appears in quotes in `detail`.
         identifiers.any(|it| matches!(it, Identifier::Dns(name) if name == *host))
             || problem.detail.as_ref().is_some_and(|it| it.contains(&format!("\"{host}\"")))
     };
@@ -168,7 +173,7 @@ fn refusal(problem: &Problem, hosts: &BTreeSet<String>) -> Error {
     if hosts.is_empty() { Error::Refused(detail) } else { Error::Validation { hosts, detail } }
 }
 
-/// Has the hosts of an order validated, and downloads its certificate.
+/// Completes a placed order: lets the server validate the hosts, and downloads the certificate.
 async fn complete(
     context: &Context,
     mut placed: instant_acme::Order,
@@ -200,7 +205,10 @@ async fn complete(
     let issued =
         Issued::new(&order.directory, &order.hosts, order.request_digest(), downloaded?, key_pem)?;
     if issued.not_after_ms <= context.cluster.clock.unix_ms() {
-        return Err(Error::InvalidResponse("the certificate has expired; check the clocks"));
+        return Err(Error::InvalidResponse(
+            "the new certificate has already expired. Check the clocks of the replicas and of the \
+             ACME server.",
+        ));
     }
     Ok(issued)
 }
@@ -216,7 +224,8 @@ async fn pending_challenges(
         let mut authorization = authorization?;
         if authorization.status == AuthorizationStatus::Pending {
             let offered = authorization.challenge(ChallengeType::Http01);
-            let offered = offered.ok_or(Error::InvalidResponse("it does not offer HTTP-01"))?;
+            let offered = offered
+                .ok_or(Error::InvalidResponse("the server does not offer the HTTP-01 challenge"))?;
             let host = offered.identifier().to_string();
             let challenge = Challenge::new(&host, offered.key_authorization().as_str())
                 .filter(|it| it.token() == offered.token && order.hosts.contains(&host));
@@ -263,7 +272,9 @@ impl From<instant_acme::Error> for Error {
         match error {
             instant_acme::Error::Api(problem) => Self::Refused(describe(&problem)),
             instant_acme::Error::Timeout(_) => Self::Timeout,
-            instant_acme::Error::Json(_) => Self::InvalidResponse("expected ACME's JSON"),
+            instant_acme::Error::Json(_) => {
+                Self::InvalidResponse("the body is not the JSON that ACME defines")
+            }
             other => Self::Unreachable(printable(&other.to_string())),
         }
     }
@@ -275,7 +286,8 @@ fn describe(problem: &Problem) -> String {
     printable(&texts.map(String::as_str).collect::<Vec<_>>().join("; "))
 }
 
-/// A server's text as one line of printable ASCII. It may quote what any web server has answered.
+/// Turns a text from the ACME server into one line of printable ASCII. The text is untrusted,
+/// because it may quote the response of any web server.
 fn printable(text: &str) -> String {
     let shown = text.chars().take(MAX_QUOTED_CHARS);
     shown.map(|it| if it.is_ascii_graphic() { it } else { ' ' }).collect()

@@ -23,7 +23,8 @@ pub const DEBOUNCE: Duration = Duration::from_millis(250);
 pub struct Changes {
     store: Store,
     any: Arc<Notify>,
-    /// Whether an object has changed from which the requests follow.
+    /// Set when an object has changed that determines which certificates are requested, such as an
+    /// Ingress or the cluster settings.
     pub in_requests: Arc<AtomicBool>,
     _subscriptions: Vec<Subscription>,
 }
@@ -69,8 +70,9 @@ impl Changes {
         Self { store: store.clone(), any, in_requests, _subscriptions }
     }
 
-    /// Waits until the requests, a requested Secret or one of the issuer's own objects may have
-    /// changed after a revision. Other Secrets are not worth a pass over all requests.
+    /// Waits for a relevant change after `revision`: a change of the certificate requests, of a
+    /// requested Secret, or of one of the issuer's own objects. Changes of other Secrets are
+    /// ignored, because each wake-up costs a pass over all requests.
     pub async fn after(&self, revision: Revision, is_requested: impl Fn(&Key) -> bool) {
         let is_input = |key: &Key| &*key.namespace == SYSTEM_NAMESPACE || is_requested(key);
         let mut cursors = [(SECRETS, revision), (CONFIG_MAPS, revision)];

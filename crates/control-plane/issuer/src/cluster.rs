@@ -21,7 +21,7 @@ const EDIT_ATTEMPTS: Policy = Policy::attempts(3);
 
 pub type Data = BTreeMap<String, String>;
 
-/// What the leader provides.
+/// The access to the cluster that the leader gives to the issuer.
 pub struct Cluster {
     pub backend: Arc<dyn ReplicatedStore>,
     /// Writes are only applied in this term.
@@ -65,7 +65,7 @@ impl Cluster {
         let mut ops = written.map_err(|status| failed(status.message))?;
         match (ops.is_empty(), stored) {
             (true, Some(_)) => return Ok(()),
-            (true, None) => return Err(failed("its namespace is not active".to_owned())),
+            (true, None) => return Err(failed("the namespace is not active".to_owned())),
             (false, _) => ops.append(&mut writer.charges),
         }
         let proposal = Proposal::transaction(ops).fenced(self.term);
@@ -73,7 +73,7 @@ impl Cluster {
         if proposed.map_err(|error| failed(error.to_string()))?.iter().all(OpResult::is_done) {
             Ok(())
         } else {
-            Err(failed("it has changed meanwhile".to_owned()))
+            Err(failed("another request changed the object at the same time".to_owned()))
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The recent orders, from which follows when the next one may begin.
+//! The ledger records recent ACME orders, and decides when the next order may begin.
 //!
-//! The limits are a little below those of Let's Encrypt. The ledger is a ConfigMap, and an order is
-//! entered as failed before it begins, so neither a crash nor a change of leader resets a limit.
-//! Of the limits that different hosts have in common, each namespace gets only a share.
+//! The rate limits are a little below those of Let's Encrypt. The ledger is stored in a ConfigMap.
+//! An order is recorded as failed before it begins, so neither a crash nor a change of leader
+//! resets a limit. Where several hosts count against one limit, each namespace may only use a share
+//! of that limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,16 +26,19 @@ const ORDERS_WITH_RESERVE: Rate = Rate { count: 290, ..ORDERS };
 const FAILED_VALIDATIONS: Rate = Rate { count: 4, window_ms: HOUR_MS };
 const DUPLICATES: Rate = Rate { count: 4, window_ms: WEEK_MS };
 const PER_DOMAIN: Rate = Rate { count: 45, window_ms: WEEK_MS };
-/// The only server to which `PER_DOMAIN` applies. Others would be held back for no reason.
+/// The only server to which `PER_DOMAIN` applies. The limit would delay orders at other servers for
+/// no reason.
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/";
 /// The pause after the first failure. It grows fourfold with each further one.
 const FIRST_BACK_OFF_MS: u64 = MINUTE_MS;
 const MAX_BACK_OFF_MS: u64 = 6 * HOUR_MS;
-/// For a host that has also failed the self-check, and so has probably moved away.
+/// The longest pause for a host that has also failed the self-check. Such a host has probably moved
+/// to another server.
 const MAX_UNREACHED_BACK_OFF_MS: u64 = 24 * HOUR_MS;
-/// An order that did not reach the server has cost nothing.
+/// The longest pause after an order that did not reach the server. It is short, because such an
+/// order does not count against the server's rate limits.
 const MAX_UNREACHABLE_BACK_OFF_MS: u64 = 15 * MINUTE_MS;
-/// The size of the ledger, beyond which the oldest entries are dropped.
+/// The maximum size of the ledger. The oldest entries are dropped to stay below it.
 const MAX_BYTES: usize = 512 << 10;
 
 struct Rate {
@@ -43,12 +47,14 @@ struct Rate {
 }
 
 impl Rate {
-    /// When one more event is allowed after these, which are in order.
+    /// The earliest time at which this rate allows another event. `times_ms` are the times of the
+    /// previous events, in ascending order.
     fn next_ms(&self, times_ms: &[u64]) -> u64 {
         times_ms.iter().rev().nth(self.count - 1).map_or(0, |ms| ms.saturating_add(self.window_ms))
     }
 
-    /// When a namespace is within its share again. `own_ms` are its events among `all_ms`.
+    /// The earliest time at which a namespace is within its share of this rate again. `all_ms` are
+    /// the times of the events of all namespaces, and `own_ms` those of this namespace.
     fn next_in_share_ms(&self, own_ms: &[u64], all_ms: &[u64]) -> u64 {
         let expiry_ms = |ms: &u64| ms.saturating_add(self.window_ms);
         let is_allowed = |at_ms: &u64| {
@@ -81,16 +87,16 @@ pub enum Limit {
     Duplicates,
 }
 
-/// An order, as far as it matters for the limits.
+/// The properties of an ACME order that the rate limits depend on.
 #[derive(Clone)]
 pub struct Order {
     pub directory: String,
     namespace: String,
     pub hosts: BTreeSet<String>,
-    /// Whether it replaces one of the issuer's certificates that is due, and adds no host.
+    /// Whether the order replaces a certificate of this issuer that is due, without adding a host.
     pub is_renewal: bool,
-    /// The digest of the settings. The keys of failures include it, so that correcting the settings
-    /// ends a back-off.
+    /// The digest of the ACME settings. Failures are recorded under keys that include this digest,
+    /// so correcting a setting ends the back-off.
     options: String,
 }
 
@@ -117,27 +123,28 @@ impl Order {
         request_digest(&self.directory, &self.hosts)
     }
 
-    /// The key of the order's failures.
+    /// The key under which failures of this order are recorded.
     fn attempt_key(&self) -> String {
         request_digest(&self.options, &self.hosts)
     }
 
-    /// The key of a host's failed validations in a row.
+    /// The key under which the consecutive failed validations of a host are recorded.
     fn host_key(&self, host: &str) -> String {
         digest([&self.options, "failing host", host])
     }
 
-    /// The key of a count at this order's server.
+    /// The key of a counter for this order's ACME server. `counted` is the kind of counter, and
+    /// `name` is the host or domain, if any.
     fn key(&self, counted: &str, name: &str) -> String {
         digest([&self.directory, counted, name])
     }
 
-    /// The key of the namespace's part of the count at `key`.
+    /// The key that counts how much this order's namespace has contributed to the counter at `key`.
     fn share_key(&self, key: &str) -> String {
         digest([key, &self.namespace])
     }
 
-    /// The keys of the domains against whose limit the certificate counts.
+    /// The keys of the `PER_DOMAIN` counters that the certificate counts against.
     fn domain_keys(&self) -> BTreeSet<String> {
         let is_limited = self.directory.starts_with(LETS_ENCRYPT) && !self.is_renewal;
         if !is_limited {
@@ -147,11 +154,11 @@ impl Order {
     }
 }
 
-/// A server's request to wait.
+/// A `Retry-After` header from the ACME server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryAfter {
     pub until_ms: u64,
-    /// Whether it applies to all orders (status 503), as opposed to one (429).
+    /// Whether the pause applies to all orders (status 503), or only to this order (status 429).
     pub is_overload: bool,
 }
 
@@ -161,7 +168,7 @@ pub struct Ledger {
     /// The latest times of each kind of event, in Unix milliseconds.
     times: BTreeMap<String, Vec<u64>>,
     back_offs: BTreeMap<String, BackOff>,
-    /// The hosts whose last validation has failed, each with the number of failures in a row.
+    /// The hosts whose last validation has failed, each with the number of consecutive failures.
     hosts: BTreeMap<String, (u32, HostBackOff)>,
 }
 
@@ -169,7 +176,7 @@ pub struct Ledger {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HostBackOff {
-    /// The time of the first failure in a row.
+    /// The time of the first of the consecutive failures.
     pub since_ms: u64,
     pub until_ms: u64,
     /// Whether the host had also failed the self-check. The pause is then longer, and ends when the
@@ -204,8 +211,8 @@ impl Ledger {
         context.edit_config_map(NAME, edit).await
     }
 
-    /// The hosts of an order that have to wait. `returned` have passed the self-check since they
-    /// last failed.
+    /// The hosts of an order that must wait after a failed validation. `returned` are the hosts
+    /// that have passed the self-check since their last failure.
     pub fn failing_hosts(
         &self,
         order: &Order,
@@ -235,7 +242,8 @@ impl Ledger {
         let issued = times(&order.request_digest());
         let mut duplicate_ms = DUPLICATES.next_ms(issued);
         if order.is_renewal {
-            // Private authorities issue certificates that last a day or less.
+            // A renewal waits at most an hour, because private CAs issue certificates that last a
+            // day or less.
             duplicate_ms = duplicate_ms.min(issued.last().map_or(0, |ms| ms + HOUR_MS));
         }
         let share = |rate: &Rate, key: &str| {
@@ -282,7 +290,8 @@ impl Ledger {
         }
     }
 
-    /// `unreached` are the hosts that had failed the self-check before the order.
+    /// Records a failed order. `unreached` are the hosts that failed the self-check before the
+    /// order.
     pub fn fail(
         &mut self,
         order: &Order,

@@ -6,11 +6,12 @@
 //!                                        └─ ledger ◀┘
 //! ```
 //!
-//! Level-triggered: each pass compares the requested Secrets with the stored ones. All that a new
-//! leader needs is in the store. The issuer never deletes a Secret, and only replaces one that
-//! still contains what the issuer has written, or that it may take over (`takeover`).
+//! The issuer is level-triggered: each pass compares the requested Secrets with the stored ones.
+//! Everything that a new leader needs is in the store. The issuer never deletes a Secret. It only
+//! replaces a certificate that it has written itself, or that it may take over (see `takeover`).
 //!
-//! Not here: the cluster's own certificates (`kontiki-pki`); answering challenges (the proxies).
+//! This crate does not issue the cluster's internal certificates (see `kontiki-pki`), and does not
+//! answer challenges, which the proxies do.
 
 mod acme;
 mod changes;
@@ -37,8 +38,8 @@ pub use self::cluster::{Cluster, Event};
 /// The namespace of the issuer's own objects.
 const SYSTEM_NAMESPACE: &str = kontiki_apimachinery::cluster_settings::NAMESPACE;
 
-/// Runs until it is dropped. With `local_by_default`, the local authority stands in for missing
-/// Secrets while the settings name no issuer.
+/// Runs the issuer until the future is dropped. If `local_by_default` is set and the cluster
+/// settings name no issuer, the local CA signs stand-in certificates for missing Secrets.
 pub async fn run(cluster: Cluster, local_by_default: bool) -> Infallible {
     let network = acme::Network::system();
     scheduler::run(Arc::new(Context::new(cluster, network)), local_by_default).await
@@ -67,7 +68,8 @@ enum Error {
     #[error("failed to write {object}: {cause}")]
     Write { object: String, cause: String },
     #[error(
-        "the Secret {SYSTEM_NAMESPACE}/{name} is unusable ({cause}); delete it to get a new one"
+        "the Secret {SYSTEM_NAMESPACE}/{name} is unusable: {cause}. Delete the Secret, and \
+         Kontiki creates a new one."
     )]
     OwnSecret { name: String, cause: String },
     #[error("failed to create a key or a certificate: {0}")]
@@ -79,7 +81,7 @@ enum Error {
     #[error("the ACME server refused the order: {0}")]
     Refused(String),
     #[error(
-        "the ACME server could not validate {}; check that the name resolves to this cluster and \
+        "the ACME server could not validate {}. Check that the name resolves to this cluster and \
          that port 80 is open. The server says: {detail}", hosts[0]
     )]
     Validation { hosts: Vec<String>, detail: String },
@@ -91,8 +93,9 @@ enum Error {
     Timeout,
 }
 
-/// Whether a namespace that holds `n_held` of something may take one of the `n_free` that remain.
-/// It can get three quarters of what the others leave, and its first one while any is free.
+/// Whether a namespace that already uses `n_held` units of a shared limit may take one of the
+/// `n_free` remaining units. A namespace can get up to three quarters of what the other namespaces
+/// leave. It always gets its first unit while any unit is free.
 fn is_within_share(n_held: usize, n_free: usize) -> bool {
     n_held < 3 * n_free
 }
@@ -107,7 +110,8 @@ fn digest<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
     hex::encode(&hasher.finalize()[..12])
 }
 
-/// A number below 1,000 that follows from a digest, as a jitter on which all leaders agree.
+/// Derives a number below 1,000 from a digest. It serves as jitter that is the same on every
+/// leader.
 fn thousandths(digest: &str) -> u64 {
     digest.bytes().fold(0, |sum, byte| (sum * 31 + u64::from(byte)) % 1000)
 }

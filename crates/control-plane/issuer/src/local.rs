@@ -1,5 +1,6 @@
-//! The local authority. It is separate from the cluster's, because users add it to their browsers,
-//! and because the API server must not accept what it signs.
+//! The local CA, which signs certificates without an ACME server. It is separate from the cluster's
+//! CA, because users add it to their browsers, and because the API server must not accept the
+//! certificates that it signs.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +16,21 @@ use crate::cluster::{Data, secret_data};
 use crate::secret::{Issued, request_digest};
 use crate::{Context, Error, SYSTEM_NAMESPACE, digest};
 
-/// The name of the Secret with the authority, and of the ConfigMap that publishes its certificate.
+/// The name of the Secret that holds the local CA, and of the ConfigMap that publishes the CA's
+/// certificate.
 pub const NAME: &str = "kontiki-local-ca";
 const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
 const LIFETIME: Duration = Duration::days(90);
 /// Certificates begin this much earlier, for clients whose clocks are behind.
 const BACKDATING: Duration = Duration::hours(1);
 
-/// Identifies the authority, so that replacing it replaces all its certificates.
+/// Identifies the current local CA. When the ID changes, all certificates are issued again.
 pub fn authority_id(snapshot: &Snapshot) -> String {
     let secret = snapshot.find(SECRETS, SYSTEM_NAMESPACE, NAME);
     digest(secret.and_then(|secret| secret_data(&secret).remove("tls.crt")).as_deref())
 }
 
-/// Signs a certificate. The first call creates the authority.
+/// Signs a certificate. The first call creates the local CA.
 pub async fn issue(context: &Context, hosts: &BTreeSet<String>) -> Result<Issued, Error> {
     let now_ms = context.cluster.clock.unix_ms();
     let now = OffsetDateTime::UNIX_EPOCH + std::time::Duration::from_millis(now_ms);
@@ -57,7 +59,7 @@ pub async fn issue(context: &Context, hosts: &BTreeSet<String>) -> Result<Issued
 
 fn generate_authority(now: OffsetDateTime) -> Result<Data, Error> {
     let key = KeyPair::generate()?;
-    // Trust stores confuse authorities that have the same name.
+    // The name includes a digest of the key, because trust stores confuse CAs with the same name.
     let name = format!("Kontiki local authority {}", &digest([&*key.public_key_pem()])[..8]);
     let mut params = params(Vec::new(), &name, now, AUTHORITY_LIFETIME)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -14,11 +14,11 @@ type Claim = (Revision, Arc<str>);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("it is reserved for other namespaces; see the setting reserved-hosts")]
+    #[error("the host is reserved for other namespaces. See the setting reserved-hosts.")]
     Reserved,
     #[error(
-        "an older object of another namespace serves it; an administrator can list this namespace \
-         in the setting reserved-hosts"
+        "an older object of another namespace serves the host. An administrator can list this \
+         namespace for the host in the setting reserved-hosts."
     )]
     Taken,
 }
@@ -36,7 +36,7 @@ impl<'a> HostOwners<'a> {
         Self { reservations, reserved, claims: HostMap::default(), hosts: BTreeSet::new() }
     }
 
-    /// Notes that an object serves a host. Rules for all hosts claim none.
+    /// Records that an object serves a host. A rule that matches all hosts claims no host.
     pub fn claim(&mut self, host: &Host, namespace: &Arc<str>, created: Revision) {
         if *host != Host::Any {
             let claim = (created, Arc::clone(namespace));

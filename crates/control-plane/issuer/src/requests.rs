@@ -25,10 +25,11 @@ const MAX_REFUSALS: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mode {
-    /// The URL of the directory.
+    /// An ACME server, with the URL of its directory.
     Acme(String),
     Local,
-    /// The local authority, without a setting. It never takes the name of a user's Secret.
+    /// The local CA, used because no issuer is configured. Certificates go into stand-in Secrets,
+    /// so the name that the user chose stays free.
     StandIn,
 }
 
@@ -104,7 +105,7 @@ pub fn find(snapshot: &Snapshot, settings: &ClusterSettings, mode: &Mode) -> Vec
             }
             match owner.typed::<WithMetadata>() {
                 Ok(it) if !issuance::opts_out(&it.metadata) => {
-                    // A stand-in is in nobody's way.
+                    // A stand-in has its own name, so it cannot conflict with another issuer.
                     if *mode != Mode::StandIn && issuance::names_other_issuer(&it.metadata) {
                         delegated.insert(reference.secret.clone());
                     }
@@ -169,13 +170,17 @@ impl Request {
         let refusal = if !names::dns1123_subdomain(&self.secret.name).is_empty() {
             "the name of the Secret is invalid or too long".to_owned()
         } else if name.parse::<IpAddr>().is_ok() {
-            "it is an IP address: expected a DNS name".to_owned()
+            "it is an IP address, not a DNS name".to_owned()
         } else if is_acme && name.starts_with("*.") {
-            "HTTP-01 cannot validate a wildcard; list the hosts, or use cert-manager".to_owned()
+            "HTTP-01 cannot validate a wildcard. List the hosts one by one, or use cert-manager."
+                .to_owned()
         } else if let Err(refusal) = owners.check(&name, &self.named.namespace) {
             refusal.to_string()
         } else if self.hosts.len() == MAX_NAMES {
-            format!("a certificate has at most {MAX_NAMES} names; use a second Secret")
+            format!(
+                "a certificate has at most {MAX_NAMES} names. Use a second Secret for the other \
+                 hosts."
+            )
         } else {
             self.hosts.insert(name);
             return;
@@ -212,7 +217,8 @@ fn route_hosts(index: &GatewayIndex) -> RouteHosts {
     found
 }
 
-/// The hostnames of a route count for the namespace of its Gateway, which holds the certificate.
+/// Finds out which namespace was the first to serve each host. The hostnames of a route count for
+/// the namespace of the route's Gateway, because that namespace holds the certificate.
 fn host_owners<'a>(
     snapshot: &Snapshot,
     settings: &'a ClusterSettings,

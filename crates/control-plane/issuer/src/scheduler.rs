@@ -40,9 +40,10 @@ use crate::{Context, Error, Event, acme, is_within_share, local};
 
 /// The number of concurrent jobs, which also bounds the pending challenges.
 const MAX_JOBS: usize = 4;
-/// The longest sleep, after which a change of the wall clock is noticed.
+/// The longest sleep between passes. It limits how long a jump of the wall clock goes unnoticed.
 const MAX_SLEEP_MS: u64 = 60_000;
-/// A Secret must have been missing for this long, because the next manifest may create it.
+/// How long a Secret must be missing before a certificate is issued. The user may be applying
+/// several manifests, of which a later one creates the Secret.
 const MISSING_GRACE_MS: u64 = 2000;
 /// The pause after a job has failed, unless the ledger asks for a longer one.
 const PAUSE_MS: u64 = 10_000;
@@ -56,30 +57,31 @@ const MAX_LISTED_HOSTS: usize = 5;
 struct Progress {
     missing_since_ms: Option<u64>,
     paused_until_ms: u64,
-    /// When the last job has ended.
+    /// When the last job ended.
     finished_ms: u64,
-    /// The newest certificate. It is kept after its write, in case the Secret is deleted when the
-    /// rate limits allow no other.
+    /// The newest certificate. It stays in memory after it is written, so that a deleted Secret can
+    /// be restored while the rate limits allow no new order.
     held: Option<Arc<Issued>>,
     is_stored: bool,
     /// When each lasting warning was last recorded.
     warned_ms: BTreeMap<String, u64>,
-    /// Why the last order failed, for the warnings that outlast the event of the failure.
+    /// Why the last order failed. Later warnings repeat this, because the Event of the failure
+    /// expires.
     last_error: Option<String>,
     /// The hosts that wait after a failed validation, as of this pass.
     failing: BTreeMap<String, HostBackOff>,
     /// The failing hosts that have passed the self-check since the last order.
     returned: BTreeSet<String>,
-    /// When the last self-check has ended.
+    /// When the last self-check ended.
     checked_ms: u64,
     advice: Option<Advice>,
-    /// The digest of what a takeover has replaced.
+    /// The digest of the certificate and key that the last takeover replaced.
     replaced: Option<String>,
 }
 
 enum Outcome {
     Obtained(Request, Result<Issued, Error>),
-    /// Also has the digest of what the write replaces, if it is a takeover.
+    /// A Secret was written. For a takeover, the last field is the digest of the replaced entries.
     Stored(Request, Result<Arc<Issued>, Error>, Option<String>),
     /// The failing hosts of a Secret that have passed the self-check.
     Checked(Key, BTreeSet<String>),
@@ -92,7 +94,7 @@ struct Pass {
     snapshot: Snapshot,
     settings: Arc<ClusterSettings>,
     mode: Mode,
-    /// The ACME directory, or the local authority's id.
+    /// The URL of the ACME directory, or the ID of the local CA.
     authority: String,
     ledger: Ledger,
     now_ms: u64,
@@ -165,7 +167,7 @@ pub async fn run(context: Arc<Context>, local_by_default: bool) -> Infallible {
 }
 
 impl Scheduler {
-    /// Starts the jobs that are due. Returns when the next pass is.
+    /// Starts the jobs that are due. Returns the time of the next pass.
     fn pass(&mut self, pass: &Pass, requests: &[Request]) -> Option<u64> {
         let mut previous = std::mem::take(&mut self.progress);
         let mut served_ms = BTreeMap::<&str, u64>::new();
@@ -196,7 +198,7 @@ impl Scheduler {
         wake_ms
     }
 
-    /// Starts a job for a Secret if it needs one. Returns the time that it waits for, if any.
+    /// Starts a job for a Secret if it needs one. If the Secret has to wait, returns until when.
     fn advance(&mut self, pass: &Pass, request: &Request, progress: &mut Progress) -> Option<u64> {
         progress.failing.clear();
         let stored = pass.snapshot.get(&request.secret);
@@ -257,7 +259,8 @@ impl Scheduler {
         Some(until_ms)
     }
 
-    /// Starts an ACME order for the hosts that may be ordered, or returns the time to wait for.
+    /// Starts an ACME order for the hosts that may be ordered now. If the order has to wait,
+    /// returns until when.
     fn order(
         &mut self,
         pass: &Pass,
@@ -286,12 +289,13 @@ impl Scheduler {
         let is_covered = |host: &String| current.is_some_and(|it| it.covers(host));
         order.is_renewal = own.is_some() && is_due && order.hosts.iter().all(is_covered);
         let Some((until_ms, limit)) = pass.ledger.wait(&order, pass.now_ms) else {
-            // The server only accepts a predecessor that has one of the order's hosts.
+            // The server only accepts `replaces` if the old certificate has a host in common with
+            // the order.
             let replaced = if order.hosts.iter().any(is_covered) { own } else { None };
             self.obtain(pass, request, Some(order), replaced.and_then(|it| it.id.clone()));
             return None;
         };
-        // The event of the failure explains a back-off, until that event expires.
+        // A short back-off needs no warning, because the Event of the failure still explains it.
         if limit != Limit::BackOff || until_ms > pass.now_ms + REPEAT_MS {
             let cause = match &progress.last_error {
                 Some(error) if limit == Limit::BackOff => format!(": {error}"),
@@ -320,9 +324,9 @@ impl Scheduler {
             _ => "not validated",
         };
         let sooner = if next.is_unreached { ", or once the host reaches this cluster" } else { "" };
-        let cause = progress.last_error.as_ref().map(|error| format!(". Last error: {error}"));
+        let cause = progress.last_error.as_ref().map(|error| format!(" Last error: {error}"));
         let message = format!(
-            "{outcome}: {}; the next attempt is at {}{sooner}{}",
+            "{outcome}: {}. The next attempt is at {}{sooner}.{}",
             list(failing()),
             rfc3339(next.until_ms),
             cause.unwrap_or_default()
@@ -330,7 +334,8 @@ impl Scheduler {
         self.warn(request, progress, message, now_ms);
     }
 
-    /// Jobs with a common host take turns, because the server gives them the same challenge.
+    /// Whether a job for `request` may start now. Jobs that have a host in common take turns,
+    /// because the server gives them the same challenge.
     fn has_room_for(&self, request: &Request) -> bool {
         let own = self.running.keys().filter(|it| it.namespace == request.secret.namespace);
         is_within_share(own.count(), MAX_JOBS - self.running.len())
@@ -338,7 +343,8 @@ impl Scheduler {
             && self.running.values().all(|hosts| hosts.is_disjoint(&request.hosts))
     }
 
-    /// Starts an ACME order, or without one asks the local authority.
+    /// Starts a job that obtains a certificate: from the ACME server if there is an `order`, and
+    /// otherwise from the local CA.
     fn obtain(
         &mut self,
         pass: &Pass,
@@ -365,7 +371,8 @@ impl Scheduler {
         }));
     }
 
-    /// Starts a write, which fails if the Secret is no longer `stored`.
+    /// Starts a job that writes the Secret. The write fails if the Secret has changed since
+    /// `stored` was read.
     fn store(&mut self, request: &Request, stored: Option<Arc<Object>>, issued: Arc<Issued>) {
         self.running.insert(request.secret.clone(), BTreeSet::new());
         let context = Arc::clone(&self.context);
@@ -392,7 +399,7 @@ impl Scheduler {
             let withdrawn =
                 acme::challenges::withdraw(&context, |it| left.contains_key(it.token()));
             if let Err(error) = withdrawn.await {
-                tracing::warn!(%error, "failed to remove ACME challenges; retrying");
+                tracing::warn!(%error, "failed to remove leftover ACME challenges, will retry");
                 sleep(Duration::from_millis(PAUSE_MS)).await;
             }
             Outcome::CleanedUp
@@ -437,10 +444,10 @@ impl Scheduler {
                 let end = rfc3339(issued.not_after_ms);
                 let name = &request.secret.name;
                 let mut message =
-                    format!("stored a certificate for {hosts} in {name}; it is valid until {end}");
+                    format!("stored a certificate for {hosts} in {name}. It is valid until {end}.");
                 if replaced.is_some() {
-                    message += ". Kontiki renews this Secret from now on, and has kept the old \
-                                certificate and key in its entries previous-*";
+                    message += " Kontiki renews this Secret from now on. The old certificate and key are \
+                         kept in the Secret's entries previous-*.";
                 }
                 self.record(&request, ISSUED, &message);
                 let progress = self.end_job(&request, None, now_ms);

@@ -24,7 +24,7 @@ const CONTENT_ANNOTATION: &str = "kontiki.io/content-digest";
 /// The [`request_digest`] for which the certificate was issued.
 const REQUEST_ANNOTATION: &str = "kontiki.io/request-digest";
 
-/// Identifies an authority and a set of hosts. A certificate is replaced when either changes.
+/// Identifies a CA and a set of hosts. A certificate is replaced when either changes.
 pub fn request_digest(authority: &str, hosts: &BTreeSet<String>) -> String {
     digest(std::iter::once(authority).chain(hosts.iter().map(String::as_str)))
 }
@@ -37,7 +37,7 @@ pub struct Issued {
     pub request_digest: String,
     pub chain_pem: String,
     pub key_pem: String,
-    /// The local authority's certificate.
+    /// The certificate of the local CA, if that CA has signed the certificate.
     pub ca_pem: Option<String>,
     pub not_after_ms: u64,
 }
@@ -100,16 +100,18 @@ pub struct OwnCertificate {
     /// `local`, or the URL of an ACME directory.
     pub issuer: String,
     pub request_digest: String,
-    /// The name by which the ACME server knows the certificate.
+    /// The identifier by which the ACME server knows the certificate.
     pub id: Option<CertificateIdentifier<'static>>,
-    /// When it is renewed if the server suggests no time.
+    /// When the certificate is renewed if the server suggests no time.
     renew_at_ms: u64,
-    /// When it is renewed at the latest, so that a server's mistake cannot let it expire.
+    /// The latest time for a renewal, so that bad advice from the server cannot let the certificate
+    /// expire.
     deadline_ms: u64,
 }
 
 impl State {
-    /// When the certificate is due because of its age, if it ever is.
+    /// When the certificate must be renewed because of its age. `None` if the issuer does not
+    /// manage the Secret.
     pub fn renewal_time_ms(&self, advice: Option<&Advice>) -> Option<u64> {
         match self {
             Self::Foreign => None,
@@ -158,7 +160,8 @@ fn content_digest(key: &Key, chain_pem: &str) -> String {
     digest([&*key.namespace, &*key.name, chain_pem])
 }
 
-/// Two thirds of the lifetime, less up to a thirtieth of it.
+/// The default renewal time: after two thirds of the lifetime. Jitter moves it earlier by up to a
+/// thirtieth of the lifetime.
 fn renewal_time_ms(certificate: &TlsCertificate, digest: &str) -> u64 {
     let life_ms = certificate.lifetime_ms();
     certificate.not_before_ms + life_ms / 3 * 2 - life_ms / 30_000 * thousandths(digest)

@@ -1,5 +1,5 @@
-//! Chooses the hosts of an order while some have failed validation, so that a host that has moved
-//! away does not hold up the others.
+//! Chooses the hosts of an order when some hosts have failed validation. A host that has moved to
+//! another server must not block the certificate of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,9 @@ use kontiki_routes::certificate::TlsCertificate;
 use crate::ledger::HostBackOff;
 use crate::takeover::at_risk_ms;
 
-/// A failing host stays in its certificate for this fraction of the certificate's life, which is 22
-/// hours of 90 days. A passing fault of its name server then does not cost it the certificate.
+/// A failing host stays in its certificate for the certificate's lifetime divided by this number,
+/// which is 22 hours for 90 days. So a brief outage of the host's name server does not remove the
+/// host from the certificate.
 const GRACE_DIVISOR: u64 = 100;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -18,8 +19,10 @@ pub enum Selection {
     WaitUntil(u64),
 }
 
-/// `failing` are those of `hosts` that may not be ordered now. `is_due` says whether the `current`
-/// certificate has to be replaced even if the new one gains no host.
+/// Chooses the hosts to order now, or the time to wait for.
+///
+/// `failing` are the hosts that may not be ordered now. `is_due` says whether the `current`
+/// certificate must be replaced even if the new one adds no host.
 pub fn select(
     hosts: &BTreeSet<String>,
     failing: &BTreeMap<String, HostBackOff>,

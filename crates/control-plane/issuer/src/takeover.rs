@@ -1,9 +1,10 @@
 //! Decides when the issuer takes over a TLS Secret that somebody else has written.
 //!
-//! It does so on request, or if cert-manager wrote the Secret and has stopped renewing it. A Secret
-//! that a Certificate names never gets here. But tools copy Secrets with their annotations, so a
-//! missing Certificate does not prove that the manager has gone: the issuer also waits until any
-//! manager would have renewed the certificate.
+//! The issuer takes over a Secret if an annotation asks for it, or if cert-manager wrote the Secret
+//! and has stopped renewing it. Secrets that a cert-manager Certificate names are excluded earlier,
+//! in `requests`. A missing Certificate does not prove that cert-manager is gone, because tools
+//! copy Secrets together with their annotations. So the issuer also waits until any other manager
+//! would have renewed the certificate.
 
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_queries::certificates;
@@ -16,7 +17,8 @@ use crate::cluster::secret_data;
 use crate::digest;
 use crate::requests::{Mode, Request};
 
-/// The annotations with which cert-manager marks its Secrets, since and before version 0.11.
+/// The annotations with which cert-manager marks its Secrets. Versions before 0.11 use the second
+/// one.
 const CERT_MANAGER_MARKS: [&str; 2] =
     ["cert-manager.io/certificate-name", "certmanager.k8s.io/certificate-name"];
 const LETS_ENCRYPT_STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/";
@@ -30,42 +32,48 @@ pub struct Takeover {
     pub digest: String,
     is_requested: bool,
     is_immutable: bool,
-    /// cert-manager writes `ca.crt` for private authorities, whose clients may trust no other.
+    /// Whether the Secret has a `ca.crt`. cert-manager writes that entry for a private CA, and the
+    /// clients may trust no other CA.
     has_private_authority: bool,
 }
 
 /// Why a Secret that is due is not taken over.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    #[error("the local authority replaces no certificate of another authority")]
+    #[error("the local CA never replaces a certificate from another CA")]
     LocalAuthority,
-    #[error("it is immutable; delete it to get a new one")]
+    #[error("the Secret is immutable. Delete it to get a new one.")]
     Immutable,
     #[error(
-        "its old certificate was put back after it had been replaced; stop whatever writes the \
-         Secret, and delete it"
+        "the old certificate was put back after Kontiki had replaced it. Stop the tool that \
+         writes the Secret, then delete the Secret."
     )]
     Restored,
-    #[error("clients do not trust the staging server; set certificate-issuer=letsencrypt")]
+    #[error(
+        "clients do not trust the staging server of Let's Encrypt. Set \
+         certificate-issuer=letsencrypt."
+    )]
     Staging,
     #[error(
-        "its ca.crt names a private authority; to replace that, annotate the Secret with \
-         {TAKE_OVER_ANNOTATION}=true"
+        "the entry ca.crt names a private CA. To replace the certificate anyway, annotate the \
+         Secret with {TAKE_OVER_ANNOTATION}=true."
     )]
     PrivateAuthority,
     #[error(
-        "a new certificate would not cover all hosts that it is served for; to accept that, \
-         annotate the Secret with {TAKE_OVER_ANNOTATION}=true"
+        "a new certificate would not cover all hosts that use the Secret. To accept that, \
+         annotate the Secret with {TAKE_OVER_ANNOTATION}=true."
     )]
     FewerHosts,
 }
 
-/// Shortly before a certificate counts as expiring, so that an order that succeeds alarms nobody.
+/// The time at which a certificate must be replaced. It is shortly before the warnings about expiry
+/// begin, so a successful order causes no warning.
 pub fn at_risk_ms(certificate: &TlsCertificate) -> u64 {
     certificate.not_after_ms - certificate.warning_period_ms() / 8 * 9
 }
 
-/// `None` if a Secret, which is not the issuer's, must be left alone.
+/// Decides whether a Secret that the issuer has not written may be taken over. `None` if the Secret
+/// must be left alone.
 pub fn consider(object: &Object) -> Option<Takeover> {
     if object.header.deleting {
         return None;
@@ -77,7 +85,8 @@ pub fn consider(object: &Object) -> Option<Takeover> {
         Some(_) => return None,
         None => false,
     };
-    // An owner, such as a SealedSecret, still manages the Secret, or it would have been collected.
+    // A Secret with an owner, such as a SealedSecret, is still managed by that owner. If the owner
+    // were gone, the garbage collector would have deleted the Secret.
     let is_orphan = object.header.owners.is_empty()
         && CERT_MANAGER_MARKS.iter().any(|mark| annotations.contains_key(*mark));
     if !is_requested && !is_orphan {
@@ -98,7 +107,8 @@ pub fn consider(object: &Object) -> Option<Takeover> {
 }
 
 impl Takeover {
-    /// `replaced` is the digest of what the issuer has last replaced in this Secret.
+    /// Why the Secret cannot be taken over, if there is a reason. `replaced` is the digest of the
+    /// entries that the issuer last replaced in this Secret.
     pub fn obstacle(
         &self,
         request: &Request,

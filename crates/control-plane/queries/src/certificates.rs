@@ -1,4 +1,5 @@
-//! Finds the TLS Secrets of Ingresses and Gateways, and parses each revision of them once.
+//! Finds the TLS Secrets of Ingresses and Gateways. Parsed certificates are cached for each
+//! revision of a Secret.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -29,7 +30,8 @@ pub struct TlsReference {
     pub listener: Option<String>,
 }
 
-/// The references of an Ingress, a Gateway or a ListenerSet, as far as Kontiki serves it.
+/// The TLS references of an Ingress, a Gateway or a ListenerSet. Only what Kontiki serves is
+/// included.
 pub fn references(snapshot: &Snapshot, object: &Object) -> Vec<TlsReference> {
     let resolver = SnapshotResolver(snapshot);
     let mut found = Vec::new();
@@ -55,8 +57,8 @@ pub fn references(snapshot: &Snapshot, object: &Object) -> Vec<TlsReference> {
     found
 }
 
-/// Evaluates a Gateway or a ListenerSet without the others, whose conflicts with it do not matter
-/// for its certificates.
+/// Evaluates a Gateway or a ListenerSet in isolation. Conflicts with other Gateways do not affect
+/// its certificates.
 fn evaluate_alone(snapshot: &Snapshot, object: &Object) -> Option<Parent> {
     let (gateway, sets) = match &object.key.resource {
         GATEWAYS => (object.typed::<Gateway>().ok()?, Vec::new()),
@@ -80,9 +82,9 @@ pub fn challenges_key() -> Key {
     Key::new(CONFIG_MAPS, NAMESPACE, challenges::CONFIG_MAP)
 }
 
-/// The routes that answer the pending challenges, if there are any. A Gateway's dedicated addresses
-/// get the challenges for the hosts of its TLS listeners, unless it uses port 80 for another
-/// protocol.
+/// The routes that answer the pending ACME challenges, if there are any. A Gateway's dedicated
+/// addresses answer the challenges for the hosts of the Gateway's TLS listeners, unless the Gateway
+/// uses port 80 for another protocol.
 pub fn challenge_routes(snapshot: &Snapshot, gateways: &Gateways) -> Option<Routes> {
     let config_map = snapshot.get(&challenges_key())?.typed::<ConfigMap>().ok()?;
     let data = config_map.data.as_ref().filter(|data| !data.is_empty())?;

@@ -15,8 +15,8 @@ use crate::cluster_settings;
 
 const PROXY_PORTS: [i64; 2] = [80, 443];
 
-/// The ends of the image repositories of pod networks. Mounting the CNI directory is no sign of
-/// one, because plugins that join the built-in network do that too.
+/// Pod networks, recognized by the end of their image's repository. A mount of the CNI directory
+/// would be no reliable sign, because plugins that extend the built-in network mount it too.
 const POD_NETWORKS: [(&str, &str); 6] = [
     ("flannel", "Flannel"),
     ("calico/node", "Calico"),
@@ -27,7 +27,7 @@ const POD_NETWORKS: [(&str, &str); 6] = [
 ];
 const METALLB: &str = "metallb/controller";
 
-/// An object's competition with a built-in component, in whole sentences.
+/// Describes how an object competes with a built-in component. Both fields are whole sentences.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Competition {
     pub cause: String,
@@ -41,7 +41,7 @@ pub fn may_compete(workload: &Object) -> bool {
     ["\"hostPort\"", "\"hostNetwork\"", METALLB].iter().any(|sign| json.contains(sign))
 }
 
-/// Examines a Service, or a workload with a pod template.
+/// Checks whether a Service, or a workload with a pod template, competes with a built-in component.
 pub fn competition(snapshot: &Snapshot, object: &Value) -> Option<Competition> {
     let disabled = cluster_settings(snapshot).disabled;
     let subject = format!("{} {}", text(&object["kind"]), text(&object["metadata"]["name"]));
@@ -86,11 +86,14 @@ pub fn competition(snapshot: &Snapshot, object: &Value) -> Option<Competition> {
     })
 }
 
-/// What to do about an object that wants a port of the built-in proxy.
+/// The advice for an object that asks for a port of the built-in proxy.
 pub fn proxy_port_remedy(snapshot: &Snapshot) -> String {
     let disabled = cluster_settings(snapshot).disabled;
     let command = disable_command(Disabled { ingress: true, ..disabled });
-    format!("To use it in place of the proxy, run `{command}`. Otherwise choose another port.")
+    format!(
+        "To give the port to this object instead of the proxy, run `{command}`. Otherwise choose \
+         another port."
+    )
 }
 
 /// The command sets the whole list, so it must repeat the components that are disabled already.
@@ -110,7 +113,8 @@ fn disable_command(disabled: Disabled) -> String {
     format!("kontiki config set disable={}", names.join(","))
 }
 
-/// Whether the repository of a container's image ends with these whole segments.
+/// Whether the repository of a container's image ends with `repository_end`, comparing whole path
+/// segments.
 fn runs_image(container: &Value, repository_end: &str) -> bool {
     let image = text(&container["image"]);
     let name = image.split_once('@').map_or(image, |(name, _digest)| name);
@@ -129,7 +133,8 @@ fn pod_network(pod: &Value) -> Option<&'static str> {
     POD_NETWORKS.into_iter().find(|(image, _)| is_run(*image)).map(|(_, name)| name)
 }
 
-/// With a class of its own, MetalLB leaves the other Services to us.
+/// Whether a pod runs MetalLB without a load balancer class. With a class, MetalLB leaves all other
+/// Services to the built-in load balancer.
 fn is_metallb_without_class(pod: &Value) -> bool {
     items(&pod["containers"]).iter().any(|container| {
         let mut arguments = items(&container["args"]).iter().map(text);
@@ -142,7 +147,7 @@ fn proxy_port(port: &Value, field: &str) -> Option<i64> {
     port[field].as_i64().filter(|number| is_tcp && PROXY_PORTS.contains(number))
 }
 
-/// A port of the proxy that a pod takes at all addresses of its node.
+/// Finds a port of the proxy (80 or 443) that a pod binds on all addresses of its node.
 fn host_port(pod: &Value) -> Option<i64> {
     let field = if pod["hostNetwork"] == true { "containerPort" } else { "hostPort" };
     let containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
@@ -152,8 +157,8 @@ fn host_port(pod: &Value) -> Option<i64> {
         .find_map(|port| proxy_port(port, field))
 }
 
-/// A port of the proxy that a Service asks for at the nodes' addresses, which it gets if the
-/// cluster has no pool.
+/// Finds a port of the proxy (80 or 443) that a LoadBalancer Service asks for at the nodes'
+/// addresses. Services only use those addresses if the cluster has no address pool.
 fn port_at_node_addresses(snapshot: &Snapshot, service: &Value) -> Option<i64> {
     let spec = &service["spec"];
     let settings = cluster_settings(snapshot);
@@ -167,8 +172,8 @@ fn port_at_node_addresses(snapshot: &Snapshot, service: &Value) -> Option<i64> {
     items(&spec["ports"]).iter().find_map(|port| proxy_port(port, "port"))
 }
 
-/// Whether a node with these labels has opened the ports 80 and 443, or tries to. It only does so
-/// while there is something to serve.
+/// Whether the proxy on any selected node has opened the ports 80 and 443, or is trying to. A proxy
+/// only opens them while it has something to serve.
 fn proxy_uses_its_ports(snapshot: &Snapshot, node_selector: &Value) -> bool {
     let is_selected = |node: &Object| {
         let mut labels = node_selector.as_object().into_iter().flatten();

@@ -1,7 +1,8 @@
 //! Decides at which addresses a Gateway is served.
 //!
-//! A Gateway gets addresses of its own from the pool, or by naming those of nodes. An allocator
-//! records the former in its status. All other Gateways share the addresses of the Ingresses.
+//! A Gateway gets dedicated addresses in one of two ways: from the address pool, or by naming
+//! addresses of nodes. The load balancer controller records addresses from the pool in the
+//! Gateway's status. All other Gateways share the addresses of the Ingresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -45,7 +46,8 @@ pub fn gateway_addresses(snapshot: &Snapshot, gateway: &Gateway) -> GatewayAddre
     if is_shared { GatewayAddresses::Shared } else { assigned(snapshot, gateway, pool, &of_pool) }
 }
 
-/// A node's address that a Gateway names serves nothing else, whichever ports the Gateway has.
+/// Gives a Gateway the node addresses that it names, unless that would take traffic from reserved
+/// hosts. Such an address serves nothing but this Gateway, whichever ports the Gateway has.
 fn of_nodes_unless_reserved(
     snapshot: &Snapshot,
     gateway: &Gateway,
@@ -60,8 +62,8 @@ fn of_nodes_unless_reserved(
     }
 }
 
-/// Whether an address is in the pool, and the pool has others of its family. Otherwise everything
-/// has to share it.
+/// Whether a single object can own an address: the address is in the pool, and is not the pool's
+/// only address of its family. An only address is shared by all objects.
 pub(crate) fn is_exclusive(pool: &AddressPool, address: IpAddr) -> bool {
     pool.contains(address) && !pool.has_one_address(address.is_ipv6())
 }
@@ -88,8 +90,11 @@ fn requested(addresses: &[Address]) -> Result<BTreeSet<IpAddr>, GatewayAddresses
     addresses.iter().filter(|address| !address.value.is_empty()).map(parse).collect()
 }
 
-/// The pool's addresses in a Gateway's status, which must include those that it has `requested`.
-/// After a pool has grown from one address, the status still lists that of the Ingresses.
+/// Reads the addresses that the pool has assigned to a Gateway from its status. They must include
+/// all `requested` addresses.
+///
+/// The address of the Ingresses is skipped. The status can still list it after a pool with a single
+/// address has grown.
 fn assigned(
     snapshot: &Snapshot,
     gateway: &Gateway,
@@ -103,10 +108,11 @@ fn assigned(
         .collect();
     match requested.iter().find(|address| !own.contains(*address)) {
         Some(address) => GatewayAddresses::NotAssigned(format!(
-            "it has not been given {address} yet; check that no other object has that address"
+            "it has not been given {address} yet. Check that no other object has that address."
         )),
         None if own.is_empty() => GatewayAddresses::NotAssigned(
-            "it has no address yet; check that the setting address-pool has a free one".to_owned(),
+            "it has no address yet. Check that the setting address-pool has a free address."
+                .to_owned(),
         ),
         None => GatewayAddresses::Own(own.into_iter().collect()),
     }

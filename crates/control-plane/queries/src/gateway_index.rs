@@ -1,7 +1,9 @@
-//! The evaluation of all Gateway API objects, which follows a store from snapshot to snapshot.
+//! Evaluates all Gateway API objects, and keeps the result up to date from one snapshot of the
+//! store to the next.
 //!
-//! The result depends only on the latest snapshot. But a route is only evaluated again if something
-//! that it has read has changed, and the Gateways and the policies each as a whole.
+//! The result depends only on the latest snapshot, but it is computed incrementally. A route is
+//! only evaluated again if an object that it has read has changed. All Gateways are evaluated again
+//! together, and so are all policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Finds the objects of other namespaces that use the same host at the same addresses.
 //!
-//! Namespaces may share a host, but one of them can then take the other's requests, so both are
-//! told. A host in `reserved-hosts` has no conflicts, because only its owners can use it.
+//! Namespaces may share a host, but one namespace can then take the requests of the other, so both
+//! are warned. A host in `reserved-hosts` has no conflicts, because only its owners can use it.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,8 +167,8 @@ impl HostIndex {
 }
 
 impl Place {
-    /// A Gateway's listener does not compete with the same Gateway's routes and ListenerSets, to
-    /// which it hands its host on purpose.
+    /// A Gateway's listener does not compete with the routes and ListenerSets of the same Gateway,
+    /// because it shares its host with them on purpose.
     fn competes_with(&self, other: &Self) -> bool {
         let is_delegated = self.gateway.is_some()
             && self.gateway == other.gateway
@@ -216,7 +216,9 @@ fn problem(host: &str, other: &RouteObject) -> Problem {
     let kind = other.kind();
     let name = other.name();
     let message = format!(
-        "the host {host} is also used by {kind} {name}, so either can get the other's requests; an administrator can list the namespaces that may use it in the setting reserved-hosts"
+        "the host {host} is also used by {kind} {name}, so each of the two can get the other's \
+         requests. An administrator can list the namespaces that may use the host in the setting \
+         reserved-hosts."
     );
     Problem { kind: ProblemKind::HostConflict, message }
 }

@@ -45,7 +45,8 @@ impl IngressIndex {
         self.users.get(key).into_iter().flatten()
     }
 
-    /// The Secrets and Services that an Ingress names. One that cannot be decoded names none.
+    /// The Secrets and Services that an Ingress names. The list is empty if the Ingress cannot be
+    /// decoded.
     pub fn references(object: &Object) -> Vec<Key> {
         let Ok(parsed) = object.typed::<Ingress>() else {
             return Vec::new();

@@ -2,7 +2,7 @@
 //! that a label selector selects, the evaluation and the problems of Ingresses and Gateway API
 //! objects, the cluster-wide settings, and the add-ons that compete with a built-in component.
 //!
-//! Not here: writes, I/O, a clock.
+//! This crate does no writes and no I/O, and does not read the clock.
 
 pub mod certificates;
 mod competition;

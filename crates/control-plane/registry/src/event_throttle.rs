@@ -1,7 +1,8 @@
-//! Makes `Normal` Events give way while the control plane is behind with its work.
+//! Drops most `Normal` Events while the control plane is overloaded.
 //!
-//! They are dropped before they enter the write path, which is most of their cost. Each namespace
-//! keeps a few, so that one team's rollouts do not silence another's.
+//! Events are dropped before they enter the write path, which causes most of their cost. Each
+//! namespace may still write a few, so that one team's rollouts do not suppress the Events of
+//! another team.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,12 +10,15 @@ use std::time::Duration;
 
 use kontiki_base::clock::SharedClock;
 
-/// The Events that a namespace keeps in each period: about those of ten pod starts.
+/// The number of Events that a namespace may write in each period. This is enough for about ten pod
+/// starts.
 const EVENTS_PER_PERIOD: u32 = 50;
 const PERIOD: Duration = Duration::from_secs(60);
-/// Further namespaces keep no Events in a period.
+/// The maximum number of namespaces that are tracked in a period. The Events of further namespaces
+/// are dropped.
 const MAX_NAMESPACES: usize = 16_384;
-/// The throttle ends after this time unless it is confirmed, because the leader may be gone.
+/// The throttle turns itself off after this time unless it is activated again, because the leader
+/// that activated it may be gone.
 const LEASE: Duration = Duration::from_secs(30);
 
 /// One replica's throttle, which its dispatcher, controllers and scheduler share.

@@ -18,8 +18,8 @@ impl ServedKinds {
         &self.kinds
     }
 
-    /// Moves to another snapshot. Reads only the definitions that differ, and returns their
-    /// resources.
+    /// Updates the kinds to another snapshot. Only CRDs that have changed are read. Returns the
+    /// resources of those CRDs.
     pub fn update(&mut self, snapshot: &Snapshot) -> Vec<ResourceId> {
         let definitions = snapshot.collection(CRD_RESOURCE);
         let mut changed = Vec::new();

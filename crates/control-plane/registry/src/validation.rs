@@ -138,9 +138,9 @@ pub(crate) fn differs(new: &Value, old: &Value, ignored: &[&str]) -> bool {
         .any(|field| !ignored.contains(&field.as_str()) && new[field] != old[field])
 }
 
-/// The errors that an update introduces. Those that the stored object has too are ignored, as in
-/// upstream's validation ratcheting: data directories can hold invalid objects, and these must
-/// still get a status and lose their finalizers.
+/// The errors that an update introduces. Errors that the stored object already has are ignored, as
+/// in upstream's validation ratcheting. The store can hold invalid objects, and it must stay
+/// possible to update their status and remove their finalizers.
 pub(crate) fn update_errors(
     kind: &Kind,
     subresource: Option<Subresource>,

@@ -1,5 +1,6 @@
-//! Support for web pages that share the API's origin, such as the dashboard: the parts of this
-//! crate that their handlers need, and their protection from content that the API proxies.
+//! Support for web pages that share the API's origin, such as the dashboard. This module exports
+//! what their handlers need from this crate, and protects the pages from content that the API
+//! proxies.
 
 use axum::Router;
 use axum::extract::Request;

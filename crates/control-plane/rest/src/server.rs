@@ -66,7 +66,8 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many streams a client may reset before they are accepted (protection against rapid reset,
 /// CVE-2023-44487).
 const MAX_PENDING_RESETS: usize = 64;
-/// The same for a gateway: four times its streams, which Go's server allows every client.
+/// `MAX_PENDING_RESETS` for the connection of a gateway: four times the maximum number of streams,
+/// which is what Go's server allows every client.
 const MAX_PENDING_GATEWAY_RESETS: usize = 4 * STREAMS_PER_CONNECTION as usize;
 /// How many protocol errors on single streams a connection may have in its lifetime (protection
 /// against reset floods, CVE-2019-9514).
@@ -212,8 +213,9 @@ fn http_builder() -> Builder<TokioExecutor> {
     builder
 }
 
-/// The settings for users. A client such as curl answers no ping while its output is blocked. If
-/// the client is dead, TCP ends the connection when it gives up on delivering the ping.
+/// The HTTP settings for users' connections. An unanswered ping does not close them, because a
+/// client such as curl answers no ping while its output is blocked. If the client is dead, TCP ends
+/// the connection when it gives up on delivering the ping.
 fn user_http_builder() -> Builder<TokioExecutor> {
     let mut builder = http_builder();
     builder.http2().keep_alive_timeout(kontiki_streaming::DRAIN_TIMEOUT);
@@ -288,7 +290,8 @@ async fn serve_connection(
         let draining = draining.clone();
         let log_timeout = is_log(request.uri().path()).then(|| Arc::clone(&stall_timeout));
         routers.select(&request).clone().oneshot(request).map_ok(|response| {
-            // Unlike a watch, a log cannot be resumed, and its reader may be a pager.
+            // A log gets a longer stall timeout. Unlike a watch, it cannot be resumed, and its
+            // reader may be a pager.
             if response.status().is_success()
                 && let Some(timeout) = log_timeout
             {
@@ -311,7 +314,8 @@ async fn serve_connection(
     }
 }
 
-/// Whether a path is that of a pod's log. A gateway relays it without parsing it.
+/// Whether a path is that of a pod's log. This looks at the text of the path, because a gateway
+/// relays requests without parsing them.
 fn is_log(path: &str) -> bool {
     path.ends_with("/log") && path.rsplit('/').nth(2) == Some("pods")
 }

@@ -38,8 +38,8 @@ pub struct Rejection {
     pub more_reasons: Vec<Cow<'static, str>>,
     /// Whether preemption cannot help (upstream's `UnschedulableAndUnresolvable`).
     pub unresolvable: bool,
-    /// Whether the fault is in the pod or in what it refers to, so that the pod must not be placed
-    /// on any other node either (upstream's `Error`).
+    /// Whether the pod itself, or an object that it refers to, is faulty. The pod must then not be
+    /// placed on any other node either (upstream's `Error`).
     pub is_error: bool,
 }
 
@@ -239,7 +239,10 @@ pub fn normalize_with(scores: &mut [i64], scaled: impl Fn(i64, i64, i64) -> i64)
     let widen = |(min, max): (i64, i64), score: &i64| (min.min(*score), max.max(*score));
     let (min, max) = scores.iter().fold((first, first), widen);
     if max - min >= scores.len() as i64 {
-        return (scores.iter_mut()).for_each(|score| *score = scaled(*score, min, max));
+        for score in scores {
+            *score = scaled(*score, min, max);
+        }
+        return;
     }
     let table: Vec<i64> = (min..=max).map(|score| scaled(score, min, max)).collect();
     for score in scores {

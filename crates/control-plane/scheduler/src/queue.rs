@@ -1,6 +1,6 @@
 //! The scheduling queue. A pending pod is active, in backoff after a failure, or unschedulable
 //! until a relevant cluster event occurs. Active pods are ordered by priority. Within a priority,
-//! namespaces take turns, and the pods of each keep their order of arrival.
+//! namespaces take turns, and the pods of each namespace stay in their order of arrival.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +40,8 @@ pub struct SchedulingQueue {
     pods: BTreeMap<Arc<str>, QueuedPod>,
     active: BTreeSet<ActiveKey>,
     backoff: BTreeSet<(u64, Arc<str>)>,
-    /// Unschedulable pods by the plugins that have rejected them, so that an event only moves those
-    /// that it may help.
+    /// Unschedulable pods, grouped by the mask of the plugins that rejected them. An event then
+    /// only requeues the pods that it may help.
     unschedulable: BTreeMap<u32, BTreeSet<(u64, Arc<str>)>>,
     arrivals: u64,
     /// The namespace of the pod that was popped last.

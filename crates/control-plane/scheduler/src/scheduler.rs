@@ -100,7 +100,7 @@ impl Scheduler {
         self.cache.table.remove(name);
         self.nominated.retain(|_, (node, _)| node != name);
         self.volumes_changed = true; // pods may be waiting for volumes on this node
-        // Its zone may have been the one with the fewest pods.
+        // The removed node's zone may have been the zone with the fewest pods.
         self.requeue(ClusterEvent::PodAssigned, now_ms);
     }
 

@@ -57,7 +57,7 @@ pub enum Op {
     Update {
         key: Key,
         pre: Precondition,
-        /// Its uid must equal the stored one.
+        /// The UID in this header must equal the UID of the stored object.
         header: Header,
         bytes: Bytes,
     },

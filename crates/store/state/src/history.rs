@@ -85,8 +85,8 @@ pub struct Change {
     record: Arc<Object>,
 }
 
-/// The content of a record. Its header is empty, its revision is that of the change, and its
-/// creator is the change's user.
+/// The content of a record. The record's header is empty. Its revision is the revision of the
+/// change, and its creator is the user who made the change.
 #[derive(Serialize, Deserialize)]
 struct Body {
     unix_ms: u64,

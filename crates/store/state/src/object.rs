@@ -43,8 +43,8 @@ pub struct Object {
     pub created: Revision,
     /// Metadata that is available without decoding the bytes.
     pub header: Header,
-    /// The user who created the object, until a change of it is recorded in the history, which then
-    /// keeps the name.
+    /// The user who created the object. It is cleared when the history first records a change of
+    /// the object, because the history then keeps the name.
     pub creator: Option<Arc<str>>,
     content: Content,
     /// CRC-32 of key, header and bytes.
@@ -180,8 +180,9 @@ impl Object {
         self.content.size_bytes()
     }
 
-    /// The length in an encoding other than JSON, if the reader that serves this encoding has
-    /// remembered it. Unlike [`Self::project`], this allocates nothing and is never evicted.
+    /// The size of the object in an encoding other than JSON, if a reader has stored it with
+    /// [`Self::remember_served_size`]. Unlike [`Self::project`], this cache allocates nothing and
+    /// is never evicted.
     pub fn served_size(&self) -> Option<usize> {
         let size_bytes = self.served_size.load(Ordering::Relaxed);
         (size_bytes > 0).then_some(size_bytes as usize)
@@ -193,9 +194,9 @@ impl Object {
         self.served_size.store(size_bytes, Ordering::Relaxed);
     }
 
-    /// Whether a reader has called [`Self::mark_healthy`] for this revision. A reader that visits
-    /// all objects periodically skips these. It cannot use [`Self::project`] for that, whose cache
-    /// is smaller than a large cluster.
+    /// Whether a reader has called [`Self::mark_healthy`] for this revision. A periodic scan of all
+    /// objects uses the mark to skip healthy ones. [`Self::project`] cannot serve that purpose,
+    /// because its cache is too small for a large cluster.
     pub fn is_marked_healthy(&self) -> bool {
         self.is_marked_healthy.load(Ordering::Relaxed)
     }
@@ -256,8 +257,9 @@ impl Object {
         serde_json::from_slice(&self.json()).map_err(|error| self.decode_error(&error))
     }
 
-    /// Like [`Self::try_value`], but null if the bytes do not decode, so that a reader of many
-    /// objects finds no field in a broken one and goes on. Do not base an update on it.
+    /// Like [`Self::try_value`], but returns null if the bytes cannot be decoded. Code that reads
+    /// many objects then finds no fields in the broken object, and continues. Do not base an update
+    /// on the result.
     pub fn value(&self) -> serde_json::Value {
         self.try_value().unwrap_or_default()
     }

@@ -38,11 +38,14 @@ const SMALL_GROWTH_RESERVE_PERCENT: usize = 50;
 /// How far the system may exceed the quota. It has to replace lost pods, but users decide how many
 /// objects the controllers create.
 const SYSTEM_RESERVE_PERCENT: usize = 10;
-/// A namespace that holds more than this part of the quota counts as the one that has filled it.
+/// A namespace that holds more than this percentage of the quota is a large namespace. It is blamed
+/// for filling the store.
 const LARGE_NAMESPACE_PERCENT: usize = 50;
-/// The part of the quota that each other namespace can then still use.
+/// The percentage of the quota that each other namespace can still use while there is a large
+/// namespace.
 const NAMESPACE_SHARE_PERCENT: usize = 10;
-/// How far these shares may exceed the quota. The large namespace cannot get this far.
+/// How far the shares of the other namespaces may exceed the quota. This is more than any reserve
+/// that the large namespace can use.
 const SHARES_RESERVE_PERCENT: usize = SMALL_GROWTH_RESERVE_PERCENT + NAMESPACE_SHARE_PERCENT;
 /// The room for Events, in addition to the quota.
 const EVENTS_PERCENT: usize = 50;
@@ -84,9 +87,9 @@ struct Accounts {
     stored: Usage,
     /// The growth of writes that have been accepted, but not yet applied.
     reserved: Usage,
-    /// The smallest total size of the objects since the limit was set. If it exceeds the limit, the
-    /// reserves are added to it instead, so that a cluster whose quota was lowered still replaces
-    /// its pods.
+    /// The smallest total size of the objects since the limit was set. If this size exceeds the
+    /// limit, the reserves are added to this size instead of the limit. So a cluster whose quota
+    /// was lowered can still replace its pods.
     lowest_bytes: usize,
 }
 
@@ -104,14 +107,15 @@ pub struct Reservation {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Exceeded {
     #[error(
-        "the cluster's store is full: its quota is {} MiB, set by replica {}; delete objects, or give the replicas more memory \
-         or a larger store-quota",
+        "the cluster's store is full: its quota is {} MiB, set by replica {}. Delete objects, or \
+         give the replicas more memory or a larger store-quota.",
         .0.size_bytes >> 20,
         .0.replica
     )]
     Objects(Limit),
     #[error(
-        "the cluster's store has no room for more Events: they may take {} MiB; wait until some expire, or shorten event-ttl",
+        "the cluster's store has no room for more Events: they may take {} MiB. Wait until some \
+         Events expire, or shorten event-ttl.",
         .0.event_bytes() >> 20
     )]
     Events(Limit),
@@ -195,8 +199,9 @@ impl Snapshot {
         self.usage_by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
-    /// Whether one namespace holds most of `room_bytes`, and those of a transaction stay within
-    /// their shares if they grow by `growth`. `part` selects either Events or the other objects.
+    /// Whether a transaction may use the reserve for small namespaces. This requires that one
+    /// namespace holds most of `room_bytes`, and that the transaction's namespaces stay within
+    /// their shares after growing by `growth`. `part` selects either Events or the other objects.
     fn is_within_share(
         &self,
         ops: &[Op],
@@ -205,7 +210,8 @@ impl Snapshot {
         part: fn(Usage) -> usize,
     ) -> bool {
         let exceeds = |usage: Usage, percent: usize| part(usage) > room_bytes / 100 * percent;
-        // A write in a namespace also checks its Namespace, and may claim addresses or ports.
+        // Cluster-scoped operations are ignored in a namespaced write, which also checks its
+        // Namespace and may claim addresses or ports.
         let is_namespaced = ops.iter().any(|op| op.writes() && !op.key().namespace.is_empty());
         let namespaces = ops.iter().map(|op| &op.key().namespace);
         let owners = namespaces.filter(|it| !is_namespaced || !it.is_empty());

@@ -31,7 +31,8 @@ pub struct Snapshot {
     /// and every write updates it.
     pub(crate) digest: u64,
     pub(crate) usage: Usage,
-    /// The parts of `usage`. Cluster-scoped objects count as the namespace with the empty name.
+    /// `usage`, split by namespace. Cluster-scoped objects count for the namespace with the empty
+    /// name.
     pub(crate) usage_by_namespace: OrdMap<Arc<str>, Usage>,
 }
 

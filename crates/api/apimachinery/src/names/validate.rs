@@ -47,7 +47,8 @@ pub fn validate_domain_prefixed_path(errors: &mut Errors, path: Path<'_>, text: 
         Some((domain, value)) if !domain.is_empty() && !value.is_empty() => (domain, value),
         _ => {
             let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-            return errors.invalid(path, text, detail);
+            errors.invalid(path, text, detail);
+            return;
         }
     };
     errors.check(path, domain, dns1123_subdomain);

@@ -1,10 +1,10 @@
-//! Decides whether a container restarts. Agents act on this, and the validation of pod statuses
-//! must allow what they do.
+//! Decides whether a container restarts. Agents act on this decision, and the API server uses the
+//! same rules to validate the pod statuses that agents report.
 
 use k8s_openapi::api::core::v1::Container;
 
-/// The reason why a pod is not ready while all its containers wait for a user to start them.
-/// Such a pod is no endpoint, even of a Service with `publishNotReadyAddresses`.
+/// The reason of the `Ready` condition while all containers of a pod wait for a user to start them.
+/// Such a pod is not an endpoint of any Service, even with `publishNotReadyAddresses`.
 pub const CONTAINERS_STOPPED: &str = "ContainersStopped";
 
 /// Whether a container restarts after `exit_code`, according to its restart rules, its own policy,

@@ -6,9 +6,9 @@
 //! these. For declined input, the caller parses a tree and calls `encode`, which is also the only
 //! source of error messages.
 //!
-//! JSON has its members in the order of their names, and a message in the order of their numbers.
-//! So fields are encoded as they come, and rearranged in the output when their message ends. In
-//! pods, recently translated values are copied (`recent`).
+//! The members of JSON objects are sorted by name, but the fields of a protobuf message are sorted
+//! by number. So fields are encoded as they come, and rearranged in the output when their message
+//! ends. For pods, recently translated values are copied from a cache (`recent`).
 
 mod recent;
 mod scanner;

@@ -19,8 +19,9 @@ pub const LOCAL_PATH_CLASS: &str = "local-path";
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The annotation of a local-path volume with its [`DirectoryState`].
 pub const DIRECTORY_STATE: &str = "storage.kontiki.io/directory";
-/// The label of nodes that can use each other's directories: they have the same value, and their
-/// data directories are named like them and lie side by side.
+/// The label of nodes that run on the same machine and can use each other's volume directories.
+/// Such nodes have the same value. Their data directories are named after the nodes, and have the
+/// same parent directory.
 pub const MACHINE_LABEL: &str = "storage.kontiki.io/machine";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -141,7 +142,7 @@ pub fn claim_reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     }
 }
 
-/// Whether a volume is meant for all nodes of its machine.
+/// Whether a volume can be used by all nodes on its machine (see [`MACHINE_LABEL`]).
 pub fn is_shared_on_machine(volume: &PersistentVolume) -> bool {
     let required = volume.spec.as_ref().and_then(|it| it.node_affinity.as_ref()?.required.as_ref());
     required

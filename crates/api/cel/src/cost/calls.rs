@@ -16,8 +16,8 @@ const FORMAT_COMPARISON_COST: u64 = 7;
 const CONTAINS_IP_COST: u64 = 4;
 const CONTAINS_CIDR_COST: u64 = 7;
 
-/// The cost of a call without its operands, and the size of its result if that is known more
-/// precisely than from its type.
+/// The cost of a call, not counting the operands. The second field is the size of the result, if
+/// more is known about it than its type says.
 type CallCost = (u64, Option<Size>);
 
 /// The operands of a call. The receiver of a member call is the first.

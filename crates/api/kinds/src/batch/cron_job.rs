@@ -19,10 +19,12 @@ use crate::batch::cron::Schedule;
 use crate::pod_spec::{defaults, print, warnings};
 use crate::validation::{SPEC, decode_new};
 
-/// Annotation with the time of the last schedule change. The controller does not catch up on runs
-/// from before that time. Terraform takes any annotation outside `kubernetes.io` for drift.
+/// The annotation with the time of the last change of the schedule. The controller does not catch
+/// up on runs from before that time. The name is below `kubernetes.io`, because Terraform reports
+/// any other annotation as drift.
 pub const RESCHEDULED_ANNOTATION: &str = "kontiki.kubernetes.io/rescheduled";
-/// Its name in earlier releases, which the next update of the CronJob replaces.
+/// The name of [`RESCHEDULED_ANNOTATION`] in earlier releases. The next update of the CronJob
+/// replaces it.
 const OLD_RESCHEDULED_ANNOTATION: &str = "cronjob.kontiki.io/rescheduled";
 /// Leaves room for the 11 characters that are appended to form Job names.
 const MAX_NAME_BYTES: usize = 63 - 11;
@@ -109,7 +111,8 @@ pub fn rescheduled_ms(cron_job: &CronJob) -> Option<u64> {
     kontiki_apimachinery::time::parse(rescheduled(|name| annotation(&cron_job.metadata, name))?)
 }
 
-/// During an upgrade, replicas write either annotation, so the later time counts.
+/// The time of the last change of the schedule. During an upgrade, old and new replicas write
+/// different annotations, so the later of the two times counts.
 fn rescheduled<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
     annotation(RESCHEDULED_ANNOTATION).max(annotation(OLD_RESCHEDULED_ANNOTATION))
 }
@@ -150,11 +153,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_schedule(errors: &mut Errors, path: Path<'_>, schedule: &str) {
     if schedule.is_empty() {
-        return errors.required(path, "");
+        errors.required(path, "");
+        return;
     }
     if schedule.contains("TZ") {
         let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
-        return errors.invalid(path, schedule, detail);
+        errors.invalid(path, schedule, detail);
+        return;
     }
     if let Err(error) = Schedule::parse(schedule, None) {
         errors.invalid(path, schedule, error.to_string());

@@ -122,7 +122,8 @@ fn validate_address(address: &str, address_type: &str, path: &str) -> Vec<FieldE
 
 fn validate_domain_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     if name.is_empty() {
-        return errors.required(path, "");
+        errors.required(path, "");
+        return;
     }
     let name = name.strip_suffix('.').unwrap_or(name);
     let messages = names::dns1123_subdomain(name);

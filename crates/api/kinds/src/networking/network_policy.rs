@@ -177,7 +177,8 @@ fn validate_ip_block(
     };
     let cidr_path = path.child("cidr");
     if block.cidr.is_empty() {
-        return errors.required(cidr_path, "");
+        errors.required(cidr_path, "");
+        return;
     }
     let Some(cidr) = network(errors, cidr_path, &block.cidr) else {
         return;

@@ -61,11 +61,15 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 fn validate_cidrs(errors: &mut Errors, networks: &[String]) {
     let path = SPEC.child("cidrs");
     match networks.len() {
-        0 => return errors.required(path, "at least one CIDR required"),
+        0 => {
+            errors.required(path, "at least one CIDR required");
+            return;
+        }
         1 | 2 => {}
         _ => {
             let spec = ServiceCIDRSpec { cidrs: Some(networks.to_vec()) };
-            return errors.invalid(path, to_value(&spec), "may only hold up to 2 values");
+            errors.invalid(path, to_value(&spec), "may only hold up to 2 values");
+            return;
         }
     }
     for (i, network) in networks.iter().enumerate() {

@@ -39,7 +39,8 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, pod_context: &PodContext<'
 fn validate_regular_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &PodContext<'_>) {
     let containers = &pod_context.spec.containers;
     if containers.is_empty() {
-        return errors.required(*path, "");
+        errors.required(*path, "");
+        return;
     }
     let mut seen = BTreeSet::new();
     for (path, container) in path.items(containers) {

@@ -158,18 +158,21 @@ pub fn validate_field_selector(
     supported: &[&str],
 ) {
     if reference.api_version.or_empty().is_empty() {
-        return errors.required(field_path.child("apiVersion"), "");
+        errors.required(field_path.child("apiVersion"), "");
+        return;
     }
     let path = reference.field_path.as_str();
     if path.is_empty() {
-        return errors.required(field_path.child("fieldPath"), "");
+        errors.required(field_path.child("fieldPath"), "");
+        return;
     }
     if reference.api_version.or_empty() != "v1" {
         let detail = format!(
             "error converting fieldPath: unsupported pod version: {}",
             reference.api_version.or_empty()
         );
-        return errors.invalid(field_path.child("fieldPath"), path, detail);
+        errors.invalid(field_path.child("fieldPath"), path, detail);
+        return;
     }
     if let Some((path, subscript)) = path.strip_suffix("']").and_then(|p| p.split_once("['")) {
         match path {
@@ -191,7 +194,8 @@ pub fn validate_field_selector(
     let known = [ENV_FIELDS, VOLUME_FIELDS, UNEXPOSED_FIELDS];
     if !known.iter().any(|fields| fields.contains(&path)) {
         let detail = format!("error converting fieldPath: field label not supported: {path}");
-        return errors.invalid(field_path.child("fieldPath"), path, detail);
+        errors.invalid(field_path.child("fieldPath"), path, detail);
+        return;
     }
     if !supported.contains(&path) {
         errors.not_supported(field_path.child("fieldPath"), path, supported);

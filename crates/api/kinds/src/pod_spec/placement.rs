@@ -135,7 +135,8 @@ fn validate_field_requirement(
     }
     if requirement.key != "metadata.name" {
         let detail = "not a valid field selector key";
-        return errors.invalid(path.child("key"), requirement.key.as_str(), detail);
+        errors.invalid(path.child("key"), requirement.key.as_str(), detail);
+        return;
     }
     for (path, value) in path.child("values").items(values) {
         errors.check(path, value, names::dns1123_subdomain);

@@ -69,7 +69,8 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         return;
     };
     if spec.os.as_ref().is_some_and(|os| os.name == "windows") {
-        return errors.forbidden(*path, "may not be set for a windows pod");
+        errors.forbidden(*path, "may not be set for a windows pod");
+        return;
     }
     if requirements.claims.is_some() {
         let detail = "claims may not be set for Resources at pod-level";

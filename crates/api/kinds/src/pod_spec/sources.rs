@@ -200,7 +200,8 @@ fn validate_iscsi_name(errors: &mut Errors, path: Path<'_>, name: &str) {
         Some("naa") => is_identifier(32),
         _ => {
             let detail = "must be valid format starting with iqn, eui, or naa";
-            return errors.invalid(path, name, detail);
+            errors.invalid(path, name, detail);
+            return;
         }
     };
     if !is_valid {

@@ -226,11 +226,13 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
     if policy == "None" {
         let Some(config) = config else {
             let detail = "must provide `dnsConfig` when `dnsPolicy` is None";
-            return errors.required(*path, detail);
+            errors.required(*path, detail);
+            return;
         };
         if config.nameservers.or_empty().is_empty() {
             let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-            return errors.required(path.child("nameservers"), detail);
+            errors.required(path.child("nameservers"), detail);
+            return;
         }
     }
     let Some(config) = config else { return };

@@ -99,7 +99,8 @@ fn specified_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
 fn validate_source(errors: &mut Errors, path: &Path<'_>, volume: &Volume, pod: Option<&str>) {
     let mut specified = specified_sources(volume);
     let Some(first) = specified.next() else {
-        return errors.required(*path, "must specify a volume type");
+        errors.required(*path, "must specify a volume type");
+        return;
     };
     validate_source_of_type(errors, path, first, volume, pod);
     for extra in specified {

@@ -83,8 +83,8 @@ pub fn pod(new: &Value, annotations: &Annotations, spec: &PodSpec) -> Vec<String
     warnings
 }
 
-/// The warnings of a workload whose name becomes the prefix of its pods' names. `path` is that of
-/// its pod template.
+/// The warnings for a workload whose name becomes the prefix of its pods' names. `path` is the path
+/// of the pod template.
 pub fn workload(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     if old.is_none() {

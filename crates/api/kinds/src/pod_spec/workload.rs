@@ -44,15 +44,13 @@ pub fn validate_template(
     selector: Option<&LabelSelector>,
 ) {
     if let Some(selector) = selector.filter(|selector| is_malformed(selector)) {
-        return errors.invalid(
-            SPEC.child("selector"),
-            to_value(selector),
-            "invalid label selector",
-        );
+        errors.invalid(SPEC.child("selector"), to_value(selector), "invalid label selector");
+        return;
     }
     let path = SPEC.child("template");
     let Some(template) = template else {
-        return errors.required(path, "");
+        errors.required(path, "");
+        return;
     };
     validate_template_matches(errors, &path, template, selector);
     validate::template(errors, &path, template);

@@ -123,7 +123,8 @@ pub(crate) fn forbid_change(errors: &mut Errors, field: &str, new: &Value, old: 
 
 pub(crate) fn validate_driver_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     if name.is_empty() {
-        return errors.required(path, "");
+        errors.required(path, "");
+        return;
     }
     let name = name.to_lowercase();
     errors.check(path, &name, names::qualified_name);

@@ -28,7 +28,7 @@ const CLAIM_RESOURCES: [&str; 3] =
     ["count/persistentvolumeclaims", "persistentvolumeclaims", "requests.storage"];
 /// The infix between a storage class name and a quota resource.
 pub(super) const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// Follows the name of a DeviceClass in the quota resource for its devices.
+/// The suffix that turns the name of a DeviceClass into the quota resource for its devices.
 pub(super) const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 /// Resources whose count had a name of its own before `count/` was introduced.
 const ALIASED: [&ResourceId; 4] = [REPLICATION_CONTROLLERS, RESOURCE_QUOTAS, SECRETS, CONFIG_MAPS];

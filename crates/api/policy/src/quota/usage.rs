@@ -1,4 +1,4 @@
-//! The usage of a single object.
+//! Computes how much a single object counts against a ResourceQuota.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use kontiki_base::resources::{RESOURCE_CLAIMS, ResourceId};
 use super::names::{self, DEVICE_CLASS, STORAGE_CLASS, count_of};
 
 const STORAGE: &str = "storage";
-/// The most devices that a claim can get (upstream's `AllocationResultsMaxSize`).
+/// The maximum number of devices that a claim can get (upstream's `AllocationResultsMaxSize`).
 const MAX_ALLOCATED_DEVICES: i64 = 32;
 
 fn number(n: usize) -> Quantity {
@@ -170,7 +170,8 @@ fn storage_of(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     Some(larger.round_up())
 }
 
-/// The most devices of each class that a ResourceClaim can get.
+/// The usage of a ResourceClaim: the maximum number of devices of each class that the claim can
+/// get.
 pub(super) fn device_usage(claim: &ResourceClaim) -> Amounts {
     let mut usage = object_count_usage(RESOURCE_CLAIMS);
     let devices = claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
@@ -182,7 +183,8 @@ pub(super) fn device_usage(claim: &ResourceClaim) -> Amounts {
     usage
 }
 
-/// Only one alternative of a request is allocated, so the largest one of each class counts.
+/// The maximum number of devices of each class that a request can get. Only one of its alternatives
+/// is allocated, so the largest alternative of each class counts.
 fn most_devices_by_class(request: &DeviceRequest) -> BTreeMap<&str, i64> {
     let exact =
         request.exactly.iter().map(|it| (&it.device_class_name, &it.allocation_mode, it.count));

@@ -10,7 +10,7 @@ use super::*;
 
 const ROUNDS: u64 = 3000;
 
-/// A public key that needs no private key.
+/// A bare public key, for which a certificate can be signed without the private key.
 struct Subject(&'static SignatureAlgorithm, Vec<u8>);
 
 impl PublicKeyData for Subject {
@@ -52,7 +52,7 @@ fn pem(label: &str, der: &[u8]) -> Vec<u8> {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der)).into()
 }
 
-/// Parses a Secret, and makes the messages that the control plane would make of it.
+/// Parses a Secret, and checks the messages that the control plane would report about it.
 fn parse(chain_pem: &[u8], key_pem: &[u8]) -> Parsed {
     let parsed = TlsCertificate::from_pem(chain_pem, key_pem);
     let problem = problem("web", &parsed, &[Host::from_ingress("a.test")]);
@@ -86,7 +86,8 @@ fn damaged_certificate_is_only_served_with_its_own_key() {
         assert!(parse(&chain_pem, &unsupported).is_err());
     };
     fuzz::run(&corpus, fuzz::BYTES, ROUNDS, &mut target);
-    // Most mutations break an outer length. These keep it, and so reach the inner fields.
+    // Most random mutations break an outer length field. Replacing single bytes keeps the lengths,
+    // so the parser reaches the inner fields.
     for der in &corpus {
         for idx in 0..der.len() {
             for byte in [0, b'9', 0xff] {

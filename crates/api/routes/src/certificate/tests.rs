@@ -110,7 +110,8 @@ fn uncovered_hosts_and_dates_are_problems() {
     assert_eq!(problem("web", &parsed, &hosts[..3]), None);
     assert_eq!(
         problem("web", &parsed, &hosts).unwrap().message,
-        "the certificate in the TLS Secret web is not valid for \"a.test\", \"y.x.b.test\"; it is for \"*.b.test\""
+        "the certificate in the TLS Secret web is not valid for \"a.test\", \"y.x.b.test\". It is \
+         valid for \"*.b.test\"."
     );
     let certificate = parsed.unwrap();
     let at = |now_ms| certificate.date_problem("web", now_ms).map(|problem| problem.message);

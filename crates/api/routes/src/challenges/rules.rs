@@ -9,12 +9,12 @@ use crate::{
     Rule,
 };
 
-/// More than the issuer has pending at any time.
+/// The maximum number of challenges that are served. The issuer never has this many pending.
 const MAX_CHALLENGES: usize = 1024;
 
-/// The routes for the `data` of the ConfigMap. Each challenge is answered on port 80 of the shared
-/// addresses, and of the Gateways' dedicated addresses that `dedicated_addresses` returns for its
-/// host.
+/// Builds the routes for the challenges in the `data` of the ConfigMap. Each challenge is answered
+/// on port 80 of the shared addresses. It is also answered at the Gateway addresses that
+/// `dedicated_addresses` returns for the challenge's host.
 pub fn routes(
     data: &BTreeMap<String, String>,
     dedicated_addresses: impl Fn(&str) -> Vec<IpAddr>,

@@ -27,7 +27,7 @@ pub(super) struct Applicant<'a> {
     pub(super) namespace: &'a str,
     /// The route's hostnames. A route without any has `Host::Any`.
     pub(super) hosts: Vec<Host>,
-    /// Those of `hosts` that are not reserved for other namespaces.
+    /// The entries of `hosts` that are not reserved for other namespaces.
     pub(super) allowed_hosts: Vec<Host>,
     pub(super) resolver: &'a dyn ObjectResolver,
 }
@@ -78,7 +78,7 @@ impl<'a> Applicant<'a> {
             self.hosts.iter().any(|host| host.intersects(&own))
         })?;
         let reserved = self.resolver.reserved_hosts();
-        let message = "its hostnames are reserved for other namespaces";
+        let message = "the hostnames of this route are reserved for other namespaces";
         narrow(&mut listeners, (HOSTNAME_RESERVED, message), |listener| {
             let own = listener.host();
             let is_allowed = reserved.allows(&own, self.namespace);

@@ -1,8 +1,9 @@
 //! Decides which listeners get their ports and hostnames.
 //!
-//! The first claim wins: Ingresses, then Gateways by age, each followed by its ListenerSets. Of the
-//! remaining listeners of one object, those that cannot be told apart all lose, as the Gateway API
-//! requires. Equal listeners of different Gateways are merged, unless they are for TCP or UDP.
+//! The first claim wins. Ingresses come first, then Gateways from the oldest to the newest, each
+//! followed by its ListenerSets. If listeners of the same object cannot be told apart, all of them
+//! lose, as the Gateway API requires. Equal listeners of different Gateways are merged, unless they
+//! are for TCP or UDP.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -107,12 +108,13 @@ impl Claims {
         }
         let oldest = &host.gateways[0];
         if matches!(protocol, ListenerProtocol::Tcp | ListenerProtocol::Udp) {
-            let message = format!("port {port} is used by Gateway {oldest}; choose another port");
+            let message = format!("port {port} is used by Gateway {oldest}. Choose another port.");
             return Err(Refusal::Unavailable(message));
         }
         if (host.protocol, &host.client_validation) != (protocol, &state.client_validation) {
             let message = format!(
-                "Gateway {oldest} has this port and hostname with other TLS settings; choose another port or hostname"
+                "Gateway {oldest} has this port and hostname with other TLS settings. Choose \
+                 another port or hostname."
             );
             return conflict(HOSTNAME_CONFLICT, message);
         }
@@ -136,7 +138,8 @@ impl Claims {
         }
     }
 
-    /// For each Gateway whose listeners overlap with another's, one such Gateway and its port.
+    /// Maps each Gateway whose listeners overlap with those of other Gateways to one of these
+    /// Gateways, and to the port of the overlap.
     pub(super) fn overlaps(&self) -> BTreeMap<&ObjectName, (&ObjectName, u16)> {
         let mut overlaps = BTreeMap::new();
         for (&(_, port, _), claim) in &self.0 {
@@ -172,7 +175,7 @@ fn check_others(
         (transport, _) => {
             return resolver.port_user(address, transport, port).map_or(Ok(()), |user| {
                 let name = transport.as_str();
-                let message = format!("{name} port {port} is used by {user}; choose another port");
+                let message = format!("{name} port {port} is used by {user}. Choose another port.");
                 Err(Refusal::Unavailable(message))
             });
         }
@@ -192,7 +195,8 @@ fn check_others(
         return Err(Refusal::Unavailable(message));
     }
     if hosts.contains(&listener.host.text()) {
-        let message = "an Ingress has this port and hostname with other TLS settings; choose another port or hostname";
+        let message = "an Ingress has this port and hostname with other TLS settings. Choose another port \
+             or hostname.";
         return conflict(HOSTNAME_CONFLICT, message);
     }
     Ok(())

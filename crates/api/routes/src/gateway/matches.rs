@@ -62,14 +62,18 @@ pub(super) fn unusable_regex<'a>(matches: impl Iterator<Item = &'a Match>) -> Op
     let mut n_large = 0;
     for (idx, text) in matches.flat_map(Match::expressions).enumerate() {
         if idx == MAX_REGEXES {
-            return Some(format!("it has more than {MAX_REGEXES} regular expressions; split it"));
+            return Some(format!(
+                "the route has more than {MAX_REGEXES} regular expressions. Split it into several \
+                 routes."
+            ));
         }
         let mut compiled = path::compile_full_proportional(text);
         if matches!(compiled, Err(regex::Error::CompiledTooBig(_))) {
             n_large += 1;
             if n_large > MAX_LARGE_REGEXES {
                 return Some(format!(
-                    "it has more than {MAX_LARGE_REGEXES} regular expressions with large counts; use + or * instead"
+                    "the route has more than {MAX_LARGE_REGEXES} regular expressions with large \
+                     counts of repetitions. Use + or * instead."
                 ));
             }
             compiled = path::compile_full(text);

@@ -67,7 +67,8 @@ pub struct Parent {
     pub key: ParentKey,
     /// The object itself, or the Gateway of a ListenerSet.
     pub gateway: ObjectName,
-    /// Those of the Gateway.
+    /// The addresses of the Gateway. A ListenerSet has the addresses of the Gateway that it
+    /// extends.
     pub addresses: GatewayAddresses,
     /// Set if the object is not accepted, whatever its listeners.
     pub rejection: Option<ConditionReason>,
@@ -265,7 +266,7 @@ fn check_gateway(gateway: &Gateway, addresses: &GatewayAddresses) -> Option<Cond
     }
     gateway.spec.infrastructure.parameters_ref.is_some().then(|| {
         let message =
-            "Kontiki's Gateways have no parameters; remove spec.infrastructure.parametersRef";
+            "Kontiki's Gateways have no parameters. Remove spec.infrastructure.parametersRef.";
         ConditionReason::new("InvalidParameters", message)
     })
 }

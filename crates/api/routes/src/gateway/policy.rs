@@ -129,7 +129,7 @@ fn settings(
             return Err(ConditionReason::new("Invalid", message));
         }
         None if ca_bundles.is_empty() => {
-            let message = "it has no valid CA certificate, so requests to its targets fail";
+            let message = "the policy has no valid CA certificate, so requests to its targets fail";
             return Err(ConditionReason::new("NoValidCACertificate", message));
         }
         None => false,

@@ -96,7 +96,9 @@ pub(super) fn of_listener_settings(
 
 pub(super) fn shared_listener(other: &ObjectName, port: u16) -> Problem {
     let message = format!(
-        "Gateway {other} has the same addresses and an overlapping listener on port {port}, so its routes answer here too; to separate them, give them different hostnames or ports, or addresses of their own with the setting address-pool"
+        "Gateway {other} has the same addresses and an overlapping listener on port {port}, so \
+         its routes answer on this Gateway too. To separate the two Gateways, give them different \
+         hostnames or ports. Or give each its own address with the setting address-pool."
     );
     Problem::new(ProblemKind::SharedListener, message)
 }
@@ -158,12 +160,15 @@ fn ignored_in_rule((idx, rule): (usize, &RouteRule)) -> Vec<Problem> {
     }
     problems.extend(framing_header(rule).map(|name| {
         let field = field("filters");
-        Problem::ignored(format!("{field}: the proxy sets {name} itself, so its change is ignored"))
+        Problem::ignored(format!(
+            "{field}: the proxy sets {name} itself, so the filter's change of this header is \
+             ignored"
+        ))
     }));
     problems
 }
 
-/// A header that delimits a message's body, if one of the rule's filters changes it.
+/// Finds a header that delimits the body of a message and that one of the rule's filters changes.
 fn framing_header(rule: &RouteRule) -> Option<&'static str> {
     let mut changed = rule
         .all_filters()

@@ -34,8 +34,8 @@ impl Referrer<'_> {
         Err(ConditionReason::new("RefNotPermitted", message))
     }
 
-    /// Resolves a reference to a Secret, which need not exist. `invalid` is the reason for a
-    /// reference to another kind.
+    /// Resolves a reference to a Secret, which need not exist. A reference to another kind fails
+    /// with the condition reason `invalid`.
     pub(super) fn secret(
         self,
         reference: &ObjectRef,
@@ -62,8 +62,9 @@ impl Referrer<'_> {
         Err(ConditionReason::new(invalid, message))
     }
 
-    /// The names of the valid CA bundles among `references`, and the first problem of the others.
-    /// `invalid_kind` is the reason for a reference to anything but a ConfigMap.
+    /// Returns the names of the valid CA bundles among `references`, and the problem of the first
+    /// invalid reference. `invalid_kind` is the condition reason for a reference to anything but a
+    /// ConfigMap.
     pub(super) fn ca_bundles(
         self,
         references: &[ObjectRef],
@@ -101,8 +102,8 @@ impl Referrer<'_> {
 }
 
 impl ReferenceGrant {
-    /// Whether the Gateway API's objects of a kind and a namespace may refer to an object of the
-    /// core group in the grant's namespace.
+    /// Whether this grant lets Gateway API objects of `from_kind` in `from_namespace` refer to an
+    /// object of the core group in the grant's namespace.
     pub fn allows(&self, from_kind: &str, from_namespace: &str, kind: &str, name: &str) -> bool {
         let is_from = |it: &ObjectRef| {
             it.group == GROUP

@@ -1,4 +1,5 @@
-//! Reads the status that the controllers of a route's Gateways have written.
+//! Reads the status of a route. The status has one entry for each parent Gateway, written by that
+//! Gateway's controller.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
@@ -6,7 +7,8 @@ use serde::Deserialize;
 use super::backend::BACKEND_NOT_FOUND;
 use super::{CONTROLLER, ParentRef, RouteSpec};
 
-/// A route of any kind. Unlike the type that controllers evaluate, it has the status.
+/// A route of any kind, with its status. The type `Route`, which controllers evaluate, has no
+/// status.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct RouteWithStatus {
@@ -57,12 +59,12 @@ impl RouteParentStatus {
         self.condition("Accepted", "False")
     }
 
-    /// One of the route's references that cannot be resolved, if there are any.
+    /// The condition that reports a reference which cannot be resolved, if there is one.
     pub fn unresolved_reference(&self) -> Option<&Condition> {
         self.condition("ResolvedRefs", "False")
     }
 
-    /// The condition of a type, if it has this status.
+    /// The condition of type `type_`, if it has the given status.
     fn condition(&self, type_: &str, status: &str) -> Option<&Condition> {
         self.conditions.iter().find(|it| it.r#type == type_).filter(|it| it.status == status)
     }

@@ -106,7 +106,10 @@ fn basic_auth(
     let sizes = users.iter().map(|(name, hash)| name.len() + hash.len());
     if sizes.sum::<usize>() > MAX_USERS_BYTES {
         let limit_kib = MAX_USERS_BYTES / 1024;
-        let cause = format!("{named}, which has more than {limit_kib} KiB of users; use auth-url");
+        let cause = format!(
+            "{named}, which has more than {limit_kib} KiB of users. Use auth-url for that many \
+             users."
+        );
         annotations.close(AUTH_SECRET, cause);
         return None;
     }
@@ -181,7 +184,9 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
     let has_fixed_hosts = default_backend(ingress).is_none()
         && spec_rules(ingress).all(|rule| matches!(host(rule), Host::Exact(_)));
     if auth.authority.is_none() && !has_fixed_hosts {
-        let cause = "contains $host, with which clients could choose the service that admits them: name the service, or use neither wildcard hosts, rules without a host nor a default backend";
+        let cause = "contains $host, so clients could choose the service that authenticates them. Name \
+             the service in the URL. Or use only exact hosts: no wildcard, no rule without a \
+             host, and no default backend.";
         annotations.close(AUTH_URL, cause);
     }
     if auth.authority.as_deref().is_some_and(is_node_local_authority) {
@@ -295,7 +300,8 @@ fn client_certificates(annotations: &mut Annotations<'_>, policy: &mut Policy) {
         annotations.ignore_without("auth-tls-", "client certificates");
     } else if annotations.has("auth-tls-secret") {
         policy.closes_hosts = true;
-        let cause = "asks for client certificates, which are not supported; Ingresses for ingress-nginx on the same hosts are closed too";
+        let cause = "asks for client certificates, which are not supported. Other Ingresses for \
+             ingress-nginx on the same hosts answer with 503 too.";
         annotations.close("auth-tls-secret", cause);
     } else if verify.is_some() {
         let cause = "asks for client certificates, which are not supported";

@@ -59,7 +59,7 @@ impl<'a> Annotations<'a> {
         let value = self.unread.remove(name)?;
         let parsed = (syntax.parse)(value);
         if parsed.is_none() {
-            let message = invalid(name, value, syntax.expected) + "; it is ignored";
+            let message = invalid(name, value, syntax.expected) + ". The annotation is ignored.";
             self.problems.push(Problem::ignored(message));
         }
         parsed

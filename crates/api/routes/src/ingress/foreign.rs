@@ -157,7 +157,8 @@ pub fn unsupported(key: &str, value: &str) -> Option<Problem> {
     let is_off = one_of(value, &["", "false", "off", "none"]).is_some();
     (!is_off).then(|| {
         Problem::closed(format!(
-            "annotation {key} may restrict access and is not supported; remove it to serve the Ingress without it"
+            "annotation {key} may restrict access and is not supported. To serve the Ingress \
+             without that restriction, remove the annotation."
         ))
     })
 }

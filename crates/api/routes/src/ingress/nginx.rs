@@ -113,7 +113,8 @@ pub fn translate(
     // of the main Ingress.
     if annotations.essential("canary", BOOL) == Some(true) {
         let message = format!(
-            "this Ingress gets no requests: annotation {PREFIX}canary is not supported; use an HTTPRoute with weights"
+            "this Ingress gets no requests: annotation {PREFIX}canary is not supported. Use an \
+             HTTPRoute with weights instead."
         );
         annotations.problems.push(Problem::new(ProblemKind::NotServed, message));
         rules.clear();
@@ -145,7 +146,10 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
     let mut n_large = 0;
     for (idx, path) in paths.filter(|it| matches!(it, PathMatch::Regex(_))).enumerate() {
         if idx == MAX_REGEXES {
-            let cause = format!("it has more than {MAX_REGEXES} regular expressions; split it");
+            let cause = format!(
+                "the Ingress has more than {MAX_REGEXES} regular expressions. Split it into \
+                 several Ingresses."
+            );
             problems.push(Problem::closed(cause));
         }
         let mut compiled = (idx < MAX_REGEXES).then(|| path::compile_proportional(path.text()));
@@ -154,7 +158,8 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
             compiled = (n_large <= MAX_LARGE_REGEXES).then(|| path::compile(path.text()));
             if n_large == MAX_LARGE_REGEXES + 1 {
                 problems.push(Problem::closed(format!(
-                    "it has more than {MAX_LARGE_REGEXES} regular expressions with large counts; use + or * instead"
+                    "the Ingress has more than {MAX_LARGE_REGEXES} regular expressions with large \
+                     counts of repetitions. Use + or * instead."
                 )));
             }
         }
@@ -262,7 +267,8 @@ fn origins(annotations: &mut Annotations<'_>) -> Vec<String> {
         syntax::list(&text).partition(|it| is_origin(it));
     annotations.problems.extend(invalid.into_iter().map(|origin| {
         Problem::ignored(format!(
-            "annotation {PREFIX}cors-allow-origin has the invalid origin {}: expected SCHEME://HOST[:PORT]; it is ignored",
+            "annotation {PREFIX}cors-allow-origin has the invalid origin {}: expected \
+             SCHEME://HOST[:PORT]. That origin is ignored.",
             quote(origin)
         ))
     }));

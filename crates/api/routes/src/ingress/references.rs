@@ -1,5 +1,5 @@
-//! Collects all problems of an Ingress: those of its translation, and those of its class, Services
-//! and certificates.
+//! Collects all problems of an Ingress: the problems found while translating it, and problems with
+//! the class, Services and certificates that it refers to.
 
 use k8s_openapi::api::networking::v1::Ingress;
 
@@ -37,7 +37,8 @@ pub fn services(ingress: &Ingress) -> impl Iterator<Item = String> {
         .map(|it| backend("", it).service)
 }
 
-/// The problem of an Ingress that Kontiki does not claim, unless its class is another controller's.
+/// Explains why Kontiki does not serve an Ingress. `None` if the class belongs to another
+/// controller.
 pub fn class_problem(class: Option<&str>, resolver: &dyn Resolver) -> Option<Problem> {
     let cause = match class {
         Some(name) if resolver.ingress_class(name).is_some() => return None,
@@ -45,7 +46,7 @@ pub fn class_problem(class: Option<&str>, resolver: &dyn Resolver) -> Option<Pro
         None => "it has no class".to_owned(),
     };
     let message = format!(
-        "Kontiki does not serve this Ingress, because {cause}; set spec.ingressClassName to {}",
+        "Kontiki does not serve this Ingress, because {cause}. Set spec.ingressClassName to {}.",
         super::CLASS
     );
     Some(Problem::new(ProblemKind::NotServed, message))
@@ -65,7 +66,8 @@ pub fn backend_problem(backend: &Backend, resolver: &dyn Resolver) -> Option<Pro
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
         return invalid(format!(
-            "{name} is of type ExternalName, which is not supported as a backend; use a Service with an EndpointSlice"
+            "{name} is of type ExternalName, which is not supported as a backend. Use a Service \
+             with an EndpointSlice instead."
         ));
     }
     let mut ports = spec.ports.iter().flatten();
@@ -95,6 +97,8 @@ fn check_certificate(
     if resolver.has_issuer() && !is_left_alone && hosts != [Host::Any] {
         return None;
     }
+    // `kontiki compose` recognizes this warning by the words around the semicolon, also in older
+    // releases, so these words must stay.
     let message = format!(
         "the TLS Secret {name} does not exist; until it does, HTTPS needs a default certificate"
     );

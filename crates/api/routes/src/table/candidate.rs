@@ -1,4 +1,5 @@
-//! One match of a rule: its rank, and whether a request satisfies it.
+//! A candidate is one match of a rule. This module ranks candidates, and checks whether a request
+//! satisfies one.
 //!
 //! Rules are ranked as the Gateway API specifies, which also satisfies Ingress: exact path, longest
 //! prefix, method, most headers, most query parameters, oldest object, object name, and position in
@@ -184,8 +185,8 @@ impl Candidate {
         })
     }
 
-    /// Whether the two paths differ in case alone, which shows that their application tells them
-    /// apart.
+    /// Whether the paths of two candidates differ only in case. This shows that the application
+    /// behind them is case-sensitive.
     pub(super) fn differs_in_case_from(&self, other: &Self) -> bool {
         self.path().zip(other.path()).is_some_and(|(one, two)| {
             one.text() != two.text() && one.text().eq_ignore_ascii_case(two.text())

@@ -1,8 +1,9 @@
 //! The compiled forms of custom kinds' schemas, and the cache that limits their memory.
 //!
-//! The store's quota only counts the text of a definition, but a pattern of ten bytes can compile
-//! to megabytes. So the cache owns all compiled forms of a process, and drops the least recently
-//! used. They are compiled again when they are needed, so no request fails because of the limit.
+//! The store's quota only counts the text of a CRD, but a pattern of ten bytes can compile to
+//! megabytes. So one cache owns all compiled schemas of a process, and drops the least recently
+//! used ones. A dropped schema is compiled again when it is needed, so no request fails because of
+//! the limit.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -18,11 +19,12 @@ use super::structural::Structural;
 use super::validate::{MAX_STEPS, validate_value};
 use crate::managed_fields::fieldset::FieldSet;
 
-/// The estimated memory of all compiled schemas. A single larger one is still kept.
+/// The limit on the estimated memory of all compiled schemas. A single schema that exceeds the
+/// limit is still kept.
 const CAPACITY_BYTES: usize = 128 << 20;
 /// The estimated memory for a JSON object of a schema, in the structural and the merge schema.
 const OBJECT_BYTES: usize = 512;
-/// The same for any other JSON value, without its text.
+/// Like `OBJECT_BYTES`, for any other JSON value. The text of a string is counted separately.
 const VALUE_BYTES: usize = 64;
 /// The estimated memory of a field in a CEL type.
 const TYPE_BYTES: usize = 128;
@@ -33,12 +35,14 @@ pub(super) static CACHE: Cache = Cache::new(CAPACITY_BYTES);
 
 pub(super) struct Cache {
     capacity_bytes: usize,
-    /// Only advances when something is compiled, so that using a schema takes no shared lock.
+    /// The logical clock for least-recently-used eviction. It only advances when something is
+    /// compiled, so that using a schema needs no shared lock.
     clock: AtomicU64,
     entries: Mutex<Vec<Arc<Compiled>>>,
 }
 
-/// The schema of one version. All forms but the structural one are built at first use.
+/// The compiled schema of one version. The structural schema is built at once, and the other forms
+/// at their first use.
 pub(crate) struct Compiled {
     cache: &'static Cache,
     size_bytes: AtomicUsize,
@@ -54,7 +58,7 @@ impl Cache {
         Self { capacity_bytes, clock: AtomicU64::new(0), entries: Mutex::new(Vec::new()) }
     }
 
-    /// Compiles an `openAPIV3Schema`, and keeps it until its room is needed.
+    /// Compiles an `openAPIV3Schema`, and caches the result until it is evicted.
     pub(super) fn insert(&'static self, schema: &Value) -> Arc<Compiled> {
         let compiled = Arc::new(Compiled {
             cache: self,
@@ -107,7 +111,8 @@ impl Compiled {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// Counts memory that has been added, and makes room for it.
+    /// Adds `n_bytes` to the size of this schema, and evicts other schemas if the cache is too
+    /// full.
     fn grow(&self, n_bytes: usize) {
         if n_bytes > 0 {
             self.size_bytes.fetch_add(n_bytes, Ordering::Relaxed);
@@ -190,7 +195,8 @@ impl RulesSize {
             size.n_schemas += child.n_schemas;
             size.size_bytes += child.size_bytes;
         }
-        // Each schema on the way to a rule has its own copy of the types below it.
+        // Each schema between the root and a rule keeps its own copy of the CEL types of its
+        // descendants.
         if size.size_bytes > 0 {
             size.size_bytes += size.n_schemas * TYPE_BYTES;
         }

@@ -90,8 +90,8 @@ fn fill(schema: &Structural, value: &mut Value) {
                 }
             }
             if schema.is_embedded {
-                // A definition may declare defaults for fields that metadata does not have.
-                // Metadata that does not decode is reported by validation.
+                // This drops defaults that a CRD declares for fields which metadata does not have.
+                // The error is ignored, because validation reports metadata that cannot be decoded.
                 let _ = check_metadata("ObjectMeta", value);
             }
         }

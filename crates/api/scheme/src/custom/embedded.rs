@@ -1,5 +1,5 @@
-//! Metadata within custom objects: the object's own, and that of embedded resources
-//! (`x-kubernetes-embedded-resource`). Upstream's `schema/objectmeta`.
+//! Handles metadata within custom objects: the metadata of the object itself, and of embedded
+//! resources (`x-kubernetes-embedded-resource`). This is upstream's `schema/objectmeta`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -57,8 +57,8 @@ pub fn is_established(definition: &Value) -> bool {
     is_true(items(&definition["status"]["conditions"]), "Established")
 }
 
-/// Whether the conversion webhook's `caBundle` has a certificate, or is empty, which stands for the
-/// machine's authorities.
+/// Whether the conversion webhook's `caBundle` has a certificate or is empty. An empty bundle
+/// stands for the CAs that the machine trusts.
 pub fn has_usable_ca_bundle(definition: &Value) -> bool {
     let bundle = text(&definition["spec"]["conversion"]["webhook"]["clientConfig"]["caBundle"]);
     let Ok(pem) = STANDARD.decode(bundle) else { return false };

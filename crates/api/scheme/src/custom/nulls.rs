@@ -26,7 +26,8 @@ pub(super) fn report(
         }
         Value::Array(items) => {
             let Some(child) = &schema.items else { return };
-            // Null items are never dropped, so validation reports them.
+            // Null items of a list are skipped here. They are never dropped, so ordinary validation
+            // reports them.
             for (idx, item) in items.iter().enumerate().filter(|(_, item)| !item.is_null()) {
                 report(&path.index(idx), child, item, errors);
             }

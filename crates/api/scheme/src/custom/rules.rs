@@ -222,8 +222,9 @@ struct Evaluation<'b> {
 }
 
 impl Evaluation<'_> {
-    /// `is_unchanged` tells that an enclosing value has not changed. The items of most lists have
-    /// no old value of their own.
+    /// Evaluates the rules for a value and its children. `is_unchanged` says that an enclosing
+    /// value has not changed. It is needed, because the items of most lists have no old value to
+    /// compare with.
     fn node(
         &mut self,
         node: &Node,

@@ -16,9 +16,9 @@ use super::structural::{Additional, Structural, ValueValidation};
 
 /// The maximum number of errors reported for an object.
 pub(super) const MAX_REPORTED: usize = 100;
-/// Steps of one validation: values checked against a schema. Alternatives (`anyOf` and the like)
-/// multiply them, since each one is tried on each value. The largest object without alternatives
-/// takes less than a fifth of this.
+/// The maximum number of steps of one validation. A step checks one value against one schema.
+/// Alternatives (`anyOf` and the like) multiply the steps, because each alternative is tried on
+/// each value. The largest object without alternatives needs less than a fifth of this limit.
 pub const MAX_STEPS: usize = 10_000_000;
 /// Bytes of a string that count as one step.
 const BYTES_PER_STEP: usize = 16;
@@ -294,8 +294,8 @@ impl Validator {
         schemas.iter().filter(|child_schema| self.is_valid(path, child_schema, new)).count()
     }
 
-    /// Reports why a value does not fit the `explained` alternatives, and then the rule that this
-    /// breaks.
+    /// Reports why a value does not fit the `explained` alternatives. Then reports the rule, such
+    /// as `anyOf`, that the value breaks as a result.
     fn report_junctor(
         &mut self,
         path: &Path<'_>,
@@ -326,8 +326,9 @@ impl Validator {
                     if self.is_done() {
                         return;
                     }
-                    // The old object has been converted to the new one's version, so its type
-                    // would always count as unchanged.
+                    // `apiVersion` and `kind` are always validated. The old object has been
+                    // converted to the version of the new one, so they would always count as
+                    // unchanged.
                     let is_type = path.is_empty() && matches!(&**name, "apiVersion" | "kind");
                     let old = if is_type { None } else { old.and_then(|old| old.get(name)) };
                     let child = path.child(name);

@@ -1,5 +1,5 @@
-//! The schema of one version of a CRD. Its compiled forms take many times the memory of its text,
-//! and most clusters have kinds and versions that nobody uses, so they are built on demand.
+//! The schema of one version of a CRD. It is compiled on demand, because the compiled forms take
+//! many times the memory of the text, and most clusters have kinds and versions that nobody uses.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
@@ -27,11 +27,13 @@ impl VersionSchema {
 
     /// The schema as the definition contains it.
     pub(super) fn published(&self) -> Value {
-        // It is within the parser's limit of depth, because its whole definition was.
+        // The schema is within the parser's depth limit, because the whole CRD has been parsed
+        // before.
         serde_json::from_str(&self.json).unwrap_or_default()
     }
 
-    /// The compiled forms. Hold them only briefly, because that keeps the cache from freeing them.
+    /// The compiled forms. Hold the result only briefly, because the cache cannot free it
+    /// meanwhile.
     pub(crate) fn compiled(&self) -> Arc<Compiled> {
         if let Some(compiled) = self.cached() {
             compiled.mark_used();

@@ -58,15 +58,16 @@ impl Kind {
         }
     }
 
-    /// Converts a stored object to this version. A conversion webhook has to be called between the
-    /// two steps.
+    /// Converts a stored object to this version. If the kind has a conversion webhook, call the two
+    /// steps separately, with the webhook in between.
     pub fn from_stored(&self, object: &mut Value) {
         self.default_stored(object);
         self.finish_conversion(object);
     }
 
-    /// Gives a custom object the defaults of the version in which it is stored. A read applies no
-    /// others, or a write of such a value would look like no change.
+    /// Gives a custom object the defaults of the version in which it is stored. A read must not
+    /// apply the defaults of other versions. Otherwise a write of such a value would look like no
+    /// change.
     pub fn default_stored(&self, object: &mut Value) {
         if let Self::Custom(kind) = self {
             kind.default_stored(object);
@@ -76,7 +77,8 @@ impl Kind {
     /// Converts a stored object, or a webhook's result, to this version without defaulting it.
     pub fn finish_conversion(&self, object: &mut Value) {
         if let Self::Custom(kind) = self {
-            return kind.convert_in_place(object);
+            kind.convert_in_place(object);
+            return;
         }
         let Some(conversion) = self.conversion() else {
             return;

@@ -1,10 +1,10 @@
-//! [`MaybeStatic`], the reference to something that is compiled from a kind.
+//! [`MaybeStatic`]: a reference to data that is compiled from a kind, such as its schema.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A built-in kind keeps what it has compiled. A custom kind may drop it to save memory, so hold
-/// this only while you use it.
+/// A reference that is static for a built-in kind, and counted for a custom kind. A custom kind may
+/// drop its compiled data to save memory, so hold the reference only while you use it.
 #[derive(Debug)]
 pub enum MaybeStatic<T: 'static> {
     Static(&'static T),

@@ -185,7 +185,7 @@ impl Kind {
         }
     }
 
-    /// Whether its objects can be written as protobuf; looked up at first use.
+    /// Whether objects of this kind can be encoded as protobuf. This is looked up at first use.
     pub fn has_protobuf(&self) -> bool {
         match self {
             Self::BuiltIn(kind) => *Cache::get(kind)
@@ -199,7 +199,7 @@ impl Kind {
         Gvk { group: self.group(), version: self.version(), kind: self.kind() }
     }
 
-    /// The kind of its lists, such as `PodList`.
+    /// The kind of a list of these objects, such as `PodList`.
     pub fn list_kind(&self) -> String {
         match self {
             Self::BuiltIn(kind) => format!("{}List", kind.kind),
@@ -207,7 +207,7 @@ impl Kind {
         }
     }
 
-    /// Its schema, compiled at first use.
+    /// The schema of the kind, which is compiled at first use.
     pub fn schema(&self) -> MaybeStatic<Schema> {
         match self {
             Self::BuiltIn(kind) => MaybeStatic::Static(compiled_schema(kind)),

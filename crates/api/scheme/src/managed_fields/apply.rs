@@ -76,8 +76,9 @@ impl FieldManager<'_> {
             _ => merged,
         };
         if self.kind.definition().is_some() && last.is_some() {
-            // Pruning drops a field that has lost all its children, even if it is now applied as
-            // null or empty. In a custom object, these differ from an absent field.
+            // The configuration is merged again, because pruning drops a field that has lost all
+            // its children, even if the field is now applied as null or empty. In a custom object,
+            // null and empty differ from an absent field.
             new = merge(self.kind.schema().shape(), &new, config)?;
         }
         let is_spelled_as_stored = *live == new;

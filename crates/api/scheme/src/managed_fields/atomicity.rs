@@ -1,5 +1,5 @@
-//! Adapts the managed fields of a custom object to a schema in which a map or a list has become
-//! atomic: whoever owned a part of it now owns all of it (upstream's
+//! Adapts the managed fields of a custom object after a map or a list in its schema has become
+//! atomic. A manager that owned a part of the value now owns all of it (upstream's
 //! `ReconcileFieldSetWithSchema`). Otherwise an applier could remove what another manager has set.
 
 use serde_json::{Value, json};

@@ -44,8 +44,9 @@ impl FieldManager<'_> {
         let kept = last_view.fields_of(&last_view.convert_to(&pruned));
         let mut dropped = last_view.fields_of(&converted).difference(&kept);
         if self.kind.definition().is_some() {
-            // A map or a list that was once atomic has owners, while its parts have none. The steps
-            // above have emptied it.
+            // If a map or a list was once atomic, it has owners but its parts have none. The steps
+            // above have emptied such a value, so fields that a manager still owns must not count
+            // as dropped.
             for managed in managers.values() {
                 dropped = dropped.difference(&managed.fields);
             }

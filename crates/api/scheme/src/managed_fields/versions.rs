@@ -11,7 +11,8 @@ use super::walk::{self, Comparison};
 use super::writer::FieldManager;
 use crate::kind::{Kind, Subresource};
 
-/// Converts objects whose kind has no built-in conversion, with the answers of a webhook.
+/// Converts objects of a kind that has no built-in conversion, using the responses of its
+/// conversion webhook.
 pub trait Converter: fmt::Debug + Sync {
     /// The object in the version of `to`.
     fn convert(&self, object: &Value, to: &Kind) -> Value;
@@ -30,8 +31,9 @@ impl FieldManager<'_> {
         }
     }
 
-    /// An object in the version of `kind`. A Scale stands for the replicas in every version of a
-    /// custom kind, even where the conversion does not move them to that version's path.
+    /// Converts an object to the version of `kind` for a comparison. If the write is to the Scale
+    /// of a custom kind, the replicas are set at that version's path, even if the conversion does
+    /// not move them there.
     fn comparable<'v>(&self, object: &'v Value, kind: &Kind) -> Cow<'v, Value> {
         let mut converted = self.convert_to(object, kind);
         if let (Some(Subresource::Scale), Kind::Custom(kind)) = (self.subresource, kind)

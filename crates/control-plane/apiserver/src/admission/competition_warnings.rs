@@ -1,5 +1,5 @@
-//! `CompetitionWarnings`: tells whoever installs an add-on that it competes with a built-in
-//! component, and which setting resolves that.
+//! `CompetitionWarnings`: warns a user who installs an add-on that competes with a built-in
+//! component. The warning names the setting that turns the component off.
 
 use futures::future::BoxFuture;
 use kontiki_base::resources::{DAEMON_SETS, DEPLOYMENTS, SERVICES};

@@ -1,5 +1,5 @@
-//! The steps after a webhook or a policy has mutated an object. They treat it like the body of a
-//! request, so that later mutations see its defaults.
+//! Processes an object after a webhook or a policy has mutated it. The object is checked and
+//! defaulted like the body of a request, so that later mutations see the defaults.
 
 use kontiki_apimachinery::messages::STRICT_DECODING_ERROR;
 use kontiki_apimachinery::size::Size;
@@ -33,7 +33,9 @@ pub(super) fn decode_mutated(
         Mutator::Policy => size.check("the object that a policy mutated")?,
     }
     if mutator == Mutator::Policy && !object.is_object() {
-        return Err(internal("a policy has replaced the object by another value"));
+        return Err(internal(
+            "a mutating policy replaced the object with a value that is not an object",
+        ));
     }
     let Some(kind) = kind else {
         return Ok(());

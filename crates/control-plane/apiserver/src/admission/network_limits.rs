@@ -56,7 +56,10 @@ fn excess(request: &Request<'_>, object: &Value) -> Option<String> {
         Some("Service") => {
             let count = |field: &str| spec[field].as_array().map_or(0, Vec::len);
             (count("ports") * (1 + count("externalIPs")) > MAX_SERVICE_FRONTENDS).then(|| {
-                format!("it has more than {MAX_SERVICE_FRONTENDS} pairs of a port and an address; split it")
+                format!(
+                    "it has more than {MAX_SERVICE_FRONTENDS} pairs of a port and an address. \
+                     Split it into several Services."
+                )
             })
         }
         _ => route_excess(&request.server.store().snapshot(), object),

@@ -1,9 +1,10 @@
-//! `NetworkShares`: limits the part of every node's rules, routes and ports that one namespace's
-//! Services, Ingresses, routes and Gateways can take.
+//! `NetworkShares`: every node holds the rules, routes and ports of all Services, Ingresses, routes
+//! and Gateways. This plugin keeps one namespace from using up that capacity.
 //!
-//! A namespace may have seven eighths of what the others leave. Only writes that add something are
-//! checked, so stored objects stay served and can be changed. The weight of an object follows from
-//! that object alone, so that the totals can be updated from the changes of the store.
+//! A namespace may use seven eighths of the capacity that other namespaces leave. Only writes that
+//! increase the usage are checked, so stored objects stay served and can be changed. The weight of
+//! an object depends on that object alone, so that the totals can be updated incrementally as the
+//! store changes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,13 +23,13 @@ use serde_json::Value;
 
 use super::{Operation, Phase, Plugin, Request};
 
-/// Something that every node holds for all namespaces.
+/// A capacity of every node that all namespaces share.
 struct Budget {
     resources: &'static [&'static ResourceId],
-    /// How much an object with this spec takes.
+    /// Computes how much of the capacity an object with this spec uses.
     weigh: fn(&ResourceId, &Value) -> u64,
     capacity: u64,
-    /// A namespace may have this much even if others have exceeded the capacity.
+    /// A namespace may always use this much, even if other namespaces have exceeded the capacity.
     min_share: u64,
     unit: &'static str,
 }
@@ -59,7 +60,8 @@ const BUDGETS: [Budget; 3] = [
 
 pub(super) struct NetworkShares;
 
-/// The use of each of `BUDGETS`, as of the last write that was checked against it.
+/// The usage of each budget in `BUDGETS`, as of the last write that was checked against that
+/// budget.
 #[derive(Default)]
 pub(crate) struct NetworkUsage([Mutex<Usage>; BUDGETS.len()]);
 
@@ -124,7 +126,9 @@ impl NetworkUsage {
             return Ok(());
         }
         Err(format!(
-            "the namespace {namespace} would have more than its share of the {} {} that every node has room for, which is seven eighths of those that other namespaces do not use; delete or shrink some of its objects",
+            "the namespace {namespace} would have more than its share of the {} {} that every \
+             node has room for. A namespace may use seven eighths of what other namespaces leave. \
+             Delete or shrink some objects of the namespace.",
             budget.capacity, budget.unit
         ))
     }
@@ -157,7 +161,7 @@ fn budget_index(resource: &ResourceId) -> Option<usize> {
     BUDGETS.iter().position(|budget| budget.resources.contains(&resource))
 }
 
-/// The length of a list. An empty one counts as one item, because it stands for a default.
+/// The length of a list. An empty list counts as one item, because it stands for a default.
 fn n_items(list: &Value) -> u64 {
     items(list).len().max(1) as u64
 }
@@ -166,7 +170,8 @@ fn service_frontends(_: &ResourceId, spec: &Value) -> u64 {
     n_items(&spec["ports"]) * (1 + items(&spec["externalIPs"]).len() as u64)
 }
 
-/// A route counts once for each parent, however many of its listeners it attaches to.
+/// The number of entries that an Ingress or a route adds to the proxies. A route counts once for
+/// each parent, regardless of how many of the parent's listeners it attaches to.
 fn route_entries(resource: &ResourceId, spec: &Value) -> u64 {
     let rules = items(&spec["rules"]).iter();
     if resource == INGRESSES {
@@ -178,7 +183,8 @@ fn route_entries(resource: &ResourceId, spec: &Value) -> u64 {
     n_matches.max(1) * n_items(&spec["hostnames"]) * n_items(&spec["parentRefs"])
 }
 
-/// The sockets that a Gateway or a ListenerSet needs, apart from those that all have in common.
+/// The number of sockets that a Gateway or a ListenerSet needs. The TCP ports 80 and 443 do not
+/// count, because all Gateways share them.
 fn listener_ports(_: &ResourceId, spec: &Value) -> u64 {
     let listeners = items(&spec["listeners"]).iter();
     let ports =

@@ -1,4 +1,4 @@
-//! The plugins that compare the resize of a pod with its node.
+//! Admission plugins that check whether a pod's node can carry out a resize of the pod.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use super::{OperationMatcher, Plugin, Request};
 const RESIZES: &[OperationMatcher] =
     &[OperationMatcher::update(resources::PODS).with_subresource(Subresource::Resize)];
 
-/// `NodeDeclaredFeatureValidator`: a pod can only be resized if its node declares the features that
-/// this needs. No other update that the API accepts needs one.
+/// `NodeDeclaredFeatureValidator`: refuses a resize if the pod's node does not declare the features
+/// that the resize needs. No other update that the API accepts needs a declared feature.
 pub(super) struct DeclaredFeatures;
 
 impl Plugin for DeclaredFeatures {
@@ -113,7 +113,8 @@ impl Resize {
         Ok(Some(Self { old_spec, new_spec, node_name: name, node }))
     }
 
-    /// Describes each resource of which the pod requests more than the whole node has.
+    /// Describes each resource for which the pod's request exceeds the node's total allocatable
+    /// amount.
     fn shortages(&self) -> Vec<String> {
         let requests = totals::requests(&self.new_spec);
         let status = self.node.status.as_ref();

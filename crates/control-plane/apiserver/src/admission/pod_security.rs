@@ -151,8 +151,9 @@ fn pod(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), 
     Ok(())
 }
 
-/// Refuses to run a command as root ([`exec::Request`]) at the level `restricted`. The agent
-/// checks `runAsNonRoot`, which a pod lacks if it is older than its namespace's label.
+/// At the level `restricted`, refuses an [`exec::Request`] that asks to run a command as root. The
+/// agent's own check is not enough: it relies on `runAsNonRoot`, which a pod may lack if it is
+/// older than the label of its namespace.
 fn exec(request: &Request<'_>, options: &Value, effects: &mut Effects) -> Result<(), Status> {
     let words = items(&options["command"]).iter().filter_map(Value::as_str);
     let words: Vec<String> = words.map(str::to_owned).collect();

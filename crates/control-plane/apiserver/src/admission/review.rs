@@ -100,7 +100,7 @@ fn resource_json(kind: &Kind) -> Value {
     json!({"group": kind.group(), "version": kind.version(), "resource": kind.plural()})
 }
 
-/// The client's options, with the kind of the resulting operation: as upstream, a patch has
+/// The client's options, with the kind of the resulting operation. As upstream, a patch has
 /// `UpdateOptions`.
 fn options_json(request: &Request<'_>) -> Value {
     let kind = match request.operation {

@@ -148,7 +148,7 @@ impl Plugin for Validating {
                 .map(|(hook, kind)| hook.call(request, Phase::Validating, kind, new))
                 .collect();
             let replies: Vec<_> = stream::iter(calls).buffered(CONCURRENT_CALLS).collect().await;
-            // The first rejection counts, but the client gets the warnings of all webhooks.
+            // The first rejection is returned, but the client gets the warnings of all webhooks.
             let mut verdict = Ok(());
             for ((hook, _), reply) in hooks.into_iter().zip(replies) {
                 verdict = verdict.and(handle_response(hook, reply, effects).map(drop));

@@ -1,5 +1,6 @@
 //! The queue between requests and the audit log. It is limited in entries and bytes, and requests
-//! never wait for it. Each user has a share, so that nobody's flood hides the requests of others.
+//! never wait for it. Each user may only fill a share of the queue, so that a flood from one user
+//! cannot push the requests of others out of the log.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::authn::service_accounts::limit_key;
 
 /// Maximum number of entries rendered per call.
 const BATCH: usize = 256;
-/// An entry takes at least this much of the quota, so that a share limits their number too.
+/// The minimum size that an entry counts as. This makes a share of the bytes limit the number of
+/// entries too.
 const MIN_ENTRY_BYTES: usize = AUDIT_QUEUE_BYTES / AUDIT_QUEUE_ENTRIES;
 
 pub(super) struct Queue {
@@ -33,11 +35,11 @@ pub(super) fn bounded() -> (Queue, AuditReceiver) {
 }
 
 impl Queue {
-    /// Queues an entry. If its user's share is full, drops it and counts the drop.
+    /// Queues an entry. If the user's share is full, drops the entry and counts it in a metric.
     pub(super) fn put(&self, entry: Entry) {
         METRICS.audit_events_total.inc();
-        // Not the namespace in the request's path, which anybody can choose. The requests that fail
-        // authentication have one share together.
+        // The share is chosen by user. The namespace in the request's path is unsuitable, because
+        // anybody can choose it. All requests that fail authentication use one share.
         let user = entry.received.user.as_ref().map_or("", |user| limit_key(&user.name));
         let mut share = self.quota.share(None).of(user);
         let has_room = share.resize(entry.size_bytes().max(MIN_ENTRY_BYTES) as u64).is_ok();

@@ -36,13 +36,13 @@ pub(crate) enum Rejection {
     Algorithm(String),
     #[error("the signature matches none of the provider's keys")]
     Signature,
-    #[error("the provider's keys have not been fetched yet; see the replica's log")]
+    #[error("the provider's keys have not been fetched yet. See the replica's log for the cause.")]
     NoKeys,
     #[error("the token has expired, according to this replica's clock")]
     Expired,
     #[error("the token is not valid yet, according to this replica's clock")]
     NotYetValid,
-    #[error("the token's audience is none of the configured ones")]
+    #[error("the token's audience is not among the configured audiences")]
     Audience,
     #[error("claim {name:?} {problem}")]
     Claim { name: String, problem: &'static str },
@@ -108,8 +108,8 @@ impl OidcIssuers {
     pub(crate) fn verify(&self, token: &str, now_unix_ms: u64) -> Option<Result<User, Rejection>> {
         let (issuer, token) = self.find(token)?;
         let outcome = issuer.verify(&token, now_unix_ms);
-        // `refresh_keys_for` reports an unknown key, once it is clear that the provider has not
-        // just rotated its keys.
+        // An unknown key is not logged here. `refresh_keys_for` logs it after checking that the
+        // provider has not just rotated its keys.
         if let Err(rejection) = &outcome
             && !rejection.is_unknown_key()
         {

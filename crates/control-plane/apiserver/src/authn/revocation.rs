@@ -87,8 +87,8 @@ impl ClientCert {
             return "the client certificate is malformed or has no common name".to_owned();
         };
         format!(
-            "the client certificate of {:?} is valid from {} to {}, but the server's clock shows {}; correct the clock if it \
-             is wrong, or else replace the certificate",
+            "the client certificate of {:?} is valid from {} to {}, but the server's clock shows \
+             {}. Correct the clock if it is wrong. Otherwise replace the certificate.",
             holder.user.name,
             date(*holder.validity.start()),
             date(*holder.validity.end()),
@@ -219,22 +219,23 @@ impl Record {
         let node = self.name.strip_prefix(NODE_PREFIX);
         if let (Some(node), Some(joined)) = (node, &self.joined) {
             return format!(
-                "the node name {node:?} belongs to another machine, which joined from {} at {}; to keep this machine in the \
-                 cluster, give it another --node-name and a new join token",
+                "the node name {node:?} belongs to another machine, which joined from {} at {}. \
+                 To keep this machine in the cluster, give it another --node-name and a new join \
+                 token.",
                 joined.address,
                 date(joined.unix_s),
             );
         }
         let (holder, advice) = match (node, self.name.strip_prefix(GATEWAY_PREFIX)) {
-            (Some(node), _) => (format!("node {node:?}"), "it needs a new join token"),
-            (_, Some(name)) => (format!("gateway {name:?}"), "it needs a new join token"),
-            _ => (format!("user {:?}", self.name), "ask an administrator for a new one"),
+            (Some(node), _) => (format!("node {node:?}"), "The node needs a new join token"),
+            (_, Some(name)) => (format!("gateway {name:?}"), "The gateway needs a new join token"),
+            _ => (format!("user {:?}", self.name), "Ask an administrator for a new certificate"),
         };
         let when = self
             .revoked
             .as_ref()
             .map_or_else(String::new, |revoked| format!(" at {}", date(revoked.unix_s)));
-        format!("the certificate of {holder} was revoked{when}; {advice}")
+        format!("the certificate of {holder} was revoked{when}. {advice}.")
     }
 }
 

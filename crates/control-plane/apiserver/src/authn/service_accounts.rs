@@ -1,5 +1,5 @@
-//! ServiceAccounts as users: their names and groups, their tokens, and the authentication with
-//! those.
+//! ServiceAccounts as users: user names and groups, issuing tokens, and authenticating with those
+//! tokens.
 //!
 //! A token is a JWT, signed with ES256 by a key that all replicas share. It is valid while its
 //! ServiceAccount exists, and the Pod, Secret or Node that it may be bound to. Issuing a token

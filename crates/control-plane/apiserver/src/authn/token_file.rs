@@ -121,7 +121,8 @@ fn parse_user(columns: &StringRecord, has_quotes: bool, line: usize) -> Option<U
     if has_more_groups {
         tracing::warn!(
             line,
-            "token list: taking all columns after the third as groups; put the groups in quotes to say which are meant"
+            "token list: treating all columns after the third as groups. Put the list of groups \
+             in quotes to show which columns are groups."
         );
     }
     let groups = columns

@@ -1,5 +1,5 @@
-//! The node authorizer: a node can read the objects that its pods refer to, and write those in
-//! which it reports their state.
+//! The node authorizer: a node can read the objects that its pods refer to, and can write the
+//! objects in which it reports status.
 //!
 //! Upstream keeps a graph. Here the pods of a node come from the store's index and are scanned for
 //! each request; the references of a pod are extracted once per revision. `node_restriction`

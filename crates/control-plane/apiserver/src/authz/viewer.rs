@@ -1,4 +1,5 @@
-//! The rights of a user whose request is answered with only those parts that they may read.
+//! Checks read access for endpoints that filter their response, such as `/findings`. Such an
+//! endpoint returns only the parts that the user may read.
 
 use kontiki_base::status::Status;
 use kontiki_policy::rbac::RequestAttributes;
@@ -14,7 +15,7 @@ pub struct Viewer<'a> {
 }
 
 impl ApiServer {
-    /// Admits any user who may use discovery.
+    /// Creates the viewer for a request. Fails unless the user may use API discovery.
     pub async fn viewer<'a>(&'a self, context: &'a Context) -> Result<Viewer<'a>, Status> {
         self.authorize_path(context, "get", "/api").await?;
         let viewer = Viewer { api: self, user: &context.user };
@@ -30,8 +31,8 @@ impl Viewer<'_> {
         self.user.is_in(MASTERS)
     }
 
-    /// `resource` is a plural with its group, such as `deployments.apps`. An empty namespace or
-    /// name stands for all.
+    /// Whether the user may get an object. `resource` is a plural with its group, such as
+    /// `deployments.apps`. An empty namespace or name stands for all.
     pub fn may_get(&self, resource: &str, namespace: &str, name: &str) -> bool {
         let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
         let ask = RequestAttributes {

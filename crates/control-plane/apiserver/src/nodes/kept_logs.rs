@@ -1,7 +1,7 @@
-//! The logs that nodes have kept of failed and deleted pods.
+//! Serves the logs that nodes have kept of failed and deleted pods.
 //!
-//! Nothing records where a deleted pod ran, so a replica asks the nodes when a client does. Whoever
-//! may get a pod's log may get the kept logs of that name.
+//! Nothing records on which node a deleted pod ran, so the replica asks the nodes for each request.
+//! A user who may get the log of a pod may also get the kept logs of pods with that name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use super::usage_history::POD_PREFIX_CHARS;
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
-/// The most nodes that one request asks.
+/// The maximum number of nodes that one request asks.
 const MAX_NODES: usize = 256;
-/// The most events that are decoded in order to find nodes.
+/// The maximum number of Events that are decoded in order to find nodes.
 const MAX_EVENTS: usize = 2000;
 const MAX_WORKLOADS: usize = 64;
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The time for all nodes together, of which many may be down.
+/// The timeout for all nodes together. It matters if many nodes are down.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum size of a node's response. JSON takes six bytes for a control character in a log.
 const RESPONSE_BYTES: usize = 2 << 20;
@@ -37,12 +37,13 @@ pub struct KeptLogOptions {
     pub uid: Option<String>,
     /// The only node to ask.
     pub node: Option<String>,
-    /// As `Kind/NAME`.
+    /// Selects the pods of these workloads, each written as `Kind/NAME`.
     pub workloads: Vec<String>,
 }
 
 impl ApiServer {
-    /// The kept pods of the target's name, or all of its namespace if the name is [`ANY_POD`].
+    /// Lists the pods with the target's name whose logs were kept. If the name is [`ANY_POD`],
+    /// lists all such pods of the namespace.
     pub async fn kept_logs(
         &self,
         context: &Context,
@@ -51,7 +52,8 @@ impl ApiServer {
     ) -> Result<KeptLogList, Status> {
         let KeptLogOptions { uid, node, workloads } = options;
         let name = Some(target.name.clone()).filter(|name| name != ANY_POD);
-        // A right for some names is not enough for all pods, even if `ANY_POD` is among them.
+        // Listing all pods is authorized without a name. Otherwise a role that lists `ANY_POD`
+        // among its `resourceNames` would be enough.
         let asked = Target { name: name.clone().unwrap_or_default(), ..target.clone() };
         self.authorize_again(context, "get", &asked.with(Subresource::Log)).await?;
         if workloads.len() > MAX_WORKLOADS || workloads.iter().any(|it| !it.contains('/')) {
@@ -59,7 +61,8 @@ impl ApiServer {
                 "workload: expected at most {MAX_WORKLOADS} values such as Job/NAME"
             )));
         }
-        // A replica that lags could take a namespace for its predecessor.
+        // If the namespace was deleted and created again, a replica that lags could use the UID of
+        // the old namespace.
         self.read_barrier(context).await?;
         let (filter, nodes, n_nodes) = {
             let snapshot = self.store().snapshot();
@@ -96,20 +99,22 @@ impl ApiServer {
         Ok(list)
     }
 
-    /// `None` if the node does not answer, or is a stock kubelet or an older agent.
+    /// Asks one node for its kept logs. `None` if the node does not answer, or runs a stock kubelet
+    /// or an older agent.
     async fn kept_on_node(&self, node: &str, filter: &Filter) -> Option<KeptLogList> {
         let path = format!("{NODE_PATH}?{}", filter.to_query());
         let request = self.get_from_node(node, &path, RESPONSE_BYTES);
         let response = tokio::time::timeout(NODE_TIMEOUT, request).await.ok()?.ok()?;
         let mut list: KeptLogList = serde_json::from_value(response).ok()?;
         list.items.retain(|pod| filter.matches(pod));
-        // The pod's file has the name that the node had when it wrote it.
+        // The node may have been renamed since it wrote the pod's file.
         list.items.iter_mut().for_each(|pod| node.clone_into(&mut pod.node));
         Some(list)
     }
 }
 
-/// All nodes or, in a large cluster, those that events and pods with fitting names point to.
+/// The nodes to ask. In a small cluster, these are all nodes. In a large cluster, they are the
+/// nodes of the Events and pods whose names fit the filter.
 fn nodes_to_ask(snapshot: &Snapshot, namespace: &str, filter: &Filter) -> BTreeSet<String> {
     if snapshot.count(NODES) <= MAX_NODES {
         return snapshot.list(NODES, None, None).map(|node| node.key.name.to_string()).collect();
@@ -144,7 +149,7 @@ struct EventSource {
     host: String,
 }
 
-/// Whether a pod of this name can be one that the filter selects.
+/// Whether the filter can select a pod of this name.
 fn may_match(filter: &Filter, pod: &str) -> bool {
     let is_named_after = |workload: &String| {
         let name = workload.split_once('/').map_or("", |(_, name)| name);

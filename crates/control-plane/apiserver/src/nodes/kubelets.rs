@@ -1,9 +1,10 @@
 //! Reaches the nodes that run Kubernetes' own kubelet. They have no session, so the replica
 //! connects to their port, as kube-apiserver does.
 //!
-//! The serving certificate is not verified, which is kube-apiserver's default too, because kubelets
-//! sign their own. A node chooses its address and port, so they are checked like a webhook's, and
-//! the API itself refuses the client certificate.
+//! The kubelet's serving certificate is not verified, because kubelets sign their own. This is
+//! kube-apiserver's default too. A node chooses the address and port at which it is contacted, so
+//! these are checked like the address of a webhook. For the same reason, the API refuses the client
+//! certificate that replicas present to kubelets.
 
 mod connection;
 mod paths;
@@ -106,7 +107,7 @@ impl Kubelets {
         let ip = ["InternalIP", "ExternalIP"]
             .into_iter()
             .find_map(|kind| address_of(node, kind))
-            .ok_or_else(|| refuse("it has neither an InternalIP nor an ExternalIP"))?;
+            .ok_or_else(|| refuse("the Node has neither an InternalIP nor an ExternalIP"))?;
         let port = reported_port(node).unwrap_or(DEFAULT_PORT);
         if let Some(reason) = forbidden_reason(ip, self.options.allow_loopback) {
             return Err(refuse(&format!("address {ip} is refused: {reason}")));

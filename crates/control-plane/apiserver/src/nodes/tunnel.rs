@@ -91,8 +91,8 @@ pub struct PodPort {
     pub port: u16,
 }
 
-/// Opens streams to the agents of nodes. Their number is limited in total, for each user and for
-/// each namespace. Streams that the replica opens for itself have no user.
+/// Opens streams to the agents of nodes. The number of streams is limited in total, for each user
+/// and for each namespace. Streams that the replica opens for itself have no user.
 pub trait NodeTunnel: Send + Sync + 'static {
     /// Opens a stream. Returns once the agent has connected it.
     fn open(

@@ -1,7 +1,8 @@
 //! The last hour of an object's CPU, memory, requests and errors.
 //!
-//! Agents keep the samples. A replica asks them when a client does, and adds up their responses, so
-//! neither the store nor a replica's memory holds any. Whoever may get an object may get its usage.
+//! Agents keep the samples. For each request, the replica asks the agents and adds up their
+//! responses, so no samples are held in the store or in a replica's memory. A user who may get an
+//! object may also get its usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

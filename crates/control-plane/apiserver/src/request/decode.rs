@@ -193,7 +193,7 @@ pub(crate) fn require_name(target: &Target, object: &mut Value) -> Result<(), St
     match_name(target, object)
 }
 
-/// The error for an object that should have the name in the URL, and has none.
+/// The error for a body without a name, when the URL names an object.
 pub fn missing_name(target: &Target) -> Status {
     Status::bad_request(format!(
         "the name of the object ({} based on URL) was undeterminable: name must be provided",

@@ -168,8 +168,8 @@ impl ApiServer {
                 }
                 Err(status) => return Ok(Attempt::Failed(idx, status)),
             }
-            // Defaults can make each object far larger than its part of the request, so this cannot
-            // wait for the last one.
+            // The size is checked after each operation, not only at the end, because defaults can
+            // make each object far larger than it is in the request.
             if staged_bytes > limits::PROPOSAL_BYTES {
                 let message = format!(
                     "operations: the objects of an atomic batch exceed the limit of {} bytes",
@@ -234,8 +234,8 @@ fn check(operations: &[Operation]) -> Result<bool, Status> {
         let Some(key) = operation.key() else { continue };
         if let Some(first) = seen.insert(key.clone(), idx) {
             let message = format!(
-                "operations[{idx}]: {key} is written by operations[{first}] already; an atomic batch \
-                 can write each object only once"
+                "operations[{idx}]: {key} is written by operations[{first}] already. An atomic \
+                 batch can write each object only once."
             );
             return Err(Status::bad_request(message));
         }
@@ -327,7 +327,8 @@ fn interpret_failure(
         }
         (Op::Create { .. }, OpResult::AlreadyExists { .. }) if is_main_op => {
             let status = already_exists(kind, &name);
-            // The next attempt of an apply changes the object that somebody has just created.
+            // An apply is retried, because its next attempt updates the object that another request
+            // has just created.
             let is_apply = matches!(operations[idx], Operation::Patch { .. });
             if is_apply || operations[idx].generates_name() {
                 Attempt::Conflicted(idx, status)

@@ -1,9 +1,9 @@
-//! Retries of a write that has lost a race for its object.
+//! Retries a write that failed because another request changed the object first.
 //!
-//! A client that names no `resourceVersion` does not expect a conflict, however many others write
-//! the same object. If all losers tried again at once, only one of them would succeed in each
-//! round, and every failure would take an entry in the log. So the losers on one replica queue up,
-//! and only the first of them competes with the other replicas.
+//! A client that sends no `resourceVersion` does not expect a conflict, however many other clients
+//! write the same object. If all losers of a race tried again at once, only one would succeed in
+//! each round, and every failure would add an entry to the Raft log. So the losers on one replica
+//! wait in a queue, and only the first in the queue competes with the other replicas.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -23,7 +23,8 @@ const MAX_LOST_RACES: u32 = 1_000;
 /// The longest pause of a write that has reached the front of its queue.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// The queues of the objects for which writes are waiting. Flow control limits their length.
+/// A queue for each object for which writes are waiting. Flow control limits the length of the
+/// queues.
 #[derive(Default)]
 pub(crate) struct WriteQueues(parking_lot::Mutex<BTreeMap<Key, Weak<Mutex<()>>>>);
 
@@ -80,7 +81,8 @@ impl Contention {
             let has_predecessor = Arc::strong_count(&queue) > 1;
             self.turn = Some(queue.lock_owned().await);
             // The leader's writes reach the log sooner than a follower's, so a queue on the leader
-            // would win every race. A pause of up to two attempts leaves gaps for the others.
+            // would win every race. A random pause of up to twice the duration of an attempt gives
+            // the other replicas a chance.
             if has_predecessor {
                 let limit = (2 * attempt).min(MAX_PAUSE).as_micros() as u64;
                 tokio::time::sleep(Duration::from_micros(options.random.below(limit + 1))).await;

@@ -64,8 +64,8 @@ impl ApiServer {
         Ok(page)
     }
 
-    /// Like `delete_collection`, but returns the objects as they were stored. `n_deleted` tells how
-    /// far a call that fails has got.
+    /// Like `delete_collection`, but returns the objects as they were stored. If the call fails,
+    /// `n_deleted` says how many objects it has deleted.
     pub async fn delete_selected(
         &self,
         context: &Context,

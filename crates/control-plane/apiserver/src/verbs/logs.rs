@@ -32,7 +32,7 @@ impl ApiServer {
             return Ok(Box::pin(stream::empty()));
         };
         check_started(&pod, &container, &target.name, options.previous)?;
-        // A followed log of a running pod can be silent for any time.
+        // When a client follows the log of a running pod, the stream can be silent indefinitely.
         let is_finite = !options.follow || pod.phase().is_terminal();
         let request = LogRequest {
             namespace: target.namespace.clone(),

@@ -221,7 +221,8 @@ impl ApiServer {
         }
         check_type(&target.kind, &mut config)?;
         self.check_item_count(target, &target.kind, &config)?;
-        // The merge copies the default of a list's key for each item that lacks it.
+        // This limits the size of the defaults, because the merge copies the default of a list's
+        // key into each item that lacks the key.
         target.kind.check_defaults(&config)?;
         if config.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
             return Err(Status::bad_request("metadata.managedFields must be nil"));
@@ -262,7 +263,8 @@ impl ApiServer {
     }
 }
 
-/// Fails if an apply has set a field of a custom object to null, although it is not nullable.
+/// Fails if an apply has set a field of a custom object to null, although the field is not
+/// nullable.
 fn reject_nulls(target: &Target, applied: &Value) -> Result<(), Status> {
     let Kind::Custom(kind) = &target.kind else {
         return Ok(());

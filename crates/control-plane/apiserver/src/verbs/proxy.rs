@@ -73,8 +73,8 @@ fn unavailable(message: impl std::fmt::Display) -> Status {
 }
 
 impl ApiServer {
-    /// Authorizes a proxy request and resolves its destination. `verb` is that of the request's
-    /// method.
+    /// Authorizes a proxy request and resolves its destination. `verb` is the API verb for the
+    /// request's HTTP method.
     pub async fn resolve_proxy(
         &self,
         context: &Context,
@@ -123,8 +123,8 @@ impl ApiServer {
         Ok(ProxyTarget { route: way, is_tls: named.is_tls && !is_agent })
     }
 
-    /// Whether the user may forward ports to the pod of a proxy request. Unlike the proxy, that
-    /// reaches all its ports, including those on its loopback interface.
+    /// Whether the user may forward ports to the pod of a proxy request. Unlike the proxy, port
+    /// forwarding reaches all ports of the pod, even on the loopback interface.
     pub fn may_forward_ports(&self, context: &Context, proxied_pod: &Target) -> bool {
         named(&proxied_pod.name).is_some_and(|named| {
             let pod = Target {

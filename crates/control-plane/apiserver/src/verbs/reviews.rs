@@ -62,7 +62,8 @@ impl ApiServer {
         if token.is_empty() {
             return Err(Status::bad_request("token is required for TokenReview in authentication"));
         }
-        // Upstream reads the token like a header, so a line break from a file does not count.
+        // Upstream reads the token like a header, so the trailing line break of a token from a file
+        // is ignored.
         let token = token.trim_end().split(' ').next().unwrap_or_default();
         let requested = object["spec"]["audiences"].as_array().into_iter().flatten();
         let mut audiences: Vec<String> =

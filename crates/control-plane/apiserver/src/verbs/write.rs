@@ -54,8 +54,8 @@ pub(crate) fn quota_writer(context: &Context, ops: &[Op]) -> Writer {
     }
 }
 
-/// The field manager that a request's changes are tracked under: the one that it names, or else its
-/// client's user agent.
+/// The field manager under which a request's changes are tracked: the manager that the request
+/// names, or else the client's user agent.
 pub(crate) fn field_manager(context: &Context, options: &WriteOptions) -> String {
     if let Some(manager) = options.field_manager.as_deref().filter(|name| !name.is_empty()) {
         return manager.to_owned();

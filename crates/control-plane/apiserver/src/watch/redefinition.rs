@@ -1,6 +1,6 @@
-//! Ends the watches of a custom kind when its definition changes, as upstream does. A watch keeps
-//! the columns and selectable fields that it began with, and that of a deleted kind would stay
-//! silent until its timeout.
+//! Ends the watches of a custom kind when its CRD changes, as upstream does. Otherwise a watch
+//! would keep the columns and selectable fields that it began with, and the watch of a deleted kind
+//! would stay silent until its timeout.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -15,8 +15,9 @@ use tokio::sync::Notify;
 use crate::WatchStream;
 use crate::server::ApiServer;
 
-/// Whether the definition of a custom kind is gone from `kinds`, or has another spec there. One
-/// that is being deleted does not count, because watchers still have to see its objects go.
+/// Whether the CRD of a custom kind is missing from `kinds`, or has a different spec there. A CRD
+/// that is being deleted does not count as changed, because watchers must still see the deletion of
+/// its objects.
 pub fn is_redefined(kind: &Kind, kinds: &Kinds) -> bool {
     let current = kinds.by_path(kind.group(), kind.version(), kind.plural());
     kind.definition().is_some_and(|old| {
@@ -54,7 +55,8 @@ impl ApiServer {
         while !is_redefined(&kind, &kinds) {
             drop(kinds);
             changed.notified().await;
-            // The cache of kinds may be notified after this task.
+            // The snapshot is read directly, because the cache of kinds may be notified later than
+            // this task.
             kinds = self.0.kinds.at(&self.store().snapshot());
         }
     }

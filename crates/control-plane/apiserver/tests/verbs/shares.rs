@@ -42,7 +42,7 @@ async fn namespace_leaves_cluster_ips_and_node_ports_to_another() {
         let (n_created, refusal) = fill(&server, "red", &spec).await;
         assert_eq!((n_created, refusal.reason), (54, Reason::Forbidden));
         assert_contains(&refusal, &format!("red would have more than its share of the {cause}"));
-        // The rest is a small range, which one namespace can use up.
+        // So few are left that the second namespace may use all of them.
         let (n_created, refusal) = fill(&server, "blue", &spec).await;
         assert_eq!(n_created, 8);
         assert_contains(&refusal, "range is full");
@@ -71,7 +71,8 @@ async fn administrator_restores_services_beyond_the_share_and_they_can_be_update
     assert_contains(&refusal, "share of the NodePorts");
     create(&server, "services", "red", restored).await;
 
-    // The last port is chosen anew, which takes no more than it releases.
+    // The last port gets a new NodePort. This is allowed, because the update releases as many
+    // NodePorts as it takes.
     let mut ports = Vec::from_iter((30000..30030).map(port));
     ports.push(json!({"name": "new", "port": 80}));
     let all = object("services", "red", "all");

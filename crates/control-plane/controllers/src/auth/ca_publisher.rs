@@ -1,4 +1,4 @@
-//! The ConfigMaps that publish the cluster's certificate authorities.
+//! Maintains the ConfigMaps that publish the cluster's CA certificates.
 //!
 //! `kube-root-ca.crt` is in every namespace, so that pods can verify the API server.
 //! `extension-apiserver-authentication` tells aggregated API servers which CAs to trust for client

@@ -1,6 +1,6 @@
-//! CertificateSigningRequests: approves those that nodes make for themselves, signs approved ones,
-//! and deletes old ones (upstream has three controllers for this: csrapproving, csrsigning and
-//! csrcleaner).
+//! Handles CertificateSigningRequests: approves the requests that nodes make for themselves, signs
+//! approved requests, and deletes old requests. Upstream has three controllers for this:
+//! csrapproving, csrsigning and csrcleaner.
 //!
 //! This module decides what may be signed. The signature is made by a `CertificateSigner`, which
 //! holds the key.

@@ -23,7 +23,8 @@ const BOOTSTRAPPING: &str = "kubernetes.io/bootstrapping";
 /// The prefix of aggregation labels.
 const AGGREGATE: &str = "rbac.authorization.k8s.io/";
 
-/// Its work keys are scopes: the cluster, and each namespace with default roles.
+/// The controller has one work key for the cluster scope, and one for each namespace with default
+/// roles.
 pub struct RbacDefaults;
 
 impl Controller for RbacDefaults {

@@ -9,7 +9,7 @@ use kontiki_kinds::core::secret::{
 
 use crate::framework::prelude::*;
 
-/// Its work keys are Secrets.
+/// The controller has one work key for each Secret.
 pub struct ServiceAccountTokens;
 
 impl Controller for ServiceAccountTokens {

@@ -11,7 +11,7 @@ const TYPE: &str = "bootstrap.kubernetes.io/token";
 /// The Secret's data key with the expiration time.
 const EXPIRATION: &str = "expiration";
 
-/// Its work keys are Secrets.
+/// The controller has one work key for each Secret.
 pub struct TokenCleaner;
 
 impl Controller for TokenCleaner {

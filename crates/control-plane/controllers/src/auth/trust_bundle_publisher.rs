@@ -1,5 +1,5 @@
-//! Publishes the authorities of the API's serving certificate as a ClusterTrustBundle, so that pods
-//! can mount them by the name of their signer.
+//! Publishes the CAs of the API's serving certificate as a ClusterTrustBundle, so that pods can
+//! mount the bundle by its signer name.
 
 use k8s_openapi::api::certificates::v1::{ClusterTrustBundle, ClusterTrustBundleSpec};
 use kontiki_apimachinery::pem_blocks;

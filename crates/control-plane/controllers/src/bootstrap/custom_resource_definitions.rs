@@ -69,13 +69,14 @@ fn group(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     vec![WorkKey::new("", group)]
 }
 
-/// What the naming of a group needs of each definition. It is cached, so that a new definition
-/// does not cause the schemas of the others to be read.
+/// The parts of a CRD that are needed to find name conflicts in its group. The summary is cached,
+/// so that adding a CRD does not decode the schemas of all the others.
 struct Summary {
-    /// The definition with nothing but its accepted names.
+    /// The CRD, reduced to `status.acceptedNames`.
     accepted: Value,
     names: Vec<String>,
-    /// Whether it has all its names and a current status, which no other definition can change.
+    /// Whether all requested names are accepted and the status is up to date. Other CRDs cannot
+    /// change the status of such a CRD.
     is_settled: bool,
 }
 
@@ -111,7 +112,7 @@ fn crds_in_group(view: &View<'_>, group: &str) -> Vec<(Arc<Object>, Arc<Summary>
         let Ok(summary) = object.project(|object| {
             let mut value = object.value();
             let stored = Summary::new(&value);
-            // The time only goes into conditions that change.
+            // The time can be empty, because it is only written to conditions that change.
             Ok::<_, Infallible>(Summary {
                 is_settled: !update_status(&mut value, &[], ""),
                 ..stored

@@ -1,9 +1,8 @@
 //! Indexes that outlive a view, because rebuilding them for each change would take as long as a
 //! scan.
 //!
-//! Before an index answers, it applies the difference between the objects that it saw last and the
-//! view's snapshot. So the answer only depends on that snapshot, and controllers remain pure
-//! functions.
+//! Before an index answers, it catches up with the view's snapshot. So the answer depends only on
+//! that snapshot, and controllers remain pure functions.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -27,7 +26,7 @@ use crate::node::lifecycle::Zones;
 /// The indexes that views share. The code that creates views owns one instance.
 #[derive(Default)]
 pub struct Indexes {
-    /// By kind.
+    /// The label selectors of each kind.
     selectors: RefCell<BTreeMap<&'static str, Selectors>>,
     pub(crate) proxy_addresses: RefCell<ProxyAddresses>,
     gateway_api: RefCell<GatewayIndex>,

@@ -1,6 +1,6 @@
-//! A pod without those fields of its specification that only its node needs. Controllers and the
-//! scheduler use this form when the header does not suffice; decoding the whole pod would take
-//! several times as long.
+//! A pod without the fields of the spec that only the node needs. Controllers and the scheduler use
+//! this form when the stored header is not enough. Decoding the whole pod would take several times
+//! as long.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

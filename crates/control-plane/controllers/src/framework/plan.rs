@@ -94,7 +94,7 @@ impl Write {
     }
 }
 
-/// How the outcome of a create is reported on the object that it is made for, its owner.
+/// Describes how the success or failure of a create is reported on the owner of the new object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateReport {
     pub(crate) event: EventRecord,
@@ -146,7 +146,8 @@ pub struct Plan {
     /// Whether the writes form one transaction. Those that do not fit into a proposal are left to
     /// the next reconcile, so writes that must not be separated have to come first.
     pub atomic: bool,
-    /// Whether this is the first step of a rollout, which a busy manager may put off.
+    /// Whether this is the first step of a rollout. A busy controller manager may postpone that
+    /// step.
     pub begins_rollout: bool,
     /// Requeues the key after this delay even if nothing changes.
     pub requeue_after: Option<Duration>,

@@ -14,7 +14,7 @@ use crate::framework::prelude::*;
 
 /// The maximum number of objects deleted in one reconcile.
 const BURST: usize = 1000;
-/// How long the content outlasts the deletion of its namespace (upstream's
+/// How long to wait after a namespace is deleted before deleting its content (upstream's
 /// `namespaceDeletionGracePeriod`). `kubectl delete -f` deletes a manifest's Namespace first, and
 /// fails if the other objects are gone before it reaches them.
 const GRACE_PERIOD_MS: u64 = 5_000;
@@ -96,7 +96,7 @@ fn remaining_resources(content: &[Arc<Object>]) -> Option<String> {
         *counts.entry(&object.key.resource).or_default() += 1;
     }
     let counts = counts.iter().map(|(resource, count)| {
-        // Upstream appends the group, also an empty one.
+        // Upstream appends a dot and the group, even if the group is empty.
         let dot = if resource.contains('.') { "" } else { "." };
         format!("{resource}{dot} has {count} resource instances")
     });

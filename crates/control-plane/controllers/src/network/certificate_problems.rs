@@ -1,7 +1,8 @@
-//! Records events for certificates that are expiring, have expired or are not valid yet, and for
-//! those of Gateways that cannot be served or do not cover their listener's host.
+//! Records Events about certificates that are expiring, have expired or are not valid yet. For
+//! Gateways, it also reports certificates that cannot be served or do not cover the listener's
+//! host.
 //!
-//! The other problems of an Ingress's certificates need no clock, and are among its route problems.
+//! For Ingresses, `route_problems` reports the certificate problems that do not depend on the time.
 
 use kontiki_base::resources::{
     GATEWAY_CLASSES, GATEWAYS, INGRESS_CLASSES, INGRESSES, LISTENER_SETS, SECRETS,
@@ -17,7 +18,7 @@ const REPEAT_MS: u64 = 30 * 60_000;
 /// The maximum number of events for one object.
 const MAX_PROBLEMS: usize = 32;
 
-/// A work key stands for the Ingress, the Gateway and the ListenerSet of its name.
+/// One work key covers the Ingress, the Gateway and the ListenerSet that have the key's name.
 pub struct CertificateProblems;
 
 impl Controller for CertificateProblems {

@@ -1,9 +1,10 @@
-//! The endpoints of Services that select a component of Kubernetes which is no pod in Kontiki.
+//! Provides endpoints for Services that select a Kubernetes component which does not run as a pod
+//! in Kontiki.
 //!
 //! Monitoring charts such as kube-prometheus-stack find the scheduler, the controller manager and
-//! kube-proxy through headless Services in `kube-system` that select kubeadm's labels, and raise
-//! critical alerts if these have no endpoints. Replicas do the work of the first two, and agents
-//! that of the third, so they are listed in their place.
+//! kube-proxy through headless Services in `kube-system` that select kubeadm's labels. They raise
+//! critical alerts if these Services have no endpoints. So the replicas are listed as the scheduler
+//! and the controller manager, and the agents as kube-proxy.
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use kontiki_apimachinery::version::runs_stock_kubelet;
@@ -13,7 +14,8 @@ use kontiki_queries::cluster_settings;
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::{Port, selected_pods, selector};
 
-/// The resync period of such a Service. It does not watch the replicas' addresses or the nodes.
+/// How often such a Service is reconciled. Polling is needed, because the controller watches
+/// neither the nodes nor the replicas' addresses for it.
 pub const RESYNC_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,8 +59,8 @@ fn component(service: &Stored<Service>) -> Option<Component> {
     }
 }
 
-/// The endpoints of one IP family. There are none if pods have the labels, because then the user
-/// runs the real component.
+/// The endpoints of one IP family. The list is empty if the Service selects pods, because the user
+/// then runs the real component.
 pub fn component_endpoints(
     view: &View<'_>,
     service: &Stored<Service>,
@@ -90,7 +92,8 @@ pub fn component_endpoints(
     endpoints
 }
 
-/// `None` for a stock kubelet, and for an agent whose kubelet port is closed.
+/// The endpoint of a node's agent. `None` for a stock kubelet, and for an agent whose kubelet port
+/// is closed.
 fn agent(service: &Service, node: &Node) -> Option<ComponentEndpoint> {
     let status = node.status.as_ref()?;
     let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
@@ -105,7 +108,7 @@ fn agent(service: &Service, node: &Node) -> Option<ComponentEndpoint> {
     })
 }
 
-/// The Service's ports, all of which lead to `number`.
+/// The Service's ports, each with the target port `number`.
 fn ports(service: &Service, number: i32) -> Vec<Port> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports

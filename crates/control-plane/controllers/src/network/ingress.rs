@@ -1,5 +1,6 @@
-//! Ingresses that the nodes' proxies serve: their status lists their shared address of the pool, or
-//! else the addresses of these nodes, unless another controller has written it.
+//! Writes the status of the Ingresses that the nodes' proxies serve. The status lists the shared
+//! address from the pool, or else the addresses of the nodes that run a proxy. A status that
+//! another controller has written is left alone.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +71,8 @@ impl Controller for IngressAddresses {
         {
             if !is_disabled {
                 let message = format!(
-                    "{manager} has written the addresses in the status, so Kontiki leaves them; if that controller is gone, clear status.loadBalancer"
+                    "{manager} has written the addresses in the status, so Kontiki leaves them \
+                     unchanged. If that controller is gone, clear status.loadBalancer."
                 );
                 plan.warn(&ingress, "StatusNotUpdated", message);
             }
@@ -94,8 +96,8 @@ impl Controller for IngressAddresses {
     }
 }
 
-/// Most changes of a node leave the status of Ingresses as it is: it lists an address of the pool,
-/// or those of a few nodes.
+/// Maps a node to all Ingresses, but only if their shared addresses have changed. Most changes of a
+/// node do not affect them, because the status lists an address of the pool or only a few nodes.
 fn ingresses_if_addresses_changed(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
     if view.snapshot.count(INGRESSES) == 0 {
         return Vec::new();
@@ -111,7 +113,8 @@ fn ingresses_if_settings(view: &View<'_>, config_map: &Object) -> Vec<WorkKey> {
     if is_input { view.keys(INGRESSES) } else { Vec::new() }
 }
 
-/// Otherwise each new LoadBalancer Service would reconcile all Ingresses.
+/// Filters out updates that only change dedicated addresses. Otherwise each new LoadBalancer
+/// Service would reconcile all Ingresses.
 fn changes_more_than_dedicated_addresses(previous: &Object, config_map: &Object) -> bool {
     !is_pool_addresses(&config_map.key)
         || Record::of(previous).shared != Record::of(config_map).shared
@@ -152,8 +155,8 @@ pub(crate) fn has_ready_proxy(view: &View<'_>) -> bool {
 pub(crate) struct ProxyAddresses {
     seen: Collection,
     n_nodes: BTreeMap<String, usize>,
-    /// The shared addresses for which all Ingresses were last queued. `None` if one has been given
-    /// others since.
+    /// The shared addresses at the time when all Ingresses were last queued. `None` if an Ingress
+    /// has been given other addresses since then.
     queued_for: Option<Vec<String>>,
 }
 

@@ -1,11 +1,15 @@
-//! Gives addresses to Services of type LoadBalancer, and those of the pool to Ingresses and
-//! Gateways too.
+//! Assigns addresses to Services of type LoadBalancer. If the cluster has an address pool, also
+//! assigns addresses to Ingresses and Gateways.
 //!
-//! Without a pool, Services are reachable at the nodes' addresses (`node_addresses`). With one,
-//! each Service and each Gateway gets its own (`allocator`), and Ingresses share one. An object
-//! keeps the addresses in its status. Where Services share an address, `ports` decides between
-//! them. `record` tells the nodes which addresses to hold, and `allocations` remembers who has had
-//! which. Nodes elect the holders themselves, except those of `floating_ips`.
+//! Without a pool, Services are reachable at the nodes' addresses (`node_addresses`). With a pool,
+//! each Service and each Gateway gets its own address (`allocator`), and all Ingresses share one.
+//! An object keeps the addresses that its status lists.
+//!
+//! - `ports` decides which Service gets a port of a shared address.
+//! - `record` tells the nodes which addresses to hold.
+//! - `allocations` remembers which object has had which address.
+//! - `floating_ips` chooses the node that holds each floating IP. For all other addresses, the
+//!   nodes elect the holder themselves.
 
 mod allocations;
 mod allocator;
@@ -39,7 +43,7 @@ use crate::framework::prelude::*;
 use crate::network::service_endpoints::SERVICE_NAME;
 use crate::network::status_owner::other_status_manager;
 
-/// The field in a Service's header that has its type, and the type of interest.
+/// The indexed field with a Service's type, and the value that this controller looks for.
 const TYPE: &str = "spec.type";
 const LOAD_BALANCER: &str = "LoadBalancer";
 /// The path of the addresses in the status of a Service or an Ingress.
@@ -145,16 +149,17 @@ impl Controller for LoadBalancer {
 /// The Services of type LoadBalancer.
 #[derive(Default)]
 struct Services {
-    /// Those that this controller serves.
+    /// The Services that this controller serves.
     ours: Vec<Stored<Service>>,
-    /// These keep what they have.
+    /// Services that cannot be decoded. They keep their addresses and ports.
     undecodable: Vec<std::sync::Arc<Object>>,
-    /// The addresses of all but `ours`.
+    /// The addresses of all Services that are not in `ours`.
     reserved: Vec<IpAddr>,
 }
 
 impl Services {
-    /// Also plans what is due for the Services that this controller does not serve.
+    /// Reads the Services. Also adds the writes and warnings for Services that this controller does
+    /// not serve to `plan`.
     fn read(view: &View<'_>, plan: &mut Plan) -> Self {
         let is_disabled = cluster_settings(view.snapshot).disabled.load_balancer;
         let mut all = Self::default();
@@ -168,7 +173,10 @@ impl Services {
                         continue;
                     };
                     let message = format!(
-                        "{manager} has written the addresses in the status, so Kontiki leaves them; to leave all Services to it, set `disable: load-balancer` in the ConfigMap kube-system/kontiki-settings, or if it is gone, clear status.loadBalancer"
+                        "{manager} has written the addresses in the status, so Kontiki leaves \
+                         them unchanged. To leave all Services to that controller, set `disable: \
+                         load-balancer` in the ConfigMap kube-system/kontiki-settings. If that \
+                         controller is gone, clear status.loadBalancer."
                     );
                     plan.warn(&service, "StatusNotUpdated", message);
                 }

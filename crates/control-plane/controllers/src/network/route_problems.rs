@@ -31,7 +31,7 @@ const RESOURCES: [&ResourceId; 9] = [
     BACKEND_TLS_POLICIES,
 ];
 
-/// Records events. A work key stands for the objects of all `RESOURCES` with its name.
+/// Records the Events. One work key covers the objects of all `RESOURCES` that have the key's name.
 pub struct RouteProblems;
 
 impl Controller for RouteProblems {
@@ -68,7 +68,8 @@ impl Controller for RouteProblems {
             };
             let mut problems = route_problems(view.snapshot, &index, &object);
             let mut hosts = view.indexes.hosts.borrow_mut();
-            // The rival is told from here, because nothing else reconciles it.
+            // The other object of a host conflict gets its Event here too, because nothing else
+            // triggers a reconcile of that object.
             for conflict in hosts.conflicts(view.snapshot, index.gateways(), &object) {
                 let rival = typed::<WithMetadata>(conflict.rival)?;
                 let problem = conflict.rival_problem;
@@ -95,8 +96,8 @@ struct WithMetadata {
     metadata: ObjectMeta,
 }
 
-/// The keys of a Gateway or a ListenerSet, of its routes, and of all Gateways, with whose listeners
-/// its own may overlap.
+/// Maps a Gateway or a ListenerSet to itself, to its routes, and to all Gateways, because their
+/// listeners may overlap with it.
 fn affected_by_parent(view: &View<'_>, parent: &Object) -> Vec<WorkKey> {
     [own_key(view, parent), routes_reading(view, parent), view.keys(GATEWAYS)].concat()
 }
@@ -108,8 +109,8 @@ fn all_if_settings(view: &View<'_>, config_map: &Object) -> Vec<WorkKey> {
     RESOURCES.into_iter().flat_map(|resource| view.keys(resource)).collect()
 }
 
-/// The users of a Secret or a Service. The Gateway API's objects are left out, because their
-/// statuses change with these, which reconciles them.
+/// Maps a Secret or a Service to the Ingresses that use it. Gateway API objects need no mapping:
+/// the change updates their status, which triggers a reconcile.
 fn users(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     view.ingresses_naming(object)
 }

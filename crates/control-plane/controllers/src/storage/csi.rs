@@ -1,11 +1,11 @@
 //! Volumes of CSI drivers: which have to be attached to which nodes, and the controller calls of
 //! drivers that have no sidecar containers.
 //!
-//! Most drivers have sidecar containers, which create, attach and expand volumes according to the
-//! API's objects. A driver without them declares that with the annotation
-//! `storage.kontiki.io/controller` on its CSIDriver. Its calls are made by an agent that has access
-//! to its socket, at the request of a controller in this module. CSI calls are idempotent, so no
-//! state has to be kept between a request and its response.
+//! Most drivers have sidecar containers, which watch the API and create, attach and expand volumes.
+//! A driver without sidecars declares that with the annotation `storage.kontiki.io/controller` on
+//! its CSIDriver. The controllers in this module then ask an agent that has access to the driver's
+//! socket to make the calls. CSI calls are idempotent, so no state has to be kept between a request
+//! and its response.
 
 mod attach;
 mod attacher;

@@ -8,7 +8,7 @@ use crate::framework::ownership::controller_keys;
 use crate::framework::pods::{controller_ref, may_have_claims};
 use crate::framework::prelude::*;
 
-/// Its work keys are pods.
+/// The controller has one work key for each pod.
 pub struct EphemeralVolumes;
 
 impl Controller for EphemeralVolumes {

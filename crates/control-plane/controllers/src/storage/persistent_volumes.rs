@@ -1,8 +1,13 @@
-//! Claims and their volumes (upstream's `persistentvolume` controller), in two control loops:
-//! `claims` finds or provisions a volume for each claim, and `volumes` maintains the phase of a
-//! volume and reclaims it after its claim is deleted. `kontiki_apimachinery::volumes` decides which
-//! volume fits, `local_path` and `directories` are the built-in provisioner, and `csi` makes the
-//! calls of drivers without sidecar containers.
+//! Binds claims to volumes, like upstream's `persistentvolume` controller. There are two control
+//! loops:
+//!
+//! - `claims` finds or provisions a volume for each claim.
+//! - `volumes` maintains the phase of each volume, and reclaims the volume after its claim is
+//!   deleted.
+//!
+//! `kontiki_apimachinery::volumes` decides which volume fits a claim. `local_path` and
+//! `directories` are the built-in provisioner, and `csi` calls drivers that have no sidecar
+//! containers.
 //!
 //! Both sides of a binding are written in one transaction, so unlike upstream there are no
 //! half-finished bindings. A claim that waits for its first consumer is bound after the scheduler

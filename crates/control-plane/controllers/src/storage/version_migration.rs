@@ -119,7 +119,7 @@ fn migrate(
         let response = view.responses.get(&request);
         if let Some(Err(error)) = response.map(|response| &response.body) {
             failure.get_or_insert_with(|| {
-                format!("Failed to write {}; retrying: {error}", object.key)
+                format!("Failed to write {}, will retry: {error}", object.key)
             });
         }
         match response.map_or(0, |it| (it.at_ms + RETRY_MS).saturating_sub(view.now_ms)) {

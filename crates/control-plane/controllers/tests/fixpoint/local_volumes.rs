@@ -149,7 +149,8 @@ fn restored_volume_waits_for_the_reports_of_connected_nodes() {
     let mut answering = restore();
     let report = json!({"choices": [moved_to_n2(&name)]});
     fake_driver(&mut answering, move |_, _| Ok(report.clone()));
-    // The controllers poll, which `advance` would take for a missing watch.
+    // The clock is set directly, because `advance` would mistake the controllers' polling for a
+    // missing watch.
     answering.now_ms += 15_000;
     for _ in 0..5 {
         answering.now_ms += 1_000;

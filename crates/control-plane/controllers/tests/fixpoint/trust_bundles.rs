@@ -1,4 +1,4 @@
-//! The ClusterTrustBundle of the API's own authority.
+//! Tests of the ClusterTrustBundle with the CA of the API's serving certificate.
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 

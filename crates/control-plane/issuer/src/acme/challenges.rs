@@ -16,8 +16,8 @@ use url::Url;
 
 use crate::{Context, Error};
 
-/// How long the proxies may take to answer a challenge. After that the ACME server is asked anyway,
-/// because many replicas cannot reach the addresses that the world uses.
+/// How long the proxies may take to answer a challenge. After this time, the ACME server is asked
+/// to validate anyway, because a replica often cannot reach the cluster's public addresses.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_PROBED_ADDRESSES: usize = 16;
@@ -37,8 +37,9 @@ pub async fn withdraw(
     context.edit_config_map(CONFIG_MAP, |data| data.retain(|_, text| is_kept(text))).await
 }
 
-/// Waits until the owners' addresses answer the challenges, so that a slow node does not cost a
-/// failed validation. All challenges travel together, so one stands for the others.
+/// Waits until the addresses of the Ingresses and Gateways in `owners` answer the challenges, so
+/// that a slow node does not cause a failed validation. Probing one challenge is enough, because
+/// all of them are published in one write.
 pub async fn await_propagation(
     context: &Context,
     challenges: &[Challenge],
@@ -60,12 +61,13 @@ pub async fn await_propagation(
     if tokio::time::timeout(PROPAGATION_TIMEOUT, probing).await.is_err() {
         tracing::info!(
             host = challenge.host,
-            "this replica cannot fetch an ACME challenge from the nodes; asking the server anyway"
+            "this replica cannot fetch the ACME challenge from the nodes. The ACME server is \
+             asked to validate the host anyway."
         );
     }
 }
 
-/// The addresses in the owners' current statuses.
+/// The addresses in the current status of each Ingress and Gateway in `owners`.
 pub(super) fn addresses(context: &Context, owners: &[Arc<Object>]) -> BTreeSet<IpAddr> {
     let snapshot = context.cluster.snapshot();
     let mut found = BTreeSet::new();

@@ -1,5 +1,5 @@
-//! Asks the ACME server when to renew certificates (ARI, RFC 9773). A server moves that time
-//! forward before it revokes a certificate.
+//! Asks the ACME server when to renew certificates (ACME Renewal Information, or ARI, RFC 9773). A
+//! server that plans to revoke a certificate suggests an earlier renewal.
 //!
 //! `instant_acme::Account::renewal_info` is not used, because it needs an account, reads the
 //! system's clock, and fails if the response has no `Retry-After`.
@@ -17,18 +17,18 @@ use super::transport::{Transport, retry_time_ms};
 use crate::{Context, Error, digest, thousandths};
 
 const HOUR_MS: u64 = 3_600_000;
-/// The bounds of the server's `Retry-After`.
+/// The interval that the server requests with `Retry-After` is clamped to this range.
 const MIN_INTERVAL_MS: u64 = 60_000;
 const MAX_INTERVAL_MS: u64 = 24 * HOUR_MS;
-/// The interval if the server names none, or has no ARI.
+/// The polling interval if the server sends no `Retry-After`, or does not support ARI.
 const DEFAULT_INTERVAL_MS: u64 = 6 * HOUR_MS;
 const ERROR_INTERVAL_MS: u64 = HOUR_MS;
 
-/// What the server has suggested for a certificate.
+/// The renewal time that the ACME server has suggested for a certificate.
 #[derive(Clone)]
 pub struct Advice {
     pub certificate: CertificateIdentifier<'static>,
-    /// A time in the suggested window. `None` until the server has suggested one.
+    /// A time within the suggested renewal window. `None` until the server has suggested a window.
     pub renew_at_ms: Option<u64>,
     pub ask_again_ms: u64,
 }
@@ -51,7 +51,8 @@ struct Window {
     end: String,
 }
 
-/// `None` if the certificate does not name its authority's key.
+/// The identifier of a certificate in ARI. `None` if the certificate has no authority key
+/// identifier.
 pub fn certificate_id(certificate: &TlsCertificate) -> Option<CertificateIdentifier<'static>> {
     let (_, leaf) = X509Certificate::from_der(certificate.key.cert.first()?).ok()?;
     let key_id = leaf.extensions().iter().find_map(|it| match it.parsed_extension() {
@@ -61,7 +62,8 @@ pub fn certificate_id(certificate: &TlsCertificate) -> Option<CertificateIdentif
     Some(CertificateIdentifier::new(key_id.0.into(), leaf.raw_serial().into()).into_owned())
 }
 
-/// Updates the advice for some certificates of one server. After a failure, the last one stands.
+/// Updates the advice for certificates that one ACME server has issued. If a request fails, the
+/// certificate keeps its previous renewal time.
 pub async fn refresh(
     context: &Context,
     settings: &ClusterSettings,
@@ -100,13 +102,14 @@ async fn ask(
     now_ms: u64,
 ) -> Result<(), Error> {
     if transport.retry_after().is_some() {
-        return Err(Error::InvalidResponse("it has asked to wait"));
+        return Err(Error::InvalidResponse("the server has asked for a pause between requests"));
     }
     let id = advice.certificate.to_string();
     let url = format!("{}/{id}", base_url.trim_end_matches('/'));
     let (response, info) = get::<RenewalInfo>(transport, &url).await?;
     let chosen_ms = info.suggested_window.choose(&id);
-    advice.renew_at_ms = Some(chosen_ms.ok_or(Error::InvalidResponse("the window is invalid"))?);
+    advice.renew_at_ms =
+        Some(chosen_ms.ok_or(Error::InvalidResponse("the suggested renewal window is invalid"))?);
     if let Some(asked_ms) = retry_time_ms(&response, now_ms) {
         advice.ask_again_ms = bounded(asked_ms, now_ms);
     }
@@ -124,11 +127,16 @@ async fn get<T: DeserializeOwned>(transport: &Transport, url: &str) -> Result<(P
         return Err(unreachable(kontiki_outbound::Error::Code(response.status.as_u16())));
     }
     let decoded = serde_json::from_slice(&body);
-    Ok((response, decoded.map_err(|_| Error::InvalidResponse("expected ACME's JSON"))?))
+    Ok((
+        response,
+        decoded
+            .map_err(|_| Error::InvalidResponse("the body is not the JSON that ACME defines"))?,
+    ))
 }
 
 impl Window {
-    /// A time in the window, which is the same whenever a certificate gets the same window.
+    /// Picks a time in the window. The same certificate and window always give the same time, so
+    /// repeated polls and new leaders agree.
     fn choose(&self, id: &str) -> Option<u64> {
         let start_ms = time::parse(&self.start)?;
         let end_ms = time::parse(&self.end)?;

@@ -1,8 +1,9 @@
-//! Checks that hosts lead to this cluster, by fetching a challenge of the issuer's own from them.
+//! The self-check: tests whether a host name leads to this cluster. The issuer publishes a dummy
+//! challenge, and tries to fetch it from the host.
 //!
-//! Tenants choose the hosts and what they resolve to. So only public addresses and those of the
-//! hosts' own Ingresses and Gateways are contacted, at a fixed port and path, and nothing but the
-//! verdict is reported.
+//! Tenants choose the hosts and their DNS records, so the check must not let them probe the
+//! internal network. It only contacts public addresses and the addresses of the host's own
+//! Ingresses and Gateways. It uses a fixed port and path, and reports only success or failure.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -37,7 +38,8 @@ pub async fn resolve(host: String) -> Vec<IpAddr> {
     }
 }
 
-/// The hosts that this replica cannot reach the cluster by. An ACME server still may.
+/// Returns the hosts through which this replica cannot reach the cluster. An ACME server may still
+/// be able to.
 pub async fn unreached(
     context: &Context,
     hosts: &BTreeSet<String>,
@@ -52,7 +54,7 @@ pub async fn unreached(
     let checking = async {
         challenges::publish(context, &probes).await?;
         let probing = probe_until_reached(context, &probes, owners, &mut unreached);
-        // The hosts that are left after the time-out are the result.
+        // A timeout is not an error. The hosts that remain in `unreached` are the result.
         let _ = timeout(context.network.self_check_timeout, probing).await;
         challenges::withdraw(context, |it| probes.contains(it)).await
     };
@@ -60,7 +62,7 @@ pub async fn unreached(
         tracing::warn!(%error, "failed to write the challenges of a self-check");
     }
     if !unreached.is_empty() {
-        tracing::info!(hosts = ?unreached, "this replica cannot reach the cluster by these hosts");
+        tracing::info!(hosts = ?unreached, "this replica cannot reach the cluster through these host names");
     }
     unreached
 }
@@ -104,7 +106,8 @@ async fn probe<'a>(
 fn is_public(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => {
-            // "This network", multicast and reserved; carrier-grade NAT; IETF's own; benchmarks.
+            // These ranges are, in order: "this network" with multicast and reserved addresses,
+            // carrier-grade NAT, IETF protocol assignments, and benchmarking.
             let is_special = matches!(
                 v4.octets(),
                 [0 | 224.., ..] | [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]

@@ -1,4 +1,5 @@
-//! Carries the requests of the ACME client through the machine's proxies, within limits.
+//! The HTTP transport of the ACME client. It uses the machine's HTTP proxies, and limits the time
+//! of a request and the size of a response.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,7 +19,8 @@ use url::Url;
 use crate::ledger::RetryAfter;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Far more than a chain or an order with 100 names needs, and less than a Secret holds.
+/// The maximum size of a response. This is far more than a certificate chain or an order with 100
+/// names needs, and still fits into a Secret.
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
 #[derive(Clone)]
@@ -26,7 +28,8 @@ pub struct Transport {
     trust: Trust,
     proxies: Proxies,
     clock: SharedClock,
-    /// The ACME client does not pass on the headers of errors.
+    /// The latest `Retry-After`. It is recorded here, because `instant_acme` drops the headers of
+    /// error responses.
     retry_after: Arc<Mutex<Option<RetryAfter>>>,
 }
 
@@ -35,7 +38,7 @@ impl Transport {
         Self { trust, proxies, clock, retry_after: Arc::default() }
     }
 
-    /// The server's latest request to wait.
+    /// The latest `Retry-After` that the server has sent with status 429 or 503.
     pub fn retry_after(&self) -> Option<RetryAfter> {
         *self.retry_after.lock()
     }

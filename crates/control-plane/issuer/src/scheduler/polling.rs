@@ -1,5 +1,6 @@
-//! The jobs that find out whether an order is due sooner than planned: because the server suggests
-//! it, or because a failing host has returned.
+//! Background jobs that find out whether an order is due sooner than planned. One job asks the ACME
+//! server for renewal times. The other repeats the self-check for hosts that have failed
+//! validation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,13 +13,15 @@ use crate::secret::{self, State};
 
 /// The number of certificates that one job asks the server about.
 const MAX_ASKED: usize = 32;
-/// A failing host is checked after a tenth of the time for which it has failed, within these
-/// bounds. Each check sends two changes to all nodes.
+/// The interval between self-checks of a failing host is a tenth of the time since its first
+/// failure, clamped to this range. Checks must stay rare, because each one sends two changes to all
+/// nodes.
 const MIN_CHECK_INTERVAL_MS: u64 = 20_000;
 const MAX_CHECK_INTERVAL_MS: u64 = 10 * 60_000;
 
 impl Scheduler {
-    /// Starts a job for the certificates of `directory` whose advice is missing or old.
+    /// Starts a job that asks the ACME server at `directory` when to renew its certificates. The
+    /// job covers the certificates whose advice is missing or outdated.
     pub(super) fn ask_when_to_renew(&mut self, pass: &Pass, requests: &[Request], directory: &str) {
         if self.is_asking {
             return;
@@ -49,7 +52,8 @@ impl Scheduler {
         }));
     }
 
-    /// Starts self-checks in the room that the orders have left. Returns when the next one is due.
+    /// Starts the self-checks that are due, in the job slots that orders have left free. Returns
+    /// when the next check is due.
     pub(super) fn check_failing_hosts(&mut self, pass: &Pass, requests: &[Request]) -> Option<u64> {
         let checks = requests.iter().filter_map(|request| {
             let progress = self.progress.get(&request.secret)?;

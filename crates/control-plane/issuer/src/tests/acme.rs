@@ -31,7 +31,8 @@ async fn certificate_is_issued_follows_its_hosts_and_is_renewed() {
     let second = fixture.certificate("a", "web");
     assert!(second.covers("d.test") && !second.covers("b.test"));
 
-    // By the advanced clock, each new certificate is due at once too, which must not cause a loop.
+    // The clock is ahead of Pebble's, so each new certificate is immediately due for renewal too.
+    // That must not cause an endless loop of orders.
     fixture.advance(Duration::from_millis(second.not_after_ms - second.not_before_ms) * 2 / 3);
     assert!(fixture.event("web NotIssued", 2).await.contains("4 certificates were issued"));
     assert_ne!(fixture.certificate("a", "web").key.cert, second.key.cert);

@@ -37,7 +37,7 @@ pub struct Fixture {
     /// The hosts that do not lead to the cluster, besides those that begin with `bad`.
     pub moved: Mutex<BTreeSet<String>>,
     ahead_ms: AtomicU64,
-    /// Each as `NAME REASON MESSAGE`.
+    /// The recorded Events, each as `NAME REASON MESSAGE`.
     events: Mutex<Vec<String>>,
 }
 
@@ -158,7 +158,7 @@ impl Fixture {
         self.until(|| self.events(prefix).into_iter().nth(n - 1)).await
     }
 
-    /// Waits for an event with a prefix that contains a text.
+    /// Waits for an event that starts with `prefix` and contains `text`.
     pub async fn event_with(&self, prefix: &str, text: &str) -> String {
         self.until(|| self.events(prefix).into_iter().find(|it| it.contains(text))).await
     }

@@ -1,4 +1,4 @@
-//! The self-check, and certificates of which some hosts do not lead to the cluster.
+//! Tests of the self-check, and of certificates with some hosts that do not lead to the cluster.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -28,7 +28,8 @@ async fn moved_host_is_left_out_of_a_renewal_and_added_when_it_returns() {
     assert!(!fixture.certificate("a", "web").covers("b.test"));
     fixture.event_with("web NotIssued", "left out of the certificate: b.test").await;
 
-    // By the advanced clock, all certificates are due at once, until the limit of duplicates.
+    // The clock is ahead of Pebble's, so each new certificate is immediately due for renewal, until
+    // the rate limit for duplicates stops the orders.
     fixture.event_with("web NotIssued", "4 certificates were issued").await;
     fixture.moved.lock().clear();
     fixture.advance(Duration::from_secs(20));

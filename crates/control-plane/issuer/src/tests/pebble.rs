@@ -28,10 +28,11 @@ pub struct Pebble {
 }
 
 impl Pebble {
-    /// Also makes it the fixture's issuer.
+    /// Starts Pebble, and configures it as the fixture's issuer.
     pub async fn start(fixture: &Arc<Fixture>) -> Self {
         let http_port = serve_challenges(Arc::clone(fixture)).await;
-        // An address of this process's own, at which no other test takes the port meanwhile.
+        // The loopback address is derived from the process ID, so no other test can take the port
+        // before Pebble binds it.
         let ip = Ipv4Addr::from(0x7f40_0000 | std::process::id());
         let address = std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap();
         let own = rcgen::generate_simple_self_signed([ip.to_string()]).unwrap();

@@ -1,4 +1,5 @@
-//! ARI, with a proxy that adds it to Pebble.
+//! Tests of ACME Renewal Information (ARI). Pebble lacks ARI, so a proxy in front of Pebble adds
+//! it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ use crate::acme::renewal_info::certificate_id;
 struct Proxy {
     pebble: Url,
     own_url: String,
-    /// The certificate whose window is in the past. The others have one in the far future.
+    /// The certificate whose renewal window is in the past. The windows of all other certificates
+    /// are in the far future.
     revoked: Mutex<String>,
     /// The certificates that were asked about.
     asked: Mutex<Vec<String>>,
@@ -36,7 +38,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Also makes it the fixture's issuer.
+    /// Starts the proxy, and configures it as the fixture's issuer.
     async fn start(fixture: &Fixture, pebble: &Pebble) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let own_url = format!("https://{}", listener.local_addr().unwrap());
@@ -67,7 +69,7 @@ impl Proxy {
                 spawn(TaskKind::Connection, async move {
                     let service = hyper::service::service_fn(|it| Arc::clone(&proxy).answer(it));
                     let stream = TokioIo::new(accepting.await.unwrap());
-                    // The client reports a connection that fails.
+                    // The error is ignored, because the client reports a failed connection.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(stream, service)
                         .await;
@@ -91,7 +93,7 @@ impl Proxy {
             let body = Full::from(json!({"suggestedWindow": window}).to_string());
             return Ok(Response::builder().header(RETRY_AFTER, "600").body(body).unwrap());
         }
-        // Pebble builds its URLs from the header `Host`, which stays the proxy's.
+        // Pebble builds its URLs from the `Host` header, so they keep pointing to the proxy.
         let url = self.pebble.join(path).unwrap();
         let none = Proxies::default();
         let sending =
@@ -136,7 +138,8 @@ async fn certificate_is_renewed_when_the_server_suggests_it_and_names_its_predec
     fixture.event("web Issued", 2).await;
     assert_eq!(*proxy.replaced.lock(), [Value::Null, json!(first)]);
 
-    // The issuer only asks again once it has the first answer, whose window is after the end.
+    // A second question shows that the issuer has processed the first answer. That answer suggests
+    // a window after the certificate's expiry.
     let second = id();
     let certificate = fixture.certificate("a", "web");
     let n_asked = || proxy.asked.lock().iter().filter(|it| **it == second).count();

@@ -1,4 +1,4 @@
-//! Orders of two namespaces at a server that never answers.
+//! Tests that two namespaces share the issuer's job slots, using an ACME server that never answers.
 
 use serde_json::json;
 

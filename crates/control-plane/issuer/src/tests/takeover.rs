@@ -1,4 +1,4 @@
-//! Secrets that others have written.
+//! Tests of taking over TLS Secrets that the issuer has not written.
 
 use std::time::Duration;
 
@@ -92,7 +92,7 @@ async fn secret_that_somebody_may_maintain_is_not_taken_over() {
     fixture.event("witness Issuing", 1).await;
     assert_eq!(fixture.events("").iter().filter(|it| it.contains(" Issuing ")).count(), 1);
     for (name, cause) in [
-        ("private", "private authority"),
+        ("private", "private CA"),
         ("frozen", "immutable"),
         ("wild", "not cover all hosts"),
         ("default", "not cover all hosts"),
@@ -107,5 +107,5 @@ async fn local_authority_takes_nothing_over() {
     let requested = json!({TAKE_OVER_ANNOTATION: "true"});
     site(&fixture, "web", secret(&fixture, "web", 1, requested), json!({}));
     fixture.start(0, false);
-    fixture.event_with("web NotIssued", "the local authority replaces no certificate").await;
+    fixture.event_with("web NotIssued", "the local CA never replaces a certificate").await;
 }

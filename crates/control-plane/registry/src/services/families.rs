@@ -1,5 +1,6 @@
-//! Chooses the IP families of a Service from those that it requests and those that the cluster has
-//! (the part of upstream's `initIPFamilyFields` that depends on the cluster).
+//! Chooses the IP families of a Service, given the families that the Service requests and the
+//! families that the cluster has. This is the part of upstream's `initIPFamilyFields` that depends
+//! on the cluster.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::json::lenient::{items, text};

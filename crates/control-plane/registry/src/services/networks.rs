@@ -44,7 +44,7 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
     };
     let mut all = vec![Network::new(own)];
     for object in snapshot.list(resources::SERVICE_CIDRS, None, None) {
-        // A ServiceCIDR that does not decode counts as not ready, and leaves the others usable.
+        // A ServiceCIDR that cannot be decoded counts as not ready, so that the others stay usable.
         let value = object.value();
         if !is_ready(&object, &value) {
             continue;
@@ -61,7 +61,8 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
     all
 }
 
-/// The number of addresses that can be allocated. A network inside another adds none.
+/// The number of addresses that can be allocated. A network that lies inside another network is not
+/// counted.
 pub(super) fn n_addresses(networks: &[Network]) -> u64 {
     let is_nested = |inner: &Network| {
         let first = inner.at(inner.last.min(1)).to_string();

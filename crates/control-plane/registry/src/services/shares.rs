@@ -1,8 +1,8 @@
-//! Keeps one namespace from taking all ClusterIPs or NodePorts. It may hold seven eighths of what
-//! the others leave.
+//! Keeps one namespace from taking all ClusterIPs or NodePorts. A namespace may hold seven eighths
+//! of what other namespaces leave.
 //!
-//! Only a write that takes more than it releases is checked, so a namespace keeps what it has.
-//! Concurrent writes do not see each other, and can together exceed the share.
+//! A write is only checked if it takes more addresses or ports than it releases, so a namespace
+//! keeps what it has. Concurrent writes do not see each other, and can together exceed the share.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use crate::errors::forbidden;
 use crate::registry::Registry;
 use crate::validation::Validated;
 
-/// A namespace may always have this many, so that it can use all of a small range.
+/// A namespace may always have this many addresses or ports, so that it can use all of a small
+/// range.
 const MIN_SHARE: u64 = 16;
 const MASTERS: &str = "system:masters";
 
@@ -34,7 +35,7 @@ pub(crate) struct ShareCheck {
     exempt: Allocations,
 }
 
-/// The namespace of the Service that has a claim.
+/// The namespace of the Service that has claimed an address or a port.
 struct Holder(Box<str>);
 
 /// One write, and the store that it is checked against.
@@ -45,10 +46,12 @@ struct Claimant<'a> {
 }
 
 impl ShareCheck {
-    /// Call this before the Service gets its addresses. `None` for other kinds.
+    /// Prepares the check. Call this before addresses are allocated for the Service. `None` for
+    /// kinds other than Service.
     pub(crate) fn new(kind: &Kind, client: Option<Requester<'_>>, new: &Value) -> Option<Self> {
         is_service(kind).then(|| {
-            // An administrator who restores Services names the addresses that they had.
+            // Addresses and ports that an administrator names explicitly are exempt, so that
+            // Services can be restored with their old addresses.
             let may_exceed = client.is_none_or(|it| it.groups.iter().any(|group| group == MASTERS));
             let named = may_exceed.then(|| Allocations::from_service(new));
             Self { exempt: named.unwrap_or_default() }
@@ -63,7 +66,9 @@ impl ShareCheck {
         }
         let refuse = |what: &str, remedy: &str| {
             let reason = format!(
-                "the namespace {namespace} would have more than its share of {what}, which is seven eighths of those that other namespaces do not use; delete some of its Services, or {remedy}"
+                "the namespace {namespace} would have more than its share of {what}. A namespace \
+                 may use seven eighths of what other namespaces leave. Delete some of its \
+                 Services, or {remedy}."
             );
             Err(forbidden(service.kind.group(), service.kind.plural(), meta.name(), &reason))
         };
@@ -113,7 +118,8 @@ impl Claimant<'_> {
             let n_free = capacity.saturating_sub(n_used + growth);
             n_held + growth > MIN_SHARE.max(n_free * Limits::default().namespace)
         };
-        // The claims are only read if the range is so full that one namespace can be at its share.
+        // Reading all claims is expensive. Skip it if the namespace would be within its share even
+        // if it held every claim.
         let snapshot = &self.registry.snapshot;
         let n_claims = snapshot.count(resource) as u64;
         if growth == 0 || are_exempt || !exceeds(n_claims, n_claims) {

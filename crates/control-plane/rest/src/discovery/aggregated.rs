@@ -124,8 +124,8 @@ fn resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
         entries.push(entry);
     }
     for ((parent, name), resource) in subresources {
-        // The custom metrics API only has subresources, such as `pods/http_requests`. Clients
-        // recognize their made-up parent by its empty kind.
+        // The custom metrics API only has subresources, such as `pods/http_requests`. A parent
+        // entry is made up for them, which clients recognize by its empty kind.
         let position = *positions.entry(parent).or_insert_with(|| {
             entries.push(json!({
                 "resource": parent,

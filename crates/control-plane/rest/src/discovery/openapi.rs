@@ -32,7 +32,7 @@ pub struct OpenApi(Arc<Mutex<Cache>>);
 #[derive(Default)]
 struct Cache {
     kinds: Kinds,
-    /// By the path below `/openapi/v3/`.
+    /// The documents, by their path below `/openapi/v3/`.
     entries: BTreeMap<String, Entry>,
     budget: Budget,
 }

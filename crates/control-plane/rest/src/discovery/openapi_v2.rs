@@ -75,7 +75,8 @@ fn generate_json(sources: &Arc<[Source]>) -> Chunks {
     Box::new(paths.chain(json_object(r#""definitions":"#, definitions(sources), "}")))
 }
 
-/// Protobuf decoders merge concatenated messages, so no length has to be known in advance.
+/// Generates the document as a sequence of partial messages. Protobuf decoders merge concatenated
+/// messages, so no length has to be known in advance.
 fn generate_protobuf(sources: &Arc<[Source]>) -> Chunks {
     let part =
         |name: &str, members: Vec<Member>| Value::from_iter([(name, Value::from_iter(members))]);

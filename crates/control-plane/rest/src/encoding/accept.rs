@@ -232,8 +232,8 @@ fn requested_transform(
     let is_meta_group = clause.group == "meta.k8s.io"
         && match clause.version {
             "v1" => true,
-            // Its lists have different protobuf field numbers. Clients that request it also accept
-            // JSON.
+            // The lists of v1beta1 have different protobuf field numbers, so protobuf is not
+            // offered. Clients that request v1beta1 also accept JSON.
             "v1beta1" => format != Format::Protobuf,
             _ => false,
         };

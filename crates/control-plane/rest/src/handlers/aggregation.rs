@@ -51,8 +51,9 @@ fn delegation(state: &AppState, path: &str) -> Option<Delegation> {
     state.api.delegation(group, version)
 }
 
-/// The server that a user has installed for a path of the metrics API, such as metrics-server. That
-/// API is no part of kube-apiserver, so the built-in one only answers while no other is available.
+/// Finds the server, such as metrics-server, that a user has installed for a path of the metrics
+/// API. The metrics API is not part of kube-apiserver, so Kontiki's built-in implementation only
+/// answers while no such server is available.
 pub fn metrics_server(state: &AppState, path: &str) -> Option<Delegation> {
     let version = path.strip_prefix("/apis/metrics.k8s.io/")?.split('/').next()?;
     state.api.delegation("metrics.k8s.io", version).filter(|delegation| delegation.is_available)

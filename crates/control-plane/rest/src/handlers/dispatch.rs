@@ -127,7 +127,8 @@ fn delegate(handler: Option<&PathHandler>, request: Request) -> Result<Response,
     }
 }
 
-/// The right to silence a finding depends on its object, so the handler authorizes the request.
+/// Serves the paths below `/notifications`. The handler authorizes the request itself, because the
+/// right to silence a finding depends on the finding's object.
 async fn serve_notifications(
     state: &AppState,
     context: Context,
@@ -142,7 +143,8 @@ async fn serve_notifications(
     Ok(respond::with_body(StatusCode::OK, "application/json", response.into()))
 }
 
-/// The right to an image depends on its namespace, so the handler authorizes the request.
+/// Serves the paths below `/images`. The handler authorizes the request itself, because the right
+/// to access an image depends on the image's namespace.
 async fn serve_images(
     state: &AppState,
     context: Context,

@@ -1,4 +1,4 @@
-//! Serves `GET /findings`.
+//! Serves `GET /findings`: the problems that the leader's health checks have found.
 
 use http::{Method, StatusCode};
 use kontiki_apiserver::{Context, Freshness};

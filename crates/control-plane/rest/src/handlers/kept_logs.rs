@@ -1,4 +1,5 @@
-//! `pods/log?kept=true`: lists the pods whose logs the nodes have kept, or sends such a log.
+//! Serves `pods/log?kept=true`. It lists the failed and deleted pods whose logs the nodes have
+//! kept, or sends one of these logs.
 
 use http::StatusCode;
 use kontiki_apiserver::{ApiServer, Context, KeptLogOptions, LogOptions, Target};
@@ -41,7 +42,8 @@ pub async fn serve(
         let mut message =
             format!("no log of container {container:?} in pod {:?} was kept", target.name);
         if list.missing_nodes > 0 {
-            message += &format!(" by the nodes that answered; {} did not", list.missing_nodes);
+            message +=
+                &format!(" by the nodes that answered ({} did not answer)", list.missing_nodes);
         }
         return Err(Status::new(Reason::NotFound, message));
     }

@@ -153,7 +153,8 @@ async fn run_chain(
     audit::finish(trail, response, is_long_running)
 }
 
-/// Identifies the user. Health checks may be anonymous, and with a binding the issuer's documents.
+/// Identifies the user. Health checks may be anonymous. So may requests for the token issuer's
+/// discovery documents, if a binding allows that.
 async fn authenticate(
     state: &AppState,
     parsed: &ParsedRequest,

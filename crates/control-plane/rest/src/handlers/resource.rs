@@ -92,7 +92,8 @@ pub async fn serve(
         return match socket {
             Some(socket) => Ok(logs::over_websocket(socket, context, started)),
             None if is_followed => logs::serve(started).map(mark_long_running),
-            // A clean end at a shutdown would make a part of the log look like all of it.
+            // Unlike a followed log, this one is not marked as long-running. It would then end
+            // cleanly at a shutdown, and the client would take a truncated log for a complete one.
             None => logs::serve(started),
         };
     }
@@ -260,7 +261,8 @@ impl<'a> ResourceRequest<'a> {
             format: self.encoding.format,
             frame_cache: self.state.frame_cache.clone(),
         };
-        // A gateway's ring has only stored objects.
+        // A gateway cannot continue a watch of node Leases, which are computed: its ring only has
+        // stored objects.
         if self.takes_over && !includes_node_leases(target) {
             let started = api.begin_watch(context, target, &options).await;
             return watch::serve_initial_events(started, encoder);

@@ -96,7 +96,8 @@ impl Rings {
             let mut slots = self.slots();
             if !slots.contains_key(&key) && slots.len() >= GATEWAY_RINGS {
                 tracing::warn!(
-                    "more than {GATEWAY_RINGS} kinds are watched; forwarding watches of the others to replicas"
+                    "more than {GATEWAY_RINGS} kinds are watched, so watches of further kinds are \
+                     forwarded to replicas"
                 );
                 return None;
             }

@@ -5,10 +5,11 @@
 //! for its log exits. An upgraded connection releases its permit, and only counts against
 //! `limits::TUNNELS` from then on.
 //!
-//! A new connection cannot be refused by its address, because a node's pods and its agent usually
-//! have the same one. So when there are too many connections without a certificate, whoever has
-//! the most loses one. A connection belongs to its address until a request on it is authenticated,
-//! and then to that user, or to the namespace of that ServiceAccount.
+//! A new connection cannot be refused because of its address, since a node's agent usually has the
+//! same address as the node's pods. So when there are too many connections without a certificate,
+//! the client with the most connections loses one. Until a request on a connection is
+//! authenticated, the client is the IP address. After that, it is the user, or the namespace for a
+//! ServiceAccount.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -22,11 +23,12 @@ use kontiki_base::limits::{CERTIFIED_CONNECTIONS, CONNECTIONS, RESERVED_FILES};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// Evictions begin when only this many permits are left, because an evicted connection returns its
-/// permit a moment after its successor has taken one.
+/// Evictions begin when only this many permits are left. Spare permits are needed, because an
+/// evicted connection only returns its permit after the new connection has taken one.
 const SPARE_PERMITS: usize = 256;
-/// Users make way until an eighth of the connections without a certificate are unauthenticated, so
-/// that many nodes can be in their handshakes at once.
+/// An eighth of the connections without a certificate is reserved for connections that have not
+/// authenticated yet, so that many nodes can be in their TLS handshakes at once. Below that, users'
+/// connections are evicted first.
 const HANDSHAKE_RESERVE_DIVISOR: usize = 8;
 
 /// Hands out a permit for each connection. Clones share the permits.
@@ -43,7 +45,7 @@ struct Pool {
     /// The id of the newest connection.
     last_id: u64,
     holders: HashMap<u64, Holder>,
-    /// The connections of each holder by id, with the tokens that close them.
+    /// The connections of each holder by ID, each with the token that closes it.
     by_holder: HashMap<Holder, BTreeMap<u64, CancellationToken>>,
     n_evicted: u64,
 }
@@ -111,7 +113,8 @@ impl Drop for ConnectionPermit {
 }
 
 impl UncertifiedConnection {
-    /// Counts the connection against an authenticated user, unless it has one already.
+    /// Counts the connection against an authenticated user, unless it already counts against a
+    /// user.
     pub(crate) fn attribute_to(&self, user: &str) {
         let Member { pool, id, has_user } = &*self.0;
         if user.is_empty() || has_user.swap(true, Ordering::Relaxed) {
@@ -154,7 +157,8 @@ impl Pool {
             tracing::warn!(
                 client = ?self.holders[&id],
                 closed = self.n_evicted,
-                "too many connections without a certificate; closing those of the client with the most. Let it reuse its connections, or add replicas"
+                "too many connections without a certificate. Closing connections of the client \
+                 that has the most. Make that client reuse its connections, or add replicas."
             );
         }
         if let Some(evicted) = self.remove(id) {
@@ -162,9 +166,12 @@ impl Pool {
         }
     }
 
-    /// All unauthenticated connections together compete with each user, so that a flood from many
-    /// addresses displaces nobody who has fewer. An address loses its oldest connection, which has
-    /// had the most time to authenticate. A user loses the newest, so that its watches go on.
+    /// Chooses the connection to close.
+    ///
+    /// All unauthenticated connections count as one client when they are compared with users. So a
+    /// flood from many addresses cannot displace a user who has fewer connections than the whole
+    /// flood. An address loses its oldest connection, which has had the most time to authenticate.
+    /// A user loses the newest connection, so that long-running watches continue.
     fn next_to_evict(&self) -> Option<u64> {
         let mut n_unauthenticated = 0;
         let mut of_address = None;

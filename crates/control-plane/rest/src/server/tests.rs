@@ -304,7 +304,7 @@ async fn idle_connections_keep_out_no_client_and_displace_no_authenticated_one()
             let request = request.header("authorization", token).body(Body::empty()).unwrap();
             assert_eq!(client.send_request(request).await.unwrap().status(), StatusCode::OK);
         }
-        // More than the 32 that the server has room for.
+        // Opens more connections than the 32 that the server has room for.
         for _ in 0..40 {
             idle.push(connect(&test_server, &anonymous).await.unwrap());
         }

@@ -1,4 +1,5 @@
-//! `/images`: its handler gets the body as a stream, without the limits of other requests.
+//! Tests that the handler of `/images` gets the body as a stream, without the limits of other
+//! requests.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! `pods/log?kept=true`: who gets it, and what it says without a node that answers.
+//! Tests of `pods/log?kept=true`: who is authorized, and what the response is if no node answers.
 
 use super::*;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
 
-/// Gives jane a right to get things in the namespace `default`.
+/// Allows the user `jane` to get a resource in the namespace `default`.
 async fn grant(client: &Client, name: &str, resource: &str, names: &[&str]) {
     let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": [resource],
         "resourceNames": names});

@@ -2,8 +2,9 @@
 //! without a full scan.
 //!
 //! A group is listed under its namespace and under each of its labels. A selector is listed under
-//! its anchors: the values that it allows for one label, or its namespaces, whichever are the
-//! rarest. Callers check each candidate.
+//! its anchors. These are either the values that the selector allows for one label, or the
+//! selector's namespaces, whichever are rarest. Callers must check each candidate that the index
+//! returns.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

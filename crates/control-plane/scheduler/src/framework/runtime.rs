@@ -9,12 +9,13 @@ use crate::plugins::registry::PLUGINS;
 /// help, because the pod's affinity or spread constraints refer to other pods.
 pub const DEPENDS_ON_PEERS: u32 = 1 << 31;
 
-/// The search for errors ends at this many feasible nodes, like upstream's filtering in a large
+/// `find_error` stops after this many feasible nodes, as upstream's filtering does in a large
 /// cluster (`minFeasibleNodesToFind`).
 const MAX_FEASIBLE_NODES_CHECKED: usize = 100;
 
 impl ClusterEvent {
-    /// The event requeues the pods whose rejection mask shares a bit with this one.
+    /// The mask of this event. The event requeues each pod whose rejection mask has a bit in common
+    /// with it.
     pub fn requeue_mask(self) -> u32 {
         match self {
             Self::PodAssigned => DEPENDS_ON_PEERS,
@@ -77,8 +78,10 @@ impl<'a> CycleState<'a> {
     }
 
     /// Looks for a node on which a filter fails with an error, beginning at the slot `start`.
-    /// Returns the plugin's index and its error. The selection of the best node would miss it,
-    /// because it skips the filters of nodes that cannot win.
+    /// Returns the plugin's index and the error.
+    ///
+    /// This needs a separate search, because the selection of the best node skips the filters of
+    /// nodes that cannot win.
     pub fn find_error(&self, class: &EquivalenceClass, start: usize) -> Option<(usize, Rejection)> {
         if !self.filters.iter().any(|idx| PLUGINS[*idx].can_fail()) {
             return None;

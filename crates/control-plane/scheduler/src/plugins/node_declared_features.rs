@@ -18,8 +18,8 @@ impl Plugin for NodeDeclaredFeatures {
         "NodeDeclaredFeatures"
     }
 
-    /// The result only depends on the Node, but cannot be cached by the pod's signature: the
-    /// digests of stored pods do not cover restart rules.
+    /// The result only depends on the Node, but it must not be cached. The cache is keyed by the
+    /// pod's signature, and the digests of stored pods do not cover restart rules.
     fn scope(&self) -> Scope {
         Scope::Cluster
     }

@@ -1,4 +1,4 @@
-//! Pods that need a feature only go to nodes that declare it.
+//! Tests that a pod which needs a node feature is only scheduled on nodes that declare the feature.
 
 use kontiki_base::resources::{NODES, PODS};
 use kontiki_scheduler::{Decision, Scheduler};

@@ -1,9 +1,9 @@
 //! Adds changes to the history, and decides which ones to evict.
 //!
-//! If the history exceeds its budget, changes are evicted from the namespace that uses the most:
-//! the oldest ones of the pair of user and resource that uses the most there. So a flood of changes
-//! only displaces its own changes, and a namespace loses nothing as long as it uses less than an
-//! equal share.
+//! If the history exceeds its budget, changes are evicted from the namespace that uses the most
+//! space. Within that namespace, the pair of user and resource that uses the most space loses its
+//! oldest changes. So a flood of changes only displaces its own changes, and a namespace loses
+//! nothing as long as it uses less than an equal share.
 //!
 //! The ledger is derived from the changes alone, so a replica that has loaded them evicts the same
 //! changes as one that has applied the log.

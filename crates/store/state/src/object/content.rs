@@ -25,8 +25,9 @@ use crate::{Header, Key, strings, wire};
 
 /// Sizes of the objects that are delta-compressed. Smaller ones would gain little.
 const SHARED_BYTES: RangeInclusive<usize> = 512..=delta::MAX_BYTES;
-/// Objects only belong to one family if their sizes are equal after division by this. So a running
-/// pod does not get a pending one as its base, which lacks most of its status.
+/// Objects only belong to the same family if their sizes are equal after division by this number.
+/// This keeps a running pod from getting a pending pod as its base, which would lack most of the
+/// status.
 const SIZE_STEP_BYTES: usize = 256;
 /// The smallest table that is swept for families whose bases have been freed.
 const MIN_SWEPT_FAMILIES: usize = 1 << 12;

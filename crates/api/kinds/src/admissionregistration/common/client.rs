@@ -67,7 +67,8 @@ fn validate_url(errors: &mut Errors, path: Path<'_>, text: &str) {
         Ok(url) => url,
         Err(error) => {
             let detail = format!("url must be a valid URL: {error}{DESIRED_FORMAT}");
-            return errors.required(path, detail);
+            errors.required(path, detail);
+            return;
         }
     };
     if !url.scheme.eq_ignore_ascii_case("https") {
@@ -110,7 +111,10 @@ fn validate_service(errors: &mut Errors, field_path: &Path<'_>, service: &Servic
 fn validate_path(errors: &mut Errors, field_path: Path<'_>, path: &str) {
     match path {
         "" | "/" => return,
-        "//" => return errors.invalid(field_path, path, "segment[0] may not be empty"),
+        "//" => {
+            errors.invalid(field_path, path, "segment[0] may not be empty");
+            return;
+        }
         _ => {}
     }
     let segments = match path.strip_prefix('/') {

@@ -165,7 +165,8 @@ fn validate_review_versions(
     let versions = &webhook.admission_review_versions;
     let supported = REVIEW_VERSIONS.join(", ");
     if versions.is_empty() {
-        return errors.required(*path, format!("must specify one of {supported}"));
+        errors.required(*path, format!("must specify one of {supported}"));
+        return;
     }
     let mut seen = BTreeSet::new();
     for (i, version) in versions.iter().enumerate() {

@@ -144,13 +144,15 @@ fn validate_usages(errors: &mut Errors, new: &Value, old: Option<&Value>) {
 pub(crate) fn validate_signer_name(errors: &mut Errors, field_path: Path<'_>, name: &str) {
     const MAX_BYTES: usize = 253 + 1 + 253 + 63 + 1;
     if name.is_empty() {
-        return errors.required(field_path, "");
+        errors.required(field_path, "");
+        return;
     }
     let segments: Vec<&str> = name.split('/').collect();
     let [domain, path] = segments.as_slice() else {
         let detail =
             "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        return errors.invalid(field_path, name, detail);
+        errors.invalid(field_path, name, detail);
+        return;
     };
     if domain.len() > 253 {
         errors.too_long(field_path, 253);

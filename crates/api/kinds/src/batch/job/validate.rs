@@ -158,7 +158,8 @@ fn validate_managed_by(errors: &mut Errors, field_path: Path<'_>, manager: Optio
 
 fn validate_indexed(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
     let Some(completions) = spec.completions else {
-        return errors.required(path.child("completions"), "when completion mode is Indexed");
+        errors.required(path.child("completions"), "when completion mode is Indexed");
+        return;
     };
     if let Some(n) = spec.parallelism.filter(|n| *n > MAX_INDEXED_PARALLELISM) {
         let detail = format!(

@@ -53,7 +53,8 @@ pub fn source_of(spec: &Value) -> Value {
 pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value, name: &str) {
     let mut present = SOURCES.iter().filter(|field| spec[**field].is_object());
     let Some(field) = present.next() else {
-        return errors.required(*path, "must specify a volume type");
+        errors.required(*path, "must specify a volume type");
+        return;
     };
     validate_source(errors, path, field, &spec[*field], name);
     for extra in present {

@@ -129,8 +129,8 @@ fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     }
 }
 
-/// The source, volume mode and node affinity are immutable, except that a volume of the class
-/// `standby` can change to another of its copies.
+/// The source, the volume mode and the node affinity are immutable. The exception is a volume of
+/// the class `standby`, which can switch to another of its copies.
 fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let may_move = is_btrfs_volume(old) && is_btrfs_volume(new);
     let mut source = sources::source_of(&new["spec"]);

@@ -251,7 +251,8 @@ fn validate_node_affinity_only_grows(
     );
     if !old.is_empty() && old.len() != new.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        return errors.invalid(path, json!(new), detail);
+        errors.invalid(path, json!(new), detail);
+        return;
     }
     for (i, (new, old)) in new.iter().zip(&old).enumerate() {
         let new_labels = new.match_expressions.or_empty();

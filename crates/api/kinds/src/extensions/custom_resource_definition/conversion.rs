@@ -61,7 +61,8 @@ pub(super) fn validate_ca_bundle(new: &Value, old: &Value) -> Vec<FieldError> {
 
 fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
     if versions.is_empty() {
-        return errors.required(VERSIONS, "");
+        errors.required(VERSIONS, "");
+        return;
     }
     let mut seen = BTreeSet::new();
     for (path, version) in VERSIONS.items(versions) {

@@ -113,7 +113,10 @@ fn validate_http_path(errors: &mut Errors, field_path: &Path<'_>, path: &HTTPIng
     let path_path = field_path.child("path");
     let is_absolute = text.starts_with('/');
     match path.path_type.as_str() {
-        "" => return errors.required(field_path.child("pathType"), "pathType must be specified"),
+        "" => {
+            errors.required(field_path.child("pathType"), "pathType must be specified");
+            return;
+        }
         "Exact" | "Prefix" => {
             if !is_absolute {
                 errors.invalid(path_path, text, "must be an absolute path");

@@ -100,7 +100,8 @@ impl<'a> RequestNames<'a> {
     /// Validates a reference of the form `request` or `request/subrequest`.
     pub fn validate(&self, errors: &mut Errors, path: Path<'_>, reference: &str) {
         if reference.split('/').count() > 2 {
-            return errors.invalid(path, reference, INVALID_REFERENCE);
+            errors.invalid(path, reference, INVALID_REFERENCE);
+            return;
         }
         for segment in reference.split('/') {
             errors.check(path, segment, names::dns1123_label);

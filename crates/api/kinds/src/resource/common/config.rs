@@ -17,7 +17,8 @@ pub fn validate(
 ) {
     let path = path.child("opaque");
     let Some(opaque) = opaque else {
-        return errors.required(path, "");
+        errors.required(path, "");
+        return;
     };
     validate_csi_driver_name(errors, path.child("driver"), &opaque.driver);
     let max = (!is_stored).then_some(MAX_PARAMETERS_BYTES);

@@ -17,7 +17,8 @@ pub fn check_len(errors: &mut Errors, path: Path<'_>, len: usize, max: usize) ->
 /// A pool name consists of DNS subdomains separated by slashes.
 pub fn validate_pool_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     if name.is_empty() {
-        return errors.required(path, "");
+        errors.required(path, "");
+        return;
     }
     if name.len() > MAX_POOL_BYTES {
         errors.too_long(path, MAX_POOL_BYTES);

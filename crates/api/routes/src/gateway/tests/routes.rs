@@ -72,7 +72,8 @@ fn filter_that_changes_the_framing_is_reported() {
     let messages: Vec<&str> = route.problems.iter().map(|it| it.message.as_str()).collect();
     assert_eq!(
         messages,
-        ["spec.rules[0].filters: the proxy sets Content-Length itself, so its change is ignored"]
+        ["spec.rules[0].filters: the proxy sets Content-Length itself, so the filter's change \
+             of this header is ignored"]
     );
 }
 

@@ -36,7 +36,7 @@ struct Response {
     _status: Option<StatusTypes>,
 }
 
-/// Checks the types of the fields that `denial` reads.
+/// Only decoded in order to check the types of the fields that `denial` reads.
 #[derive(Deserialize)]
 #[expect(dead_code, reason = "only decoded")]
 struct StatusTypes {
@@ -46,7 +46,7 @@ struct StatusTypes {
     status: Option<String>,
 }
 
-/// The two forms in which Go reads bytes. Webhooks that use kube-rs send the second.
+/// The two JSON forms in which Go accepts bytes. Webhooks that use kube-rs send a list.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "response.patch must be base64 or a list of bytes")]
 enum EncodedBytes {
@@ -80,7 +80,7 @@ pub(super) fn parse(
     }
     let mut response = Response::deserialize(fields).map_err(|error| error.to_string())?;
     let patch = response.patch.take().map(EncodedBytes::decode).transpose()?.unwrap_or_default();
-    // v1beta1 has none of these checks, and only JSON patches.
+    // A v1beta1 response is not checked in these ways, and its patch is always a JSON patch.
     let mut patch_type = JSON_PATCH;
     if hook.review_version.ends_with("/v1") {
         check_identity(&review, &response, uid)?;

@@ -258,7 +258,7 @@ impl Attribute {
                 let name = given.claim;
                 Ok(Some(Self::Claim { name, prefix }))
             }
-            (true, false, None) => invalid_prefix("required with claim; use \"\" for no prefix"),
+            (true, false, None) => invalid_prefix("required with claim. Use \"\" for no prefix."),
             (false, _, Some(_)) => invalid_prefix("can only be set together with claim"),
             (false, true, None) => {
                 let field = format!("{parent}.expression");

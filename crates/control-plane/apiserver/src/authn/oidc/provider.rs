@@ -144,7 +144,8 @@ async fn fetch_keys(source: &Source) -> Result<Vec<Key>, FetchError> {
     let invalid = |url: &Url, message: String| FetchError::Response(url.clone(), message);
     let named = &discovery["issuer"];
     if *named != source.issuer {
-        let message = format!("the provider's issuer is {named}; issuer.url must match it exactly");
+        let message =
+            format!("the provider's issuer is {named}. Set issuer.url to exactly this value.");
         return Err(invalid(url, message));
     }
     let keys_url = discovery["jwks_uri"].as_str().map(Url::parse);
@@ -153,7 +154,7 @@ async fn fetch_keys(source: &Source) -> Result<Vec<Key>, FetchError> {
     };
     let keys = Key::all(&get_json(&keys_url, &source.trust).await?);
     if keys.is_empty() {
-        let message = "it has no RSA, P-256 or P-384 signing key";
+        let message = "the response has no RSA, P-256 or P-384 signing key";
         return Err(invalid(&keys_url, message.into()));
     }
     Ok(keys)

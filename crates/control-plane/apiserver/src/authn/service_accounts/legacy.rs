@@ -1,9 +1,9 @@
 //! Legacy tokens, which are stored in Secrets of type `kubernetes.io/service-account-token`. They
 //! do not expire, but are only valid while their Secret and ServiceAccount exist.
 //!
-//! Upstream's token controller fills in such a Secret after its creation. Here the create does it,
-//! because only the API server has the key. A controller deletes the Secret when its account is
-//! gone.
+//! Upstream's token controller fills in such a Secret after it has been created. Here the create
+//! request fills it in, because only the API server has the signing key. A controller deletes the
+//! Secret when the ServiceAccount is gone.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -95,8 +95,9 @@ impl ApiServer {
         Ok(())
     }
 
-    /// The merge patch that gives a token Secret a token of the signing key, and the authorities
-    /// `ca_pem`. `None` if the Secret is up to date, or holds no valid token of this cluster.
+    /// Builds the merge patch that updates a token Secret with a token from the current signing
+    /// key, and with the CA certificates `ca_pem`. `None` if the Secret is up to date, or holds no
+    /// valid token of this cluster.
     pub fn token_secret_patch(&self, secret: &Object, ca_pem: &str) -> Option<Value> {
         if secret.header.field("type") != Some(SERVICE_ACCOUNT_TOKEN) {
             return None;

@@ -63,8 +63,9 @@ impl ApiServer {
         loop {
             let existing = self.registered();
             self.check_extensions(is_writer()).await;
-            // A user who has just created an APIService is waiting for it. Changes of the
-            // conditions that are written here also arrive, and are ignored.
+            // A change of an APIService starts a check early, because the user who has created it
+            // is waiting. The conditions that this task writes also cause notifications, which are
+            // ignored.
             let changed_services = async {
                 while self.registered() == existing {
                     changed.notified().await;
@@ -75,8 +76,8 @@ impl ApiServer {
         }
     }
 
-    /// The delegations without their availability. That can flap if only some pods of a Service
-    /// respond, which must not trigger another check.
+    /// The delegations without their availability. Availability can flap if only some pods of a
+    /// Service respond, and that must not trigger another check.
     pub(super) fn registered(&self) -> Vec<Delegation> {
         let mut all = self.delegations();
         all.iter_mut().for_each(|delegation| delegation.is_available = false);
@@ -142,8 +143,9 @@ impl ApiServer {
         }
     }
 
-    /// As upstream, only the status code decides whether a server is available. Without a list of
-    /// resources it still gets requests, and discovery marks its version as stale.
+    /// Stores the server's list of resources for discovery. As upstream, only the status code
+    /// decides whether a server is available. A server without a valid list still gets requests,
+    /// and discovery marks its version as stale.
     fn remember_resources(&self, delegation: &Delegation, body: &[u8]) {
         let list = serde_json::from_slice(body);
         let mut lists = self.0.aggregation.resource_lists.write();

@@ -61,7 +61,7 @@ impl Peer {
     }
 }
 
-/// Parses a base64 `caBundle`. An empty one means the machine's authorities.
+/// Parses a base64 `caBundle`. An empty bundle stands for the CAs that the machine trusts.
 pub(crate) fn parse_ca_bundle(bundle: &Value) -> Trust {
     let bundle = bundle.as_str().unwrap_or_default();
     match base64::engine::general_purpose::STANDARD.decode(bundle) {

@@ -66,9 +66,9 @@ fn post(path: &str, body: &Bytes) -> Result<Request<Body>, Error> {
     Ok(request)
 }
 
-/// The new path of a redirect that keeps the method and stays on the same server. Web frameworks
-/// send one if a path only lacks its final slash. Other redirects could lead to an address that the
-/// webhook's owner may not use.
+/// Returns the new path if the response is a redirect that keeps the method and stays on the same
+/// server. Web frameworks send such a redirect if a path lacks its final slash. Other redirects are
+/// not followed, because they could lead to an address that the webhook's owner may not use.
 fn redirect_within_server(
     peer: &Peer,
     path: &str,

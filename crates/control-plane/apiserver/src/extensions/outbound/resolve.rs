@@ -26,7 +26,7 @@ pub enum ServiceError {
 }
 
 impl Client {
-    /// Resolves a destination to those of its addresses to which connections are allowed.
+    /// Resolves a destination, and keeps the addresses to which connections are allowed.
     pub(super) async fn resolve(&self, to: &Destination) -> Result<Vec<Address>, ExchangeError> {
         let mut addresses = match to {
             Destination::Url(url) => {
@@ -109,7 +109,7 @@ pub(crate) fn choose_endpoint(
     Ok(ready_endpoints(snapshot, random, namespace, service, port_name)?.swap_remove(0))
 }
 
-/// The addresses of all ready endpoints, beginning with a random one. There is at least one.
+/// The addresses of all ready endpoints, starting at a random endpoint. The list is never empty.
 fn ready_endpoints(
     snapshot: &Snapshot,
     random: &dyn Random,
@@ -120,7 +120,7 @@ fn ready_endpoints(
     let mut ready = Vec::new();
     let labels = [(SERVICE_LABEL, service)];
     for object in snapshot.by_labels(resources::ENDPOINT_SLICES, namespace, &labels) {
-        // A slice that does not decode leaves the others usable.
+        // A slice that cannot be decoded is skipped, so that the other slices stay usable.
         let Ok(slice) = object.typed::<EndpointSlice>() else { continue };
         let ports = slice.ports.iter().flatten();
         let number = ports

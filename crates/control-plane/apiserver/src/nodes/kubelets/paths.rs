@@ -1,5 +1,5 @@
-//! The paths and queries of the kubelet API. They name pods without their UID, because a static pod
-//! has another UID on its node than its mirror pod has in the API.
+//! The paths and queries of the kubelet API. They name pods without a UID, because a static pod on
+//! a node and its mirror pod in the API have different UIDs.
 
 use kontiki_state::Key;
 use kontiki_streaming::client::Channels;

@@ -11,25 +11,28 @@ use kontiki_state::Snapshot;
 use parking_lot::Mutex;
 
 const TUNNELS_PER_NAMESPACE: usize = TUNNELS / 2;
-/// Each tunnel also takes memory and file descriptors of the node's agent.
+/// The limit on one node is lower, because each tunnel also takes memory and file descriptors of
+/// the node's agent.
 const TUNNELS_PER_NAMESPACE_AND_NODE: usize = 512;
 
 /// A namespace, and a node or `None` for all nodes.
 type Scope = (String, Option<String>);
 
-/// The numbers of open tunnels. Clones share them.
+/// Counts the open tunnels of each namespace. Clones share the counts.
 #[derive(Clone, Default)]
 pub struct TunnelShares(Arc<Mutex<HashMap<Scope, usize>>>);
 
-/// Counts against a namespace's share until it is dropped.
+/// One open tunnel. It counts against its namespace's share until it is dropped.
 pub struct TunnelShare {
     shares: TunnelShares,
     scopes: [Scope; 2],
 }
 
 impl TunnelShares {
-    /// Counts a user's tunnel to a pod. Tunnels to the node itself are not counted, nor are those
-    /// of the replica, so that users cannot keep it from calling a webhook.
+    /// Counts a user's tunnel to a pod, or fails if the pod's namespace has reached a limit.
+    ///
+    /// Tunnels to the node itself are not counted. Neither are the replica's own tunnels, so that
+    /// users cannot keep the replica from calling a webhook.
     pub fn try_acquire(
         &self,
         snapshot: &Snapshot,
@@ -42,7 +45,7 @@ impl TunnelShares {
         };
         let pods = snapshot.by_field(PODS, "spec.nodeName", node);
         let pod = pods.into_iter().find(|pod| *pod.header.uid == *pod_uid);
-        // Pods that have just been deleted have one share together.
+        // If the pod has just been deleted, its namespace is unknown. All such pods use one share.
         let namespace = pod.map_or_else(String::new, |pod| pod.key.namespace.to_string());
         let scopes = [(namespace.clone(), None), (namespace.clone(), Some(node.to_owned()))];
         let limits = [(TUNNELS_PER_NAMESPACE, "replica"), (TUNNELS_PER_NAMESPACE_AND_NODE, "node")];
@@ -50,8 +53,8 @@ impl TunnelShares {
         for (scope, (limit, place)) in scopes.iter().zip(limits) {
             if counts.get(scope).is_some_and(|count| *count >= limit) {
                 let message = format!(
-                    "namespace {namespace:?} has reached its limit of {limit} open streams on this \
-                     {place}; close some, or try again later"
+                    "namespace {namespace:?} has reached its limit of {limit} open streams on \
+                     this {place}. Close some streams, or try again later."
                 );
                 return Err(Status::new(Reason::TooManyRequests, message).with_retry_after(5));
             }

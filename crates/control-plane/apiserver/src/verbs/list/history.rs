@@ -20,8 +20,8 @@ pub(crate) struct History(Mutex<VecDeque<RetainedView>>);
 
 #[derive(Debug)]
 struct RetainedView {
-    /// The namespace that is listed, or else the user. Owners do not share entries, so that one
-    /// cannot finish or evict the view of another.
+    /// The namespace that is listed, or the user for a list across namespaces. Each owner has its
+    /// own entries, so that one owner cannot finish or evict the view of another.
     owner: Box<str>,
     resource: ResourceId,
     view: View,
@@ -94,7 +94,8 @@ impl History {
     }
 }
 
-/// The view to evict: that of a finished list, or else the oldest of the owner with the most views.
+/// Chooses the view to evict. The view of a finished list goes first. Otherwise it is the oldest
+/// view of the owner that has the most views.
 fn least_needed(kept: &VecDeque<RetainedView>) -> Option<usize> {
     kept.iter().position(|it| it.hold.is_none()).or_else(|| {
         let n_of_owner = |idx: usize| kept.iter().filter(|it| it.owner == kept[idx].owner).count();

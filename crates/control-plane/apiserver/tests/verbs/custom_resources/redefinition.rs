@@ -130,7 +130,7 @@ async fn list_that_becomes_atomic_belongs_to_all_owners_of_its_items() {
     let error = apply(&server, &a, "x", replacement).await.unwrap_err();
     assert_eq!(error.reason, Reason::Conflict);
 
-    // When the list is keyed again, `y` still owns it, although none of its items.
+    // When the list has keys again, the manager `y` still owns the list, but none of its items.
     merge(&server, &a, json!({"spec": {"color": "red"}})).await;
     redefine(&server, "/spec/versions", json!([version("v1", true)])).await;
     let without = crontab("a", json!({"cron": "a"}));

@@ -71,8 +71,9 @@ impl ConditionWriter {
 }
 
 impl SharedList {
-    /// Replaces the built-in controller's entries with `own`, which are references with their
-    /// conditions. All entries keep their places, so that no two controllers reorder them for ever.
+    /// Replaces the built-in controller's entries with `own`, a list of references with their
+    /// conditions. All entries keep their positions, so that two controllers cannot keep reordering
+    /// the list forever.
     pub(super) fn set(
         &self,
         plan: &mut Plan,

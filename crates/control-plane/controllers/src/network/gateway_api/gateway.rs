@@ -182,8 +182,9 @@ impl<'a> Statuses<'a> {
         value["status"] = status;
     }
 
-    /// A Gateway's addresses. While it waits for more, those of the pool stay, because the
-    /// allocator keeps its record here.
+    /// The addresses for a Gateway's status. While the Gateway waits for more addresses, it keeps
+    /// the addresses that it has from the pool, because the status is the allocator's record of
+    /// them.
     fn addresses(&self, gateway: &Parent, old: &Value) -> Value {
         let pool = &cluster_settings(self.view.snapshot).address_pool;
         let addresses: Vec<String> = match &gateway.addresses {

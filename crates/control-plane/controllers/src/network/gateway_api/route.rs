@@ -70,8 +70,8 @@ fn all_routes(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
     RouteKind::ALL.into_iter().flat_map(|kind| view.keys(kind.resource())).collect()
 }
 
-/// The keys of the routes to a policy's Services. Their rules include its settings, and so may
-/// outgrow their limit.
+/// Maps a policy to the routes that lead to the policy's Services. The rules of these routes
+/// include the policy's settings, so a change of the policy can make them exceed their size limit.
 fn routes_to_targets(view: &View<'_>, policy: &Object) -> Vec<WorkKey> {
     let Ok(decoded) = policy.typed::<BackendTlsPolicy>() else {
         return Vec::new();

@@ -1,6 +1,9 @@
-//! The ConfigMap in which the allocator remembers who has had which address, so that a mistake in
-//! the pool gives no address to another object. It also lists who has been refused one, for the
-//! checks of the cluster's health. Nodes do not receive it.
+//! The ConfigMap in which the allocator remembers which object has had which address. If an
+//! administrator removes addresses from the pool by mistake and restores them, each object gets its
+//! old address back.
+//!
+//! The ConfigMap also lists the objects that were refused an address, for the cluster's health
+//! checks. Nodes do not receive it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,14 +24,16 @@ use super::{LOAD_BALANCER, TYPE};
 use crate::framework::prelude::*;
 
 const OWNERS_FIELD: &str = "owners.json";
-/// Twice the addresses that can be in use. With `MAX_REFUSALS`, they fit into a ConfigMap.
+/// The maximum number of remembered addresses, which is twice the number that can be in use.
+/// Together with `MAX_REFUSALS` refusals, they fit into a ConfigMap.
 const MAX_OWNERS: usize = 8192;
 const MAX_REFUSALS: usize = 256;
-/// For this long, an object gives up another address to return to the one that it has lost. Later,
-/// clients are more likely to know the other one.
+/// For this long after losing an address, an object gives up its replacement to get the old address
+/// back. After that, clients are more likely to know the replacement.
 const RETURN_MS: u64 = 3_600_000;
 
-/// The uid of an address's owner, which is empty for the Ingresses, and when it lost the address.
+/// The UID of the object that owns an address, and the time at which the object lost the address,
+/// if it has. The UID is empty for the shared address of the Ingresses.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Owner(String, Option<u64>);
 
@@ -62,7 +67,7 @@ impl Allocations {
         Self { owners, refusals: Vec::new() }
     }
 
-    /// Tells each request which addresses its object has had.
+    /// Fills in `former` and `lost_lately` of each request.
     pub(super) fn recall(&self, requests: &mut [&mut Request], now_ms: u64) {
         let mut by_uid = BTreeMap::<&str, Vec<_>>::new();
         for (address, owner) in &self.owners {
@@ -72,16 +77,18 @@ impl Allocations {
             let mut had = by_uid.remove(request.uid()).unwrap_or_default();
             had.sort_by_key(|(_, Owner(_, lost_ms))| Reverse(lost_ms.unwrap_or(u64::MAX)));
             request.former = had.iter().map(|(address, _)| *address).collect();
-            // After several mistakes in a row, the address from before the first one counts.
+            // If the object has lost several addresses in a row, it prefers the one that it lost
+            // first.
             let lately = had.iter().rev().filter(|(_, owner)| owner.has_lost_lately(now_ms));
             request.lost_lately = lately.map(|(address, _)| *address).collect();
         }
     }
 
-    /// Records what the requests have been assigned.
+    /// Records the addresses that have been assigned to the requests.
     pub(super) fn update(&mut self, requests: &[&mut Request], pool: &Allocator<'_>, now_ms: u64) {
         let mut assigned = BTreeMap::<IpAddr, &Request>::new();
-        // Whether the object has returned to a lost address, by its uid and the address's family.
+        // Has an entry for each UID and IP family that was assigned an address. The value says
+        // whether the object has returned to an address that it had lost.
         let mut served = BTreeMap::<(&str, bool), bool>::new();
         for request in requests {
             for &address in request.assigned.iter().filter(|it| pool.is_exclusive(**it)) {
@@ -93,16 +100,19 @@ impl Allocations {
         let mut owners = BTreeMap::new();
         for (address, Owner(uid, lost_ms)) in &self.owners {
             let lost_ms = match served.get(&(uid.as_str(), address.is_ipv6())) {
-                // The owner could have had the address, so it no longer wants it.
+                // The address was available, but the owner has another one. So the owner no longer
+                // wants it.
                 Some(_) if pool.is_exclusive(*address) => continue,
-                // The address was only a stopgap, which is not worth another move.
+                // The owner has returned to its original address. This address was a temporary
+                // replacement, so it must not count as recently lost.
                 Some(true) => 0,
                 _ => lost_ms.unwrap_or(now_ms),
             };
             owners.insert(*address, Owner(uid.clone(), Some(lost_ms)));
         }
         for (address, request) in assigned {
-            // A return is only complete once the status shows it, and that write may fail.
+            // The time of the loss is kept until the status shows the address again, because the
+            // write of the status may fail.
             let is_returning =
                 request.lost_lately.contains(&address) && !request.current.contains(&address);
             let lost_ms =
@@ -113,7 +123,7 @@ impl Allocations {
         self.forget_excess();
     }
 
-    /// Forgets the addresses that were lost first.
+    /// Enforces `MAX_OWNERS` by forgetting the addresses that were lost longest ago.
     fn forget_excess(&mut self) {
         let Some(n_excess) = self.owners.len().checked_sub(MAX_OWNERS) else {
             return;

@@ -1,9 +1,14 @@
-//! Decides who gets which address of the pool.
+//! Decides which object gets which address of the pool.
 //!
-//! First those who have lately lost an address get it back, then everybody keeps what they have,
-//! then those who once had an address or who name one get it, and then the others get any. In each
-//! round the oldest comes first. The pool's only address of a family goes to all. A namespace gets
-//! no further address once it has seven eighths of those that the others leave.
+//! Addresses are assigned in four rounds. Within a round, the oldest object comes first.
+//!
+//! 1. Objects that have recently lost an address get it back.
+//! 2. Objects keep their current addresses.
+//! 3. Objects get an address that they had earlier, or that they ask for by name.
+//! 4. The remaining objects get any free address.
+//!
+//! If the pool has only one address of an IP family, all objects share it. A namespace can have at
+//! most seven eighths of the addresses that other namespaces do not use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,9 +22,10 @@ use serde_json::Value;
 
 use crate::framework::prelude::*;
 
-/// The most addresses that nodes hold.
+/// The maximum number of addresses that nodes hold.
 const MAX_ADDRESSES: usize = 4096;
-/// The most addresses of a family that are examined, because a huge range may be all unusable.
+/// The maximum number of addresses of a family that are examined. A huge range may contain no
+/// usable address at all.
 const MAX_EXAMINED: usize = 1 << 17;
 /// A namespace may always have this many addresses of a family, so it can use all of a small pool.
 const MIN_SHARE: u64 = 4;
@@ -39,22 +45,24 @@ impl Wish {
     }
 }
 
-/// What one object asks for, and what it gets.
+/// The addresses that one object asks for, and the addresses that it gets.
 #[derive(Debug, Default)]
 pub(super) struct Request {
     /// The creation time and the uid.
     pub age: (String, String),
-    /// The namespace against whose share its addresses count. The Ingresses' request has none.
+    /// The namespace whose share of the pool the addresses count against. `None` for the request of
+    /// the Ingresses, and in `kube-system`.
     pub owner: Option<String>,
-    /// Those that are not fulfilled yet.
+    /// The wishes that are not fulfilled yet.
     pub wishes: Vec<Wish>,
-    /// The addresses that it has had so far.
+    /// The addresses that the object has now.
     pub current: Vec<IpAddr>,
-    /// The addresses that it has had in this or earlier pools, the latest first.
+    /// The addresses that the object has had in this or earlier pools, the latest first.
     pub former: Vec<IpAddr>,
-    /// Those of `former` that it prefers to `current`, the best first.
+    /// The addresses in `former` that the object prefers to `current`, the most preferred first.
     pub lost_lately: Vec<IpAddr>,
-    /// Requests of one namespace share an address that each of them names. `None` never shares.
+    /// Requests with the same `namespace` share an address if each of them names that address. A
+    /// request with `None` never shares.
     pub namespace: Option<String>,
     pub assigned: BTreeSet<IpAddr>,
     /// Why wishes cannot be fulfilled.
@@ -68,7 +76,7 @@ impl Request {
         Self { age: (field("creationTimestamp"), field("uid")), owner, current, ..Self::default() }
     }
 
-    /// Empty for the request of the Ingresses.
+    /// The UID of the object. It is empty for the request of the Ingresses.
     pub(super) fn uid(&self) -> &str {
         &self.age.1
     }
@@ -84,9 +92,9 @@ pub(super) struct Allocator<'a> {
     networks: Vec<IpNet>,
     /// The exclusive addresses in use, each with the namespace that may share it.
     used: BTreeMap<IpAddr, Option<String>>,
-    /// How many of them each namespace has, of IPv4 and of IPv6.
+    /// The number of exclusive IPv4 and IPv6 addresses that each namespace has.
     held: BTreeMap<String, [u64; 2]>,
-    /// The exclusive addresses of each family that are left. Only filled if somebody wants one.
+    /// The free exclusive addresses of each family. They are only computed if a request needs one.
     free: [BTreeSet<IpAddr>; 2],
 }
 
@@ -128,7 +136,7 @@ impl<'a> Allocator<'a> {
         self.machines.contains(&address)
     }
 
-    /// Whether an address can be somebody's own.
+    /// Whether an address can belong to a single object.
     pub(super) fn is_exclusive(&self, address: IpAddr) -> bool {
         self.contains(address) && !self.is_single(address.is_ipv6()) && !self.is_of_machine(address)
     }
@@ -190,7 +198,7 @@ impl<'a> Allocator<'a> {
         examined.filter(is_free).take(MAX_ADDRESSES).collect()
     }
 
-    /// Why a namespace may not have one more of the free addresses, if so.
+    /// Returns a message if the namespace `owner` has used up its share of the pool.
     fn refusal(&self, owner: Option<&str>, is_ipv6: bool) -> Option<String> {
         let owner = owner?;
         let family = usize::from(is_ipv6);
@@ -199,7 +207,10 @@ impl<'a> Allocator<'a> {
         let share = MIN_SHARE.max(n_left * Limits::default().namespace);
         (self.held.get(owner)?[family] >= share).then(|| {
             format!(
-                "the namespace {owner} has its share of the setting address-pool, which is seven eighths of the addresses that other namespaces do not use; let its Services share an address, or add some to the ConfigMap kube-system/kontiki-settings"
+                "the namespace {owner} has used up its share of the setting address-pool. The \
+                 share is seven eighths of the addresses that other namespaces do not use. Let \
+                 the namespace's Services share an address, or add addresses to the pool in the \
+                 ConfigMap kube-system/kontiki-settings."
             )
         })
     }
@@ -259,13 +270,16 @@ impl<'a> Allocator<'a> {
             if found.is_none() {
                 let family = if is_ipv6 { "IPv6" } else { "IPv4" };
                 request.failures.push(format!(
-                    "the setting address-pool has no free {family} address; add some to the ConfigMap kube-system/kontiki-settings (at most {MAX_ADDRESSES} are used)"
+                    "the setting address-pool has no free {family} address. Add addresses to the \
+                     pool in the ConfigMap kube-system/kontiki-settings. Kontiki uses at most \
+                     {MAX_ADDRESSES} addresses."
                 ));
             }
         }
     }
 
-    /// Takes an address, which requests of the namespace `sharing` may take as well.
+    /// Marks an address as used by the namespace `owner`. Other requests of the namespace `sharing`
+    /// may claim the same address. The error completes the sentence "the requested address ...".
     fn claim(
         &mut self,
         address: IpAddr,
@@ -287,9 +301,12 @@ impl<'a> Allocator<'a> {
         match self.used.get(&address) {
             Some(namespace) if sharing.is_some() && namespace.as_deref() == sharing => Ok(()),
             Some(_) => Err(
-                "is taken; Services can only share an address if they are in one namespace and all request it",
+                "is taken. Services can only share an address if they are in one namespace and \
+                 all request it.",
             ),
-            None if self.used.len() >= MAX_ADDRESSES => Err("is one more than nodes can hold"),
+            None if self.used.len() >= MAX_ADDRESSES => Err(
+                "cannot be used, because the nodes already hold the maximum number of addresses",
+            ),
             None => {
                 self.used.insert(address, sharing.map(str::to_owned));
                 let family = usize::from(address.is_ipv6());
@@ -304,7 +321,7 @@ impl<'a> Allocator<'a> {
 }
 
 /// Whether an address is probably the first or last of its subnet, which no node could hold. Such
-/// an address is only given to those who name it.
+/// an address is only assigned to an object that asks for it by name.
 fn is_edge_of_subnet(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => matches!(address.octets()[3], 0 | 255),
@@ -322,8 +339,8 @@ mod tests {
         [192, 0, 2, host].into()
     }
 
-    /// The address or the failure of each wish. `.1` is a node's, `.2` the virtual IP, `.3` another
-    /// controller's, and `.4` to `.7` are pods'.
+    /// Returns the address or the failure for each wish. `.1` belongs to a node, `.2` is the
+    /// virtual IP, `.3` belongs to another controller, and `.4` to `.7` are in the pod network.
     fn outcomes(pool: &str, wishes: &[Wish]) -> Vec<String> {
         let pool: AddressPool = pool.parse().unwrap();
         let networks = ["192.0.2.4/30", "fd00::/56"].map(|it| it.parse().unwrap());
@@ -388,7 +405,7 @@ mod tests {
             let of_red = wishes.into_iter().map(|wish| ("red", wish, None));
             let found = assign(116, &Vec::from_iter(of_red.chain([("blue", ANY, None); 2])));
             assert_eq!([n_assigned(&found[..16]), n_assigned(&found[16..])], [14, 2]);
-            assert!(found[15].failures[0].contains("red has its share"), "{found:?}");
+            assert!(found[15].failures[0].contains("red has used up its share"), "{found:?}");
         }
     }
 

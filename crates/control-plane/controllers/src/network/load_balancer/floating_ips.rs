@@ -1,5 +1,6 @@
-//! Chooses the holder of each floating IP: the one node that runs its hook, so that the provider
-//! routes the address to it. Providers drop the broadcasts by which nodes elect other holders.
+//! Chooses the node that holds each floating IP. That node runs its hook, which tells the hosting
+//! provider to route the address to the node. Nodes cannot elect the holder as they do for other
+//! addresses, because providers drop the broadcasts that the election needs.
 //!
 //! Each move breaks connections, so a holder stays unless another node is strictly better. It also
 //! stays if no other node can take over.
@@ -17,11 +18,13 @@ use super::record::{Entry, Record};
 use crate::framework::nodes::{has_condition, is_ready, ready_condition};
 use crate::framework::prelude::*;
 
-/// How long a node must have been ready to replace a holder that has stopped reporting. When nodes
-/// return after all were cut off from the control plane, the holder may not be the first.
+/// How long a node must have been ready before it replaces a holder that has stopped reporting. If
+/// all nodes were cut off from the control plane, the holder may reconnect a little later than the
+/// others.
 const MIN_READY_MS: u64 = 15_000;
 
-/// What speaks against a node, the gravest first. The smallest value wins.
+/// The drawbacks of a node as a holder, the most serious first. The node with the smallest penalty
+/// wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Penalty {
     is_hook_failing: bool,
@@ -52,7 +55,7 @@ pub(super) fn choose_holders(view: &View<'_>, old: &Record, record: &mut Record,
     }
 }
 
-/// The node to which an address moves, if it does.
+/// The node to which an address should move. `None` if the address stays where it is.
 fn successor<'a>(
     view: &View<'_>,
     nodes: &'a [Stored<Node>],
@@ -79,7 +82,8 @@ fn successor<'a>(
     let mut has_settled = |node: &Stored<Node>| {
         let since = ready_condition(node).and_then(|it| it.last_transition_time.as_ref());
         let ready_ms = view.now_ms.checked_sub(since.map_or(0, unix_ms));
-        // The time is from the node's clock. If that is ahead, the node is not kept waiting.
+        // The time comes from the node's clock. If that clock is ahead, the node does not have to
+        // wait.
         let wait_ms = ready_ms.map_or(0, |it| MIN_READY_MS.saturating_sub(it));
         if wait_ms > 0 {
             plan.requeue_after_ms(wait_ms);
@@ -95,18 +99,19 @@ fn successor<'a>(
         .map(|(_, node)| node)
 }
 
-/// `None` if the holder needs no endpoint of its own.
+/// The nodes that run an endpoint of the address's Service. `None` if the holder needs no endpoint.
 fn nodes_with_endpoints(view: &View<'_>, entry: &Entry) -> Option<BTreeSet<String>> {
     if !entry.needs_endpoint {
         return None;
     }
     let (namespace, name) = entry.service.as_ref()?;
-    // The record names only Services that have been decoded, or that keep what they had.
+    // The record only names Services that could be decoded, and undecodable Services that keep
+    // their old entry.
     let service = view.get::<Service>(namespace, name).ok()??;
     Some(serving_nodes(view, &service))
 }
 
-/// `None` if the node has no hook.
+/// The status of the node's floating IP condition. `None` if the node has no hook.
 fn hook_status(node: &Node) -> Option<&str> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     Some(&conditions.iter().find(|it| it.type_ == FLOATING_IP_CONDITION)?.status)

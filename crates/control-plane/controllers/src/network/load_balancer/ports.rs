@@ -1,10 +1,13 @@
-//! Decides which Service gets a port at an address that it shares.
+//! Decides which Service gets a port at an address that several Services share.
 //!
-//! A Service keeps the ports that its status lists, and nodes serve no others. A free port goes to
-//! the oldest Service that asks for it. At the nodes' addresses and at the pool's only address,
-//! NodePorts and the machines' own ports are not free, because the Service's rules would redirect
-//! their traffic to its pods. There, a Service also gives up the ports 80 and 443 if the proxies
-//! need them and hosts are reserved for other namespaces.
+//! A Service keeps the ports that its status lists, and nodes serve only those ports. A free port
+//! goes to the oldest Service that asks for it.
+//!
+//! Two more rules apply at the nodes' addresses, and at a pool's only address:
+//! - NodePorts and the machines' own ports are never free, because the Service's rules would
+//!   redirect their traffic to the Service's pods.
+//! - A Service loses the ports 80 and 443 if the proxies need them and hosts are reserved for other
+//!   namespaces.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,11 +30,11 @@ pub(super) const MAX_PORTS: usize = 4096;
 /// A protocol and a number.
 type Port = (String, i32);
 pub(super) type Ports = BTreeSet<Port>;
-/// An exclusive address of the pool. `None` stands for all other addresses, which have one set of
-/// ports together.
+/// The addresses within which a port must be unique. `Some` is one exclusive address of the pool.
+/// `None` stands for all other addresses, which share one set of ports.
 type Scope = Option<IpAddr>;
 
-/// Where a Service needs its ports, and which it has there already.
+/// The scopes in which a Service needs its ports, and the ports that it already holds there.
 pub(super) struct Holding {
     scopes: BTreeSet<Scope>,
     held: BTreeSet<(Scope, Port)>,
@@ -45,7 +48,7 @@ impl Holding {
 
 pub(super) struct PortArbiter<'a> {
     taken: BTreeSet<(Scope, Port)>,
-    /// Services cannot get these unless they already have them.
+    /// The ports of the proxies. Services cannot get these unless they already have them.
     proxy_ports: &'a Ports,
 }
 
@@ -64,9 +67,9 @@ impl<'a> PortArbiter<'a> {
         Self { taken, proxy_ports: &proxies.ports }
     }
 
-    /// Takes the ports that a Service has already, so that not even an older one can get them. If
-    /// two Services hold the same port, the first keeps it. `own` are the addresses that have been
-    /// exclusive so far.
+    /// Reserves the ports that a Service already has, so that not even an older Service can take
+    /// them. If two Services hold the same port, the first one keeps it. `own` are the addresses
+    /// that have been exclusive so far.
     pub(super) fn hold(
         &mut self,
         balancer: &Balancer,
@@ -88,7 +91,8 @@ impl<'a> PortArbiter<'a> {
         Holding { scopes, held }
     }
 
-    /// The ports that a Service can have, and the reason if these are not all that it asks for.
+    /// Returns the ports that a Service can have. If it asks for more, also returns the reason for
+    /// the refusal.
     pub(super) fn grant(
         &self,
         view: &View<'_>,
@@ -108,8 +112,9 @@ impl<'a> PortArbiter<'a> {
                 && self.proxy_ports.contains(port);
             serves_hosts.then(|| reserved_hosts(view.snapshot).refuses_takeover(namespace))?
         };
-        // Apart from a takeover, the first user keeps a port: a new Ingress does not take it from a
-        // Service, nor a new Service from an Ingress.
+        // The first user keeps a port: a new Ingress does not take it from a Service, nor a new
+        // Service from an Ingress. The exception is a Service that would take the traffic of
+        // reserved hosts, which `takeover` refuses.
         let is_free_in = |scope: Scope, port: &Port| {
             let key = (scope, port.clone());
             let is_of_proxy = scope.is_none() && self.proxy_ports.contains(port);
@@ -126,10 +131,11 @@ impl<'a> PortArbiter<'a> {
                 }
                 None if scopes.contains(&None) && self.proxy_ports.contains(port) => format!(
                     "{protocol} port {number} is already used by the built-in proxy for Ingresses and Gateways. {}",
-                    proxy_port_remedy(view.snapshot).trim_end_matches('.')
+                    proxy_port_remedy(view.snapshot)
                 ),
                 None => format!(
-                    "{protocol} port {number} is already used by another Service or by the nodes; choose another port"
+                    "{protocol} port {number} is already used by another Service or by the nodes. \
+                     Choose another port."
                 ),
             }),
             None => (granted.len() > MAX_PORTS)
@@ -176,7 +182,7 @@ fn node_ports(service: &Service) -> BTreeSet<i32> {
     ports.filter_map(|port| port.node_port).collect()
 }
 
-/// The ports that a Service asks for. One that is being deleted gives up all of them.
+/// The ports that a Service asks for. A Service that is being deleted asks for none.
 pub(super) fn requested_ports(service: &Service) -> Ports {
     if service.metadata.deletion_timestamp.is_some() {
         return Ports::new();

@@ -1,5 +1,5 @@
-//! The addresses at which the nodes' proxies serve: the one that Ingresses share, and the Gateways'
-//! own.
+//! Requests addresses from the pool for the nodes' proxies: one address that all Ingresses share,
+//! and the dedicated addresses of Gateways.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,7 +27,8 @@ pub(super) const PROXY_PORTS: [(&str, i32); 2] = [("TCP", 80), ("TCP", 443)];
 
 #[derive(Default)]
 pub(super) struct Proxies {
-    /// The request for the address that Ingresses share with the Gateways that have no own.
+    /// The request for the address that is shared by the Ingresses and by Gateways without a
+    /// dedicated address.
     pub shared: Request,
     pub gateways: Vec<GatewayRequest>,
     /// The ports in use at the addresses that Services have to share with the proxies.
@@ -39,7 +40,7 @@ pub(super) struct Proxies {
 pub(super) struct GatewayRequest {
     pub request: Request,
     object: Arc<Object>,
-    /// The addresses at which it is served already.
+    /// The addresses at which the Gateway is already served.
     served: Vec<IpAddr>,
 }
 
@@ -124,7 +125,7 @@ impl Proxies {
 }
 
 impl GatewayRequest {
-    /// `None` if the Gateway is to get no address of its own from the pool.
+    /// The request of a Gateway. `None` if the Gateway gets no dedicated address from the pool.
     fn new(view: &View<'_>, parent: &Parent, allocator: &Allocator<'_>) -> Option<Self> {
         let served = parent.dedicated_addresses().to_vec();
         let waits = matches!(parent.addresses, GatewayAddresses::NotAssigned(_));

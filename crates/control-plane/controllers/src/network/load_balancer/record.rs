@@ -1,7 +1,9 @@
-//! The ConfigMap that lists the pool's addresses in use, from which nodes learn what to hold.
+//! The ConfigMap that lists the pool's addresses that are in use. It tells the nodes which
+//! addresses to hold.
 //!
-//! It follows from the statuses, so it is restored if somebody edits or deletes it. Agents of all
-//! versions read its JSON, so fields may be added but never change their meaning.
+//! The record is derived from the statuses of the objects, so it is restored if somebody edits or
+//! deletes it. Agents of all versions read the JSON. Fields may be added, but must never change
+//! their meaning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -25,7 +27,7 @@ pub(super) const DIRECTORY: &str = "replicas";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Record {
-    /// The id with its generation, which nodes do not know otherwise.
+    /// The cluster's ID, including its generation. Nodes have no other source for it.
     pub(super) cluster_id: String,
     pub(super) addresses: BTreeMap<IpAddr, Entry>,
     /// The floating IPs among `addresses`, each with the node that has to run its hook.
@@ -33,9 +35,9 @@ pub(crate) struct Record {
     pub(super) floating_ips: BTreeMap<IpAddr, Option<String>>,
     /// The addresses of the Ingresses.
     pub(crate) shared: BTreeSet<IpAddr>,
-    /// The Services' dedicated addresses. Ports that a status lists there are not held anywhere
-    /// else, so an address stays here until it has left the status, even if it has left the pool
-    /// before.
+    /// The dedicated addresses of Services. An address stays here until it has left the Service's
+    /// status, even if it has left the pool. Otherwise the ports in that status would count as held
+    /// at the shared addresses.
     pub(super) own: BTreeSet<IpAddr>,
 }
 
@@ -65,7 +67,7 @@ impl Record {
         record
     }
 
-    /// Adds what still holds of the `old` record.
+    /// Copies the entries of the `old` record that are still needed.
     pub(super) fn carry_over(
         &mut self,
         old: &Self,
@@ -90,7 +92,7 @@ impl Record {
     }
 }
 
-/// Gives a ConfigMap this `data`, or deletes it for `None`.
+/// Creates or updates a ConfigMap with this `data`. Deletes the ConfigMap if `data` is `None`.
 pub(super) fn store(snapshot: &Snapshot, key: &Key, data: Option<Value>, plan: &mut Plan) {
     match (snapshot.get(key), data) {
         (Some(stored), None) => plan.delete(&stored),

@@ -108,7 +108,8 @@ impl Balancer {
     fn warn_of_ignored_addresses(&self, of_nodes: &[String], plan: &mut Plan) {
         if let Some(address) = self.named.iter().find(|it| !of_nodes.contains(&it.to_string())) {
             let message = format!(
-                "the requested address {address} is neither in the setting address-pool nor that of an eligible node, so the Service is at the nodes' addresses"
+                "the requested address {address} is neither in the setting address-pool nor the \
+                 address of an eligible node. The Service uses the nodes' addresses instead."
             );
             plan.warn(&self.service, FAILED, message);
         }
@@ -129,10 +130,10 @@ fn named_addresses(
         let cause = match text.parse::<IpAddr>() {
             Ok(address) if named.contains(&address) => continue,
             Ok(address) if !families.contains(&address.is_ipv6()) => {
-                "its family is not in spec.ipFamilies"
+                "its IP family is not in spec.ipFamilies"
             }
             Ok(address) if named.iter().any(|it| it.is_ipv6() == address.is_ipv6()) => {
-                "another one of its family is requested too"
+                "the Service already requests another address of that IP family"
             }
             Ok(address) => {
                 named.push(address);
@@ -174,7 +175,9 @@ pub(super) fn place(
     for user in users.iter().filter(|it| !entry.needs_endpoint && is_local(&it.service)) {
         let serving = serving_nodes(view, &user.service);
         if !nodes.names().all(|node| serving.contains(node)) {
-            let message = "externalTrafficPolicy: Local cannot be honoured at a shared address, which may be on a node without the Service's pods; run one on each node, add addresses to the setting address-pool, or use the policy Cluster";
+            let message = "externalTrafficPolicy: Local cannot be honoured at a shared address, because the \
+                 address may be on a node without a pod of the Service. Run a pod on each node, \
+                 add addresses to the setting address-pool, or use the policy Cluster.";
             plan.warn(&user.service, FAILED, message);
         }
     }

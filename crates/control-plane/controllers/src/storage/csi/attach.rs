@@ -28,7 +28,7 @@ use crate::framework::prelude::*;
 /// `maxWaitForUnmountDuration`).
 const MAX_UNMOUNT_WAIT_MS: u64 = 360_000;
 
-/// Its work keys are PersistentVolumes.
+/// The controller has one work key for each PersistentVolume.
 pub struct AttachDetach;
 
 impl Controller for AttachDetach {

@@ -214,7 +214,8 @@ impl Reconciler<'_> {
     }
 
     /// Gives the default class to a claim that was created without a class while there was no
-    /// default. An empty name asks for no class, and is kept. Returns whether the claim changes.
+    /// default. A claim whose class is the empty string explicitly asks for no class, and is left
+    /// alone. Returns whether the claim changes.
     fn assign_default_class(&mut self) -> bool {
         let has_class = self.claim.spec.as_ref().is_some_and(|it| it.storage_class_name.is_some())
             || annotation(&self.claim.metadata, CLASS_ANNOTATION).is_some();

@@ -1,5 +1,6 @@
-//! Carries the choice of each local volume's current copy to the nodes, and back from them after a
-//! restore of the cluster. `kontiki_volume_copies` describes the protocol.
+//! A local volume can have several copies, and a `Choice` records which copy is the current one.
+//! These controllers send each choice to the nodes, and read the choices back from the nodes after
+//! the cluster is restored from a backup. `kontiki_volume_copies` describes the protocol.
 
 use std::collections::BTreeSet;
 
@@ -18,16 +19,18 @@ use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::storage::csi::{Call, Driver};
 
-/// How long volumes wait at least, for nodes that the snapshot does not know as ready. An agent
-/// pauses for up to ten seconds between its attempts to connect.
+/// The minimum time for which volumes wait after a restore. It lets nodes connect that the restored
+/// state does not list as ready. An agent pauses for up to ten seconds between its attempts to
+/// connect.
 const MIN_WAIT_MS: u64 = 15_000;
-/// How long volumes wait at most for a connected node that does not report.
+/// The maximum time for which volumes wait for a connected node that does not report its choices.
 const MAX_WAIT_MS: u64 = 120_000;
 const POLL_MS: u64 = 1_000;
 /// The `google.rpc.Code` with which agents of earlier releases refuse these calls.
 const INVALID_ARGUMENT: u64 = 3;
 
-/// Sends a volume's choice to the nodes of its copies, and ends its wait after a restore.
+/// Sends a volume's choice to the nodes that have a copy. After a restore, also marks the volume as
+/// checked once the nodes have reported.
 pub struct VolumeCopies;
 
 impl Controller for VolumeCopies {
@@ -142,7 +145,8 @@ fn add_reported_choice(
     }
 }
 
-/// An invalid annotation counts as none. The agent reports it when it refuses to mount the volume.
+/// The choice in a volume's annotation. An invalid annotation counts as no choice. The agent
+/// reports the error when it refuses to mount the volume.
 fn choice_of(volume: &PersistentVolume) -> Option<Choice> {
     Choice::of(volume).ok().flatten()
 }

@@ -1,4 +1,4 @@
-//! Has agents create and delete the directories of local-path volumes, and records which
+//! Asks agents to create and delete the directories of local-path volumes, and records which
 //! directories are known to exist.
 //!
 //! The record is in the PersistentVolume, because it has to outlast the node's disk.
@@ -81,7 +81,10 @@ pub fn delete(
         }
     };
     if !is_connected(&owner) {
-        let message = format!("node {node} is not ready; if it is gone for good, delete the Node");
+        let message = format!(
+            "node {node} is not ready, so it cannot delete the volume's directory. If the machine \
+             is gone for good, delete the Node."
+        );
         plan.warn(volume, "VolumeFailedDelete", message);
         return Ok(());
     }

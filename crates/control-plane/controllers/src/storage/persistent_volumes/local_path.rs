@@ -66,7 +66,8 @@ pub fn volume(
     Ok(volume)
 }
 
-/// Grants an expansion. For a directory that happens at once, since only its disk limits it.
+/// Expands a volume. A plain directory is expanded at once, because only the size of the disk
+/// limits it.
 pub fn expand(
     view: &View<'_>,
     volume: &Stored<PersistentVolume>,

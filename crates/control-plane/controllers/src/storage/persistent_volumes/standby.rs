@@ -1,5 +1,6 @@
-//! Creates and grows the volumes of the class `standby`. They take their whole size from a node's
-//! disk, so the node is asked before anything is promised to the claim.
+//! Creates and grows the volumes of the StorageClass `standby`. Such a volume reserves its whole
+//! size on a node's disk. So the node must create or grow the file system before the claim is bound
+//! or expanded.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -24,7 +25,8 @@ pub fn class() -> StorageClass {
     }
 }
 
-/// Returns the node and the state of the call; `None` if the volume is a plain directory.
+/// Calls `method` on the volume's node, and returns the node and the state of the call. `None` if
+/// the volume is a plain directory.
 fn call<'a>(
     view: &View<'_>,
     method: &str,
@@ -41,8 +43,8 @@ fn call<'a>(
     ))
 }
 
-/// Returns whether a new volume has the file system that it needs, if any. If its node refuses,
-/// the scheduler chooses another one.
+/// Asks the node to create the file system of a new volume. Returns true once the file system
+/// exists, or if the volume needs none. If the node refuses, the scheduler chooses another node.
 pub fn allocate(
     view: &View<'_>,
     volume: &mut PersistentVolume,
@@ -73,7 +75,8 @@ pub fn allocate(
     false
 }
 
-/// Returns whether the volume can hold what its claim requests.
+/// Asks the node to grow the file system of a volume. Returns whether the volume now has the size
+/// that the claim requests.
 pub fn grow(
     view: &View<'_>,
     volume: &PersistentVolume,

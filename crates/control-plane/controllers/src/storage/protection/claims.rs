@@ -37,8 +37,9 @@ fn uses(pod: &Pod, claim: &str) -> bool {
     if !crate::framework::pods::is_bound(pod) {
         return false;
     }
-    // A pod that is deleted in the foreground waits for the claims of its ephemeral volumes. These
-    // must not wait for the pod in turn, once the node has shut it down.
+    // A pod that is deleted in the foreground waits for the claims of its ephemeral volumes to be
+    // deleted. Once the node has stopped the pod, these claims must not count as in use, or the pod
+    // and the claims would wait for each other.
     if pod.metadata.deletion_grace_period_seconds == Some(0) {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let mut named = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());

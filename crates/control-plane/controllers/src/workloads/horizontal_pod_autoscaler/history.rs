@@ -16,9 +16,11 @@ use crate::Error;
 use crate::framework::prelude::to_value;
 use crate::workloads::hash::template_hash;
 
-/// Terraform takes any annotation outside `kubernetes.io` for drift.
+/// The annotation that holds the history. It is below `kubernetes.io`, because Terraform reports
+/// any other annotation as drift.
 const ANNOTATION: &str = "kontiki.kubernetes.io/scaling-history";
-/// Its name in earlier releases. Each write removes it, so if both exist, this one is newer.
+/// The annotation that earlier releases use. This release removes it with each write. So if both
+/// annotations exist, an earlier release has written last, and this one is newer.
 const OLD_ANNOTATION: &str = "autoscaling.kontiki.io/recent";
 /// The longest stabilization window or policy period that validation permits.
 const MAX_WINDOW_MS: u64 = 3_600_000;

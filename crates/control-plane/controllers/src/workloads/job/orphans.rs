@@ -14,7 +14,7 @@ use crate::framework::ownership::owner_keys;
 use crate::framework::pods::mentions;
 use crate::framework::prelude::*;
 
-/// Its work keys are pods.
+/// The controller has one work key for each pod.
 pub struct JobOrphans;
 
 impl Controller for JobOrphans {

@@ -52,7 +52,7 @@ fn of_services<const N: usize>(world: &World, names: [&str; N]) -> [String; N] {
     names.map(|name| addresses(world, SERVICES, name))
 }
 
-/// What the nodes are told to hold.
+/// The addresses that the nodes are told to hold.
 fn held(world: &World) -> Value {
     let record = world.get(CONFIG_MAPS, "kube-system", RECORD).unwrap();
     let json = record["data"]["addresses.json"].as_str().unwrap();
@@ -75,7 +75,8 @@ fn services_keep_their_dedicated_addresses_and_the_oldest_gets_a_freed_one() {
 
 const POOL: &str = "198.51.100.1-198.51.100.8";
 
-/// Services, a Gateway and an Ingress to which a new allocation would give other addresses.
+/// A world with Services, a Gateway and an Ingress whose addresses have gaps between them.
+/// Allocating from scratch would give them different addresses.
 fn with_gaps() -> World {
     let mut world = with_pool(POOL);
     for (name, port) in [("trial", 81), ("shop", 82), ("admin", 83)] {

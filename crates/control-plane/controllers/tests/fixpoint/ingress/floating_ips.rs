@@ -1,4 +1,4 @@
-//! The nodes that are chosen for floating IPs.
+//! Tests of which node is chosen to hold a floating IP.
 
 use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION as HOOK;
 use kontiki_apimachinery::time::rfc3339;
@@ -12,7 +12,8 @@ use crate::world::World;
 
 const ADDRESS: &str = "203.0.113.7";
 
-/// An Ingress at the floating IP. `hooks` are the nodes that have a hook, the first one earliest.
+/// A world with an Ingress at the floating IP. `hooks` are the nodes that have a hook, in the order
+/// in which they got it.
 fn with_hooks(hooks: &[&str]) -> World {
     let mut world = world();
     create_settings(&mut world, json!({"floating-ips": ADDRESS}));

@@ -1,8 +1,8 @@
-//! An OpenAPI document that is never in memory as a whole. As a JSON tree, it would take ten times
-//! the size of the definitions, which is all that the store's quota counts.
+//! Serves an OpenAPI document without ever holding all of it in memory. As a JSON tree, the
+//! document would take ten times the size of the CRDs, and the store's quota only counts the CRDs.
 //!
-//! A document is generated in chunks. A compressed copy is kept if it fits into a budget; otherwise
-//! each response generates the chunks again.
+//! A document is generated in chunks. A compressed copy is cached if it fits into the budget.
+//! Otherwise each response generates the chunks again.
 
 use std::io::{self, Cursor, Read as _, Write as _};
 use std::sync::Arc;
@@ -22,14 +22,15 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use crate::encoding::accept::Format;
 use crate::encoding::respond::{self, Encoding, Response};
 
-/// The compressed documents of one OpenAPI version, including outdated ones that are being sent.
+/// The memory for the compressed documents of one OpenAPI version. Outdated documents count as long
+/// as they are being sent.
 const CACHE_BYTES: usize = 16 << 20;
 /// How much is decompressed at a time for a client that does not accept gzip.
 const CHUNK_BYTES: u64 = 64 << 10;
 
 pub type Chunks = Box<dyn Iterator<Item = Vec<u8>> + Send>;
 
-/// The room for compressed documents. A permit stands for a byte.
+/// The memory budget for compressed documents. Each permit of the semaphore is one byte.
 pub struct Budget(Arc<Semaphore>);
 
 impl Default for Budget {
@@ -39,7 +40,8 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Counts bytes until their last clone is dropped. `None` if they do not fit.
+    /// Charges `bytes` to the budget until the last clone of the result is dropped. `None` if they
+    /// do not fit.
     fn charge(&self, bytes: Vec<u8>) -> Option<Bytes> {
         let size = u32::try_from(bytes.len()).ok()?;
         let _permit = Arc::clone(&self.0).try_acquire_many_owned(size).ok()?;
@@ -65,7 +67,7 @@ pub struct Document {
 }
 
 impl Document {
-    /// `generate` must yield the same bytes each time.
+    /// Creates a document. `generate` must yield the same bytes each time.
     pub fn new(budget: &Budget, generate: impl Fn() -> Chunks + Send + Sync + 'static) -> Self {
         let mut hasher = Sha256::new();
         let mut encoder = Some(GzEncoder::new(Vec::new(), Compression::new(3)));
@@ -111,8 +113,9 @@ pub fn with_etag(request: &HeaderMap, hash: &str, respond: impl FnOnce() -> Resp
     response
 }
 
-/// Uses a cache of documents on a blocking thread, one request at a time. Building them can take
-/// seconds, and goes on if the client gives up, so that its next attempt succeeds.
+/// Runs `work` with a cache of documents on a blocking thread, one request at a time. Building
+/// documents can take seconds. The work continues if the client gives up, so that the client's next
+/// attempt succeeds.
 pub async fn with_cache<C: Send + 'static, T: Send + 'static>(
     cache: &Arc<Mutex<C>>,
     work: impl FnOnce(&mut C) -> T + Send + 'static,

@@ -19,8 +19,8 @@ pub enum Source {
 }
 
 impl Source {
-    /// A source for each custom kind. The built-in kinds of a group version are one source, because
-    /// they have most of their schemas in common.
+    /// Splits kinds into sources. Each custom kind is a separate source. The built-in kinds of a
+    /// group version form one source, because they share most of their schemas.
     pub fn from_kinds(kinds: &[Kind]) -> impl Iterator<Item = Self> {
         let are_together =
             |a: &Kind, b: &Kind| b.definition().is_none() && a.api_version() == b.api_version();
@@ -57,7 +57,8 @@ fn section(spec: &OpenApiDocument, pointer: &str) -> Map<String, Value> {
     section.map(std::mem::take).unwrap_or_default()
 }
 
-/// The paths or the schemas of each source, without the names that an earlier source has.
+/// The paths or the schemas of each source. A name that an earlier source has already provided is
+/// skipped.
 pub fn members(
     sources: &Arc<[Source]>,
     select: fn(&Source) -> Map<String, Value>,
@@ -69,7 +70,8 @@ pub fn members(
     })
 }
 
-/// The JSON object of all members, between two texts.
+/// Generates a JSON object of all members, with the text `before` in front of it and the text
+/// `after` behind it.
 pub fn json_object(
     before: &str,
     members: impl Iterator<Item = Vec<Member>> + Send + 'static,

@@ -1,7 +1,8 @@
-//! Lists in protobuf. The message begins with the length of everything that follows, but a list
-//! never has to fit into memory: its beginning is encoded and kept, and the rest is first measured,
-//! and then encoded while it is sent. Objects remember their encoded lengths, so that later lists
-//! measure only those that have changed.
+//! Encodes lists as protobuf without holding a whole list in memory.
+//!
+//! A protobuf message begins with the length of everything that follows. So the beginning of a list
+//! is encoded and kept, while the rest is first measured and then encoded as it is sent. Objects
+//! remember their encoded lengths, so that later lists only measure the objects that have changed.
 
 use http::StatusCode;
 use kontiki_apimachinery::protobuf::{Encoder, write_tail};

@@ -1,19 +1,21 @@
-//! Clients that stop reading their connection for a long time, as behind a pager.
+//! Tests of clients that stop reading for a long time, as kubectl does when its output goes to a
+//! pager.
 
 use http_body_util::BodyExt as _;
 
 use super::*;
 
-/// More than the buffers of both sockets hold.
+/// A body that is larger than the buffers of both sockets.
 const BODY_BYTES: usize = 32 << 20;
 
-/// Gets a response over a connection that nobody drives for ten minutes after the headers.
+/// Gets a response, and stops reading from the connection for ten minutes after the headers.
 async fn read_with_a_pause(path: &str, is_http2: bool) -> hyper::Result<usize> {
     let server = start_server_with(Router::new().fallback(async || vec![b'x'; BODY_BYTES])).await;
     let mut config = rustls::ClientConfig::clone(server.pki.connector(None).config());
     config.alpn_protocols.retain(|_| is_http2);
     let mut io = connect(&server, &Arc::new(config).into()).await.unwrap();
-    // hyper drives an HTTP/2 connection in a task, so the pause has to be made below it.
+    // hyper reads an HTTP/2 connection in a background task, so the pause is made in a relay
+    // between hyper and the socket.
     let (near, mut far) = tokio::io::duplex(1 << 16);
     let mut relay = std::pin::pin!(async move {
         let _ = tokio::io::copy_bidirectional(&mut io, &mut far).await;

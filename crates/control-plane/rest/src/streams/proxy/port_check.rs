@@ -92,8 +92,8 @@ fn dial_timeout(is_stock_kubelet: bool) -> Outcome {
     if !is_stock_kubelet {
         return Outcome::TimedOut;
     }
-    let message = "its node runs a stock kubelet, and the API server's own connection timed out; \
-                   the server may have no route to the pod";
+    let message = "the pod's node runs a stock kubelet, and the API server's own connection timed out. The \
+         server may have no route to the pod.";
     Outcome::Unreachable { message: message.to_owned() }
 }
 
@@ -102,9 +102,9 @@ fn dial_timeout(is_stock_kubelet: bool) -> Outcome {
 async fn attribute_timeout<T>(agent_response: impl Future<Output = Option<T>>) -> Outcome {
     match timeout(HEALTH_TIMEOUT, agent_response).await {
         Ok(Some(_)) => Outcome::TimedOut,
-        Ok(None) | Err(_) => {
-            Outcome::Unreachable { message: "the agent of its node does not respond".to_owned() }
-        }
+        Ok(None) | Err(_) => Outcome::Unreachable {
+            message: "the agent of the pod's node does not respond".to_owned(),
+        },
     }
 }
 

@@ -1,5 +1,5 @@
-//! Tests of the forms in which real webhooks answer. `scripts/differential` asks kube-apiserver
-//! about the same ones.
+//! Tests of the response formats that real webhooks use. `scripts/differential` checks the same
+//! formats against kube-apiserver.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

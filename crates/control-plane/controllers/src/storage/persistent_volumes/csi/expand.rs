@@ -1,5 +1,5 @@
-//! Expands a volume whose claim requests more: first the volume and then, if the driver requires
-//! it, its file system.
+//! Expands a CSI volume whose claim requests more storage. The volume is expanded first, and then
+//! its file system, if the driver requires that.
 
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -16,7 +16,7 @@ use crate::storage::csi::{Call, Driver, NO_READY_NODE, capability, secrets};
 /// The condition of a claim whose file system has to be expanded on its node.
 const PENDING: &str = "FileSystemResizePending";
 const NODE_ERROR: &str = "NodeResizeError";
-/// The conditions that end with an expansion.
+/// The conditions that are removed from a claim when its expansion is complete.
 const CONDITIONS: [&str; 4] = ["Resizing", "ControllerResizeError", PENDING, NODE_ERROR];
 /// The gRPC codes by which a driver refuses a size: `INVALID_ARGUMENT`, `NOT_FOUND` and
 /// `OUT_OF_RANGE`.
@@ -63,7 +63,7 @@ fn is_pending(claim: &PersistentVolumeClaim) -> bool {
     conditions.any(|it| it.type_ == PENDING && it.status == "True")
 }
 
-/// Whether a claim requests another size than the one that the resizer sidecar is working on.
+/// Whether a claim requests a different size from the one that the resizer sidecar is working on.
 fn wants_other_size(claim: &PersistentVolumeClaim) -> bool {
     let allocated = claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref());
     let Some(allocated) = allocated.and_then(|all| all.get("storage")) else {
@@ -183,8 +183,11 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Records a final error of the node. The resizer sidecar only accepts another size once the
-    /// expansion is infeasible, which it also becomes when the user asks for another size.
+    /// Records in the claim's status that the node has failed to expand the file system.
+    ///
+    /// The resizer sidecar only accepts a new size after an expansion is marked as infeasible. So
+    /// the expansion gets that mark if the driver refuses the size, and also if the user has asked
+    /// for a different size.
     fn mark_failed(&mut self, code: u64, message: &str) {
         let resize_status = if INFEASIBLE.contains(&code) || wants_other_size(self.claim) {
             "NodeResizeInfeasible"
