@@ -30,7 +30,12 @@ impl CompactSlice {
     /// Converts an EndpointSlice. A malformed one is logged, and has no endpoints.
     pub fn from_json(namespace: &str, name: &str, json: &[u8]) -> Self {
         let slice: EndpointSlice = kontiki_base::json::from_slice(json).unwrap_or_else(|error| {
-            tracing::warn!(namespace, name, %error, "an EndpointSlice is malformed, so nodes get none of its endpoints");
+            tracing::warn!(
+                namespace,
+                name,
+                %error,
+                "an EndpointSlice is malformed, so nodes get none of its endpoints"
+            );
             EndpointSlice::default()
         });
         let mut labels = slice.metadata.labels.unwrap_or_default();

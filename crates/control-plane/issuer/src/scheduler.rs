@@ -446,8 +446,8 @@ impl Scheduler {
                 let mut message =
                     format!("stored a certificate for {hosts} in {name}. It is valid until {end}.");
                 if replaced.is_some() {
-                    message += " Kontiki renews this Secret from now on. The old certificate and key are \
-                         kept in the Secret's entries previous-*.";
+                    message += " Kontiki renews this Secret from now on. The old certificate and \
+                                key are kept in the Secret's entries previous-*.";
                 }
                 self.record(&request, ISSUED, &message);
                 let progress = self.end_job(&request, None, now_ms);

@@ -195,8 +195,8 @@ fn check_others(
         return Err(Refusal::Unavailable(message));
     }
     if hosts.contains(&listener.host.text()) {
-        let message = "an Ingress has this port and hostname with other TLS settings. Choose another port \
-             or hostname.";
+        let message = "an Ingress has this port and hostname with other TLS settings. Choose \
+                       another port or hostname.";
         return conflict(HOSTNAME_CONFLICT, message);
     }
     Ok(())

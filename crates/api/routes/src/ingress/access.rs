@@ -184,9 +184,9 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
     let has_fixed_hosts = default_backend(ingress).is_none()
         && spec_rules(ingress).all(|rule| matches!(host(rule), Host::Exact(_)));
     if auth.authority.is_none() && !has_fixed_hosts {
-        let cause = "contains $host, so clients could choose the service that authenticates them. Name \
-             the service in the URL. Or use only exact hosts: no wildcard, no rule without a \
-             host, and no default backend.";
+        let cause = "contains $host, so clients could choose the service that authenticates them. \
+                     Name the service in the URL. Or use only exact hosts: no wildcard, no rule \
+                     without a host, and no default backend.";
         annotations.close(AUTH_URL, cause);
     }
     if auth.authority.as_deref().is_some_and(is_node_local_authority) {

@@ -62,7 +62,10 @@ pub async fn unreached(
         tracing::warn!(%error, "failed to write the challenges of a self-check");
     }
     if !unreached.is_empty() {
-        tracing::info!(hosts = ?unreached, "this replica cannot reach the cluster through these host names");
+        tracing::info!(
+            hosts = ?unreached,
+            "this replica cannot reach the cluster through these host names"
+        );
     }
     unreached
 }

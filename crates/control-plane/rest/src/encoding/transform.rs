@@ -156,8 +156,11 @@ impl Transformer {
 
     fn write_row(&self, json: &[u8], out: &mut Vec<u8>) {
         let object: Value = serde_json::from_slice(json).unwrap_or_else(|error| {
-        tracing::error!(%error, "failed to parse a stored object as JSON, so its table row is empty");
-        Value::Null
+            tracing::error!(
+                %error,
+                "failed to parse a stored object as JSON, so its table row is empty"
+            );
+            Value::Null
         });
         let cells = Value::from(self.kind.row(&object, self.now_unix_ms));
         out.extend_from_slice(format!("{{\"cells\":{cells},\"object\":").as_bytes());

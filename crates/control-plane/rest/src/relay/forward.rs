@@ -120,7 +120,7 @@ async fn send(
 /// The replica disconnected after it received the request, so the outcome is unknown.
 fn disconnected(error: &hyper::Error) -> Status {
     tracing::warn!(%error, "a replica closed the connection before it responded");
-    let message = "the replica disconnected before it responded. If the request was a write, it may still \
-         have been applied.";
+    let message = "the replica disconnected before it responded. If the request was a write, it \
+                   may still have been applied.";
     Status::new(Reason::Timeout, message)
 }

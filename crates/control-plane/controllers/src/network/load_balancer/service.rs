@@ -175,9 +175,10 @@ pub(super) fn place(
     for user in users.iter().filter(|it| !entry.needs_endpoint && is_local(&it.service)) {
         let serving = serving_nodes(view, &user.service);
         if !nodes.names().all(|node| serving.contains(node)) {
-            let message = "externalTrafficPolicy: Local cannot be honoured at a shared address, because the \
-                 address may be on a node without a pod of the Service. Run a pod on each node, \
-                 add addresses to the setting address-pool, or use the policy Cluster.";
+            let message = "externalTrafficPolicy: Local cannot be honoured at a shared address, \
+                           because the address may be on a node without a pod of the Service. Run \
+                           a pod on each node, add addresses to the setting address-pool, or use \
+                           the policy Cluster.";
             plan.warn(&user.service, FAILED, message);
         }
     }

@@ -92,8 +92,8 @@ fn dial_timeout(is_stock_kubelet: bool) -> Outcome {
     if !is_stock_kubelet {
         return Outcome::TimedOut;
     }
-    let message = "the pod's node runs a stock kubelet, and the API server's own connection timed out. The \
-         server may have no route to the pod.";
+    let message = "the pod's node runs a stock kubelet, and the API server's own connection timed \
+                   out. The server may have no route to the pod.";
     Outcome::Unreachable { message: message.to_owned() }
 }
 
