@@ -116,8 +116,10 @@ pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
 /// The node of a local-path volume; `None` for other volumes.
 pub fn local_node(volume: &Value) -> Option<&str> {
     let source = &volume["spec"]["csi"];
-    let is_local_path = source["driver"] == LOCAL_PATH;
-    source["volumeAttributes"][NODE_ATTRIBUTE].as_str().filter(|_| is_local_path)
+    if source["driver"] != LOCAL_PATH {
+        return None;
+    }
+    source["volumeAttributes"][NODE_ATTRIBUTE].as_str()
 }
 
 /// The name of the VolumeAttachment of a volume and a node (upstream's `getAttachmentName`).
@@ -234,7 +236,8 @@ pub fn find_matching_volume<'a>(
     found
 }
 
-/// A path without `.`, `..` and extra slashes. A relative one starts at the root.
+/// Normalizes a path by removing `.`, `..` and extra slashes. A relative path is resolved against
+/// the root.
 pub fn clean_path(path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {

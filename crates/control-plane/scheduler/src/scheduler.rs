@@ -100,7 +100,7 @@ impl Scheduler {
         self.cache.table.remove(name);
         self.nominated.retain(|_, (node, _)| node != name);
         self.volumes_changed = true; // pods may be waiting for volumes on this node
-        // Its zone may have been the one with the fewest pods.
+        // The removed node's zone may have been the zone with the fewest pods.
         self.requeue(ClusterEvent::PodAssigned, now_ms);
     }
 
@@ -231,7 +231,7 @@ impl Scheduler {
             self.queue.forget(&uid);
             self.drop_nomination(&uid, now_ms);
             let on_same_node = self.cache.node_of(&uid) == Some(node);
-            let old = self.cache.pod(&uid).filter(|_| on_same_node).cloned();
+            let old = if on_same_node { self.cache.pod(&uid).cloned() } else { None };
             // A pod that was only assumed so far counts as new for pods with affinity to it.
             let is_new = old.as_ref().is_none_or(|old| !old.is_bound);
             // The labels that binding adds do not count as a change.

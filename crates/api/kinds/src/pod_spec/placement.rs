@@ -108,8 +108,10 @@ fn validate_label_requirement(
         }
     }
     names::validate_label_key(errors, path.child("key"), &requirement.key);
-    for (i, value) in values.iter().enumerate().filter(|_| check_values) {
-        errors.check(values_path.index(i), value, names::label_value);
+    if check_values {
+        for (i, value) in values.iter().enumerate() {
+            errors.check(values_path.index(i), value, names::label_value);
+        }
     }
 }
 
@@ -133,7 +135,8 @@ fn validate_field_requirement(
     }
     if requirement.key != "metadata.name" {
         let detail = "not a valid field selector key";
-        return errors.invalid(path.child("key"), requirement.key.as_str(), detail);
+        errors.invalid(path.child("key"), requirement.key.as_str(), detail);
+        return;
     }
     for (path, value) in path.child("values").items(values) {
         errors.check(path, value, names::dns1123_subdomain);

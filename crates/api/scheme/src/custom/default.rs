@@ -90,8 +90,8 @@ fn fill(schema: &Structural, value: &mut Value) {
                 }
             }
             if schema.is_embedded {
-                // A definition may declare defaults for fields that metadata does not have.
-                // Metadata that does not decode is reported by validation.
+                // This drops defaults that a CRD declares for fields which metadata does not have.
+                // The error is ignored, because validation reports metadata that cannot be decoded.
                 let _ = check_metadata("ObjectMeta", value);
             }
         }
@@ -120,7 +120,7 @@ fn defaulted(schema: &Structural) -> impl Iterator<Item = (&str, &Structural, &V
 /// allow.
 fn item_default<'a>(schema: &'a Structural, item: &Value) -> Option<&'a Value> {
     let is_replaced = item.is_null() && !schema.nullable;
-    schema.default.as_ref().filter(|_| is_replaced)
+    if is_replaced { schema.default.as_ref() } else { None }
 }
 
 /// Like `item_default`, for a value of a map.

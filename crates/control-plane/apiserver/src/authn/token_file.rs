@@ -98,7 +98,8 @@ fn split_columns(record: &str) -> Option<StringRecord> {
         let mut reader =
             ReaderBuilder::new().has_headers(false).trim(Trim::All).from_reader(text.as_bytes());
         let mut records = reader.records();
-        records.next()?.ok().filter(|_| records.next().is_none())
+        let first = records.next()?.ok()?;
+        if records.next().is_some() { None } else { Some(first) }
     };
     let mut columns = parse(record)?;
     // A spreadsheet that expects semicolons treats the line as one cell, and quotes it as a whole.
@@ -120,7 +121,8 @@ fn parse_user(columns: &StringRecord, has_quotes: bool, line: usize) -> Option<U
     if has_more_groups {
         tracing::warn!(
             line,
-            "token list: taking all columns after the third as groups; put the groups in quotes to say which are meant"
+            "token list: treating all columns after the third as groups. Put the list of groups \
+             in quotes to show which columns are groups."
         );
     }
     let groups = columns

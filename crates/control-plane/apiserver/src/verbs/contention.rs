@@ -1,14 +1,15 @@
-//! Retries of a write that has lost a race for its object.
+//! Retries a write that failed because another request changed the object first.
 //!
-//! A client that names no `resourceVersion` does not expect a conflict, however many others write
-//! the same object. If all losers tried again at once, only one of them would succeed in each
-//! round, and every failure would take an entry in the log. So the losers on one replica queue up,
-//! and only the first of them competes with the other replicas.
+//! A client that sends no `resourceVersion` does not expect a conflict, however many other clients
+//! write the same object. If all losers of a race tried again at once, only one would succeed in
+//! each round, and every failure would add an entry to the Raft log. So the losers on one replica
+//! wait in a queue, and only the first in the queue competes with the other replicas.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kontiki_base::retry::{Attempts, Policy};
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::Key;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -18,11 +19,12 @@ use crate::server::ApiServer;
 
 /// The number of races that one write may lose. The timeout of a client's request usually ends it
 /// first.
-const MAX_LOST_RACES: usize = 1_000;
+const MAX_LOST_RACES: u32 = 1_000;
 /// The longest pause of a write that has reached the front of its queue.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// The queues of the objects for which writes are waiting. Flow control limits their length.
+/// A queue for each object for which writes are waiting. Flow control limits the length of the
+/// queues.
 #[derive(Default)]
 pub(crate) struct WriteQueues(parking_lot::Mutex<BTreeMap<Key, Weak<Mutex<()>>>>);
 
@@ -42,14 +44,18 @@ impl WriteQueues {
 /// The state of one write across its attempts. Dropping it lets the next write of the queue run.
 pub(crate) struct Contention {
     started: Duration,
-    n_lost_races: usize,
+    lost_races: Attempts,
     turn: Option<OwnedMutexGuard<()>>,
 }
 
 impl Contention {
     /// Call this before the first attempt.
     pub(crate) fn new(server: &ApiServer) -> Self {
-        Self { started: server.options().clock.monotonic(), n_lost_races: 0, turn: None }
+        Self {
+            started: server.options().clock.monotonic(),
+            lost_races: Policy::attempts(MAX_LOST_RACES).start(),
+            turn: None,
+        }
     }
 
     /// Waits until it is this write's turn, and this replica has applied the write that has won.
@@ -61,8 +67,7 @@ impl Contention {
     ) -> Result<(), Status> {
         let resource = target.kind.resource().clone();
         let key = Key::new(resource, target.namespace.as_str(), target.name.as_str());
-        self.n_lost_races += 1;
-        if self.n_lost_races > MAX_LOST_RACES {
+        if !self.lost_races.next().await {
             let message = format!(
                 "Timeout: {key} was changed by other requests during each of {MAX_LOST_RACES} \
                  attempts to write it. Try again, or write it less often."
@@ -76,7 +81,8 @@ impl Contention {
             let has_predecessor = Arc::strong_count(&queue) > 1;
             self.turn = Some(queue.lock_owned().await);
             // The leader's writes reach the log sooner than a follower's, so a queue on the leader
-            // would win every race. A pause of up to two attempts leaves gaps for the others.
+            // would win every race. A random pause of up to twice the duration of an attempt gives
+            // the other replicas a chance.
             if has_predecessor {
                 let limit = (2 * attempt).min(MAX_PAUSE).as_micros() as u64;
                 tokio::time::sleep(Duration::from_micros(options.random.below(limit + 1))).await;

@@ -64,8 +64,8 @@ impl ApiServer {
         Ok(page)
     }
 
-    /// Like `delete_collection`, but returns the objects as they were stored. `n_deleted` tells how
-    /// far a call that fails has got.
+    /// Like `delete_collection`, but returns the objects as they were stored. If the call fails,
+    /// `n_deleted` says how many objects it has deleted.
     pub async fn delete_selected(
         &self,
         context: &Context,
@@ -213,7 +213,10 @@ fn pending(object: ResponseObject, options: &DeleteOptions) -> WriteResponse {
 
 /// Some kinds warn if the client does not say what happens to dependents.
 fn default_warning(target: &Target, options: &DeleteOptions) -> Option<String> {
-    target.kind.deletion_warning().filter(|_| options.propagation.is_none()).map(str::to_owned)
+    if options.propagation.is_some() {
+        return None;
+    }
+    target.kind.deletion_warning().map(str::to_owned)
 }
 
 fn deleted(target: &Target, old: Value) -> ResponseObject {

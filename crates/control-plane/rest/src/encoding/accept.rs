@@ -204,8 +204,10 @@ fn match_clause(clause: &Clause<'_>, endpoint: EndpointType) -> Option<Negotiate
             "watch" => format.stream_type().is_some(),
             _ => false,
         };
-        let transform =
-            requested_transform(clause, endpoint, format).filter(|_| is_stream_supported)?;
+        if !is_stream_supported {
+            return None;
+        }
+        let transform = requested_transform(clause, endpoint, format)?;
         let meta_version = match clause.version {
             "v1beta1" => "meta.k8s.io/v1beta1",
             _ => "meta.k8s.io/v1",
@@ -230,8 +232,8 @@ fn requested_transform(
     let is_meta_group = clause.group == "meta.k8s.io"
         && match clause.version {
             "v1" => true,
-            // Its lists have different protobuf field numbers. Clients that request it also accept
-            // JSON.
+            // The lists of v1beta1 have different protobuf field numbers, so protobuf is not
+            // offered. Clients that request v1beta1 also accept JSON.
             "v1beta1" => format != Format::Protobuf,
             _ => false,
         };

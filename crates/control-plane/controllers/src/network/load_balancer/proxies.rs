@@ -1,5 +1,5 @@
-//! The addresses at which the nodes' proxies serve: the one that Ingresses share, and the Gateways'
-//! own.
+//! Requests addresses from the pool for the nodes' proxies: one address that all Ingresses share,
+//! and the dedicated addresses of Gateways.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,7 +27,8 @@ pub(super) const PROXY_PORTS: [(&str, i32); 2] = [("TCP", 80), ("TCP", 443)];
 
 #[derive(Default)]
 pub(super) struct Proxies {
-    /// The request for the address that Ingresses share with the Gateways that have no own.
+    /// The request for the address that is shared by the Ingresses and by Gateways without a
+    /// dedicated address.
     pub shared: Request,
     pub gateways: Vec<GatewayRequest>,
     /// The ports in use at the addresses that Services have to share with the proxies.
@@ -39,7 +40,7 @@ pub(super) struct Proxies {
 pub(super) struct GatewayRequest {
     pub request: Request,
     object: Arc<Object>,
-    /// The addresses at which it is served already.
+    /// The addresses at which the Gateway is already served.
     served: Vec<IpAddr>,
 }
 
@@ -67,7 +68,8 @@ impl Proxies {
         let of_gateways = gateway_node_ports(view.snapshot, index.gateways())
             .into_iter()
             .map(|(transport, port)| (transport.as_str(), i32::from(port)));
-        proxies.ports = to_ports(PROXY_PORTS.into_iter().filter(|_| is_served).chain(of_gateways));
+        let defaults: &[_] = if is_served { &PROXY_PORTS } else { &[] };
+        proxies.ports = to_ports(defaults.iter().copied().chain(of_gateways));
         for parent in index.gateways().parents().filter(|it| it.key.kind == ParentKind::Gateway) {
             is_shared |= matches!(parent.addresses, GatewayAddresses::Shared);
             proxies.gateways.extend(GatewayRequest::new(view, parent, allocator));
@@ -123,7 +125,7 @@ impl Proxies {
 }
 
 impl GatewayRequest {
-    /// `None` if the Gateway is to get no address of its own from the pool.
+    /// The request of a Gateway. `None` if the Gateway gets no dedicated address from the pool.
     fn new(view: &View<'_>, parent: &Parent, allocator: &Allocator<'_>) -> Option<Self> {
         let served = parent.dedicated_addresses().to_vec();
         let waits = matches!(parent.addresses, GatewayAddresses::NotAssigned(_));

@@ -1,4 +1,4 @@
-//! Has agents create and delete the directories of local-path volumes, and records which
+//! Asks agents to create and delete the directories of local-path volumes, and records which
 //! directories are known to exist.
 //!
 //! The record is in the PersistentVolume, because it has to outlast the node's disk.
@@ -73,13 +73,18 @@ pub fn delete(
     if Record::of(volume).is_some_and(|it| it.other_copies().next().is_some()) {
         return Ok(());
     }
-    let owner = view.get::<Node>("", node)?;
-    let Some(owner) = owner.filter(|_| !is_shared(view, volume, node)) else {
-        plan.delete_released(&volume.object, PV_PROTECTION_FINALIZER);
-        return Ok(());
+    let owner = match view.get::<Node>("", node)? {
+        Some(owner) if !is_shared(view, volume, node) => owner,
+        _ => {
+            plan.delete_released(&volume.object, PV_PROTECTION_FINALIZER);
+            return Ok(());
+        }
     };
     if !is_connected(&owner) {
-        let message = format!("node {node} is not ready; if it is gone for good, delete the Node");
+        let message = format!(
+            "node {node} is not ready, so it cannot delete the volume's directory. If the machine \
+             is gone for good, delete the Node."
+        );
         plan.warn(volume, "VolumeFailedDelete", message);
         return Ok(());
     }
