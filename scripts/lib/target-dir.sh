@@ -20,7 +20,7 @@ claim_target_dir() {
 # Builds that read any other file have its absolute path on record.
 find_sources() {
     local folder
-    for folder in crates proto tests; do
+    for folder in crates docs proto tests; do
         [ ! -d "$folder" ] || find "$folder" "$@"
     done
 }

@@ -50,7 +50,7 @@ export async function cronJobsAndAutoscalersAreDiagnosed({ open }) {
   const page = await open();
   const card = region(page, 'Diagnosis');
   await visit(page, 'applications/later/cronjobs/report');
-  await see(card, 'It is suspended', 'has never run');
+  await see(card, 'The CronJob is suspended', 'has never run');
   await visit(page, 'objects/horizontalpodautoscalers.autoscaling/later/report');
   await see(card.locator('.note'), 'absent');
 }

@@ -1,4 +1,4 @@
-//! `kontiki import --copy-data` between two clusters. `scripts/test-import` tests the objects.
+//! `kontiki import --copy-data` between two clusters. `scripts/checks/import` tests the objects.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -99,7 +99,7 @@ async fn import_copies_files_with_their_owners_and_never_over_others() {
     // Without the record of its copy, the claim is like any other that has data.
     new.run(&["annotate", "pvc/idle", "import.kontiki.io/data-copied-"]).await.unwrap();
     let refusal = import(&["--source-helper-pods", "--overwrite"]).unwrap_err();
-    assert!(refusal.contains("it already has data here"), "{refusal}");
+    assert!(refusal.contains("the claim already has data in this cluster"), "{refusal}");
     deploy(&new, "idle").await;
     assert_eq!(in_pod(&new, "idle", DESCRIBE).await, idle);
 }

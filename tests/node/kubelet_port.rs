@@ -176,7 +176,7 @@ fn check_client_certificate(cluster: &LocalCluster, endpoint: &str) {
     assert_eq!(read(&format!("/containerLogs/default/{pod}/web?tailLines=1")).0, 200);
     assert!(read("/stats/summary").1.contains(pod));
     let (code, message) = read(&format!("/exec/default/{pod}/web"));
-    assert!(code == 404 && message.contains("use the Kubernetes API"), "{code} {message}");
+    assert!(code == 404 && message.contains("Use the Kubernetes API"), "{code} {message}");
 
     cluster.run_ok(&["certificates", "revoke", "user", "jane"]);
     // The node has not cached a decision for this path.

@@ -60,7 +60,7 @@ async fn largest_objects_of_one_team_leave_another_team_working() {
     kubectl.run(&namespace).await.unwrap();
     let refusal = create(&kubectl, &ingress("beyond", 10_000)).await;
     let refusal = format!("{:#}", refusal.unwrap_err());
-    assert!(refusal.contains("split it"), "{refusal}");
+    assert!(refusal.contains("Split it"), "{refusal}");
     // Each variable is twice as long as the one before it.
     let doubling = many(64, |idx| {
         let value = format!("x$(V{idx})$(V{idx})");

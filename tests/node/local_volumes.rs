@@ -113,7 +113,7 @@ async fn volume_without_its_directory_starts_empty_only_on_request() {
     std::fs::remove_dir_all(&folder).unwrap();
 
     start_pod(&kubectl, "db", "/bin/busybox ls").await;
-    wait_for_event(&kubectl, "is missing; mount its disk").await;
+    wait_for_event(&kubectl, "is missing. Mount its disk").await;
     assert_eq!(directories(&cluster)[0]["status"], "Missing");
     assert!(doctor(&cluster).contains(&format!("the volume {volume} is missing on node-1")));
     assert!(!folder.exists());

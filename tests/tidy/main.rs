@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "clippy only allows `unwrap` in the tests themselves")]
 
+mod cycles;
 mod dependencies;
 mod docs;
 mod layers;

@@ -33,7 +33,7 @@ async fn lost_member_is_replaced_and_lost_quorum_is_recovered() {
     let heartbeat = last_heartbeat(&cluster).await;
     let path = cluster.layout.config("server-1");
     let recover = ["member", "recover", "--config", path.to_str().unwrap()];
-    assert!(cluster.run_err(&recover).contains("has its process ended"));
+    assert!(cluster.run_err(&recover).contains("the replica has stopped"));
     cluster.kill_server(1).await;
     assert!(cluster.run_err(&recover).contains("answers at"));
     for name in ["server-2", "server-3"] {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kontiki_agent::hollow::{self, Host, Unconnected};
-use kontiki_agent::{AgentConfig, Assignments, Capacity};
+use kontiki_agent::{Assignments, Capacity, Setup};
 use kontiki_base::random::SeededRandom;
 use kontiki_base::resources::PODS;
 use kontiki_dispatcher::SessionResponses;
@@ -47,7 +47,7 @@ pub async fn run(world: Arc<World>, name: &'static str) {
     let runtime = Fake::new(clock.clone(), exit_if_once);
     runtime.set_ignores_sigterm(world.below(IGNORE_SIGTERM_ONE_IN) == 0);
     observe(&runtime, &world);
-    let config = config(name, &runtime);
+    let setup = setup(name, &runtime);
     let mut agent = None;
     while !world.is_finished() {
         tokio::time::sleep(Duration::from_millis(20 + world.below(60))).await;
@@ -60,7 +60,7 @@ pub async fn run(world: Arc<World>, name: &'static str) {
             None => {
                 if agent.is_none() {
                     let random = Arc::new(SeededRandom::new(world.below(u64::MAX)));
-                    let started = Unconnected::start(config.clone(), clock.clone(), random);
+                    let started = Unconnected::start(setup.clone(), clock.clone(), random);
                     agent = Some(started.await.unwrap());
                 }
                 let agent = agent.as_ref().unwrap();
@@ -79,7 +79,7 @@ pub async fn run(world: Arc<World>, name: &'static str) {
     }
 }
 
-fn config(name: &str, runtime: &Fake) -> AgentConfig {
+fn setup(name: &str, runtime: &Fake) -> Setup {
     let tls = TlsConfig {
         ca_pem: Default::default(),
         cert_pem: Default::default(),
@@ -87,8 +87,9 @@ fn config(name: &str, runtime: &Fake) -> AgentConfig {
         server_name: String::new(),
     };
     let host = Host::new("simulation".to_owned(), name.to_owned(), Duration::ZERO);
-    AgentConfig {
-        node_name: name.to_owned(),
+    let mut hollow = hollow::setup(0, Arc::default(), tls, String::new(), host);
+    Arc::make_mut(&mut hollow.config).node_name = name.to_owned();
+    Setup {
         runtime: Arc::new(runtime.clone()),
         capacity: Some(Capacity {
             cpu_milli: CPU_MILLI,
@@ -96,7 +97,7 @@ fn config(name: &str, runtime: &Fake) -> AgentConfig {
             ephemeral_storage_bytes: 16 << 30,
             pods: 110,
         }),
-        ..hollow::config(0, Arc::default(), tls, String::new(), host)
+        ..hollow
     }
 }
 

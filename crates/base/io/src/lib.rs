@@ -6,6 +6,7 @@
 //! of `std`.
 
 pub mod atomic_file;
+pub mod error_chain;
 pub mod files;
 pub mod format;
 #[macro_use]

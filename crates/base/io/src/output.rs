@@ -152,7 +152,8 @@ impl Drop for Progress {
 /// Prints a command's error to standard error, on one line and without credentials.
 pub fn print_error(error: &anyhow::Error) {
     // A parser's message may quote a value of a config file.
-    let message = crate::redact::credentials(&format!("{error:#}")).replace('\n', " ");
+    let message = crate::error_chain::ErrorChain(error.as_ref()).to_string();
+    let message = crate::redact::credentials(&message).replace('\n', " ");
     style::write_stderr_line(&[Style::Bad.of(ERROR_PREFIX.trim_end()), " ".into(), message.into()]);
 }
 

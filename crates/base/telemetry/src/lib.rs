@@ -32,6 +32,7 @@ const TARGET_ALIASES: &[(&str, &[&str])] = &[
     ("kontiki_api", &["kontiki_cel", "kontiki_kinds", "kontiki_policy", "kontiki_scheme"]),
     ("kontiki_gateway", &["kontiki_rest", "kontiki_streaming"]),
     ("kontiki_rpc", &["kontiki_grpc"]),
+    ("kontiki::commands::agent", &["kontiki_node"]),
     ("kontiki::daemon::oom_score", &["kontiki_daemon::oom_score"]),
     ("kontiki::preflight", &["kontiki_daemon::preflight"]),
     ("kontiki::pki", &["kontiki_pki"]),

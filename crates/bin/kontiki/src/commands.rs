@@ -186,7 +186,7 @@ impl Cli {
             Command::Install(args) => block_on(install::run(args, cluster_settings::inherit)),
             Command::Uninstall(args) => block_on(uninstall::run(args)),
             Command::SwitchRuntime(args) => {
-                block_on(switch_runtime::run(args, agent::runtime::open))
+                block_on(switch_runtime::run(args, kontiki_node::open_runtime))
             }
             Command::Down(args) | Command::Stop(args) => block_on(down::run(args)),
             Command::Start(args) => block_on(up::run(args.detached())),

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     fn report() -> Report {
-        let finding = |check, object| Finding::new(check, object, Severity::Error, "Down", "", "");
+        let finding = |check, object| kontiki_findings::testing::finding(check, object, Severity::Error, "Down", "", "");
         let pod = |namespace| Finding {
             caused_by: Some(ObjectRef::node("hidden-node")),
             ..finding(Check::PODS, ObjectRef::new("pods", "Pod", namespace, "web"))

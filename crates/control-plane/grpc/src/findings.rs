@@ -74,7 +74,7 @@ fn finding(finding: Finding) -> proto::Finding {
     proto::Finding {
         check: finding.check.as_str().to_owned(),
         object: Some(object(finding.object)),
-        reason: finding.reason,
+        reason: finding.reason.to_string(),
         severity: severity.into(),
         since_unix_ms: finding.since_unix_ms,
         cause: finding.cause,

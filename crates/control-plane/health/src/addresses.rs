@@ -118,7 +118,7 @@ fn no_address(Refusal { object, cause, is_served }: &Refusal) -> Finding {
     } else {
         (NO_ADDRESS.severity, "has no address")
     };
-    let cause = format!("{} {effect}: {cause}.", subject(object));
+    let cause = format!("{} {effect}: {}.", subject(object), cause.trim_end_matches('.'));
     let remedy = format!(
         "Add addresses to the setting address-pool, or change the address or port that the object \
          asks for. See {POOL_GUIDE}."

@@ -21,13 +21,21 @@ pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{0}: {1}")]
+    #[error("{}: {}", .0.display(), root_cause(.1))]
     Connect(PathBuf, #[source] tonic::transport::Error),
     /// Formatted as grpc-go does.
     #[error("rpc error: code = {:?} desc = {}", .0.code(), .0.message())]
     Rpc(#[from] tonic::Status),
     #[error("none of the driver's API versions is supported: {}", .0.join(", "))]
     UnsupportedVersions(Vec<String>),
+}
+
+/// The innermost source of an error. tonic's own message is only "transport error".
+fn root_cause(mut error: &dyn std::error::Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
 }
 
 /// Any message without fields.

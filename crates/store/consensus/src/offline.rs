@@ -152,10 +152,7 @@ fn replay(
     let (dir, identity) = DataDir::open_existing(data_dir)?;
     let encryptor = Encryptor::open(encryption)?;
     let dir = dir.with_encryptor(encryptor.clone());
-    let damaged = |reason: &dyn std::fmt::Display| Error::Damaged {
-        path: data_dir.to_owned(),
-        reason: reason.to_string(),
-    };
+    let damaged = |reason: &str| Error::damaged(data_dir, reason);
     // Open the state first: its lock detects a running replica, which must not be mistaken for a
     // damaged log.
     let stored = StateStore::open(&dir)?;
@@ -172,12 +169,13 @@ fn replay(
     };
     // A salvaged log may end before the state does.
     let last = log.last().max(meta.applied).ok_or_else(|| match salvaged {
-        Some(_) => damaged(&"neither the log nor the state has any data left"),
-        None => damaged(&"nothing was ever written"),
+        Some(_) => damaged("neither the log nor the state has any data left"),
+        None => damaged("nothing was ever written"),
     })?;
-    let mut state = State::load(meta.position, objects).map_err(|error| damaged(&error))?;
-    let mut membership =
-        types::stored_membership(&meta.membership).map_err(|error| damaged(&error))?;
+    let mut state = State::load(meta.position, objects)
+        .map_err(Error::undecodable(data_dir, "invalid state"))?;
+    let mut membership = types::stored_membership(&meta.membership)
+        .map_err(Error::undecodable(data_dir, "invalid membership"))?;
     let mut next = meta.applied.map_or(0, |id| id.index + 1);
     while next <= last.index {
         let entries = log.entries(next..last.index + 1, REPLAY_BYTES)?;
@@ -186,14 +184,15 @@ fn replay(
         }
         for entry in &entries {
             let id = entry.id;
-            match types::entry(entry).map_err(|error| damaged(&error))?.payload {
+            let invalid = Error::undecodable(data_dir, "invalid log entry");
+            match types::entry(entry).map_err(invalid)?.payload {
                 Payload::Blank => {}
                 Payload::Membership(changed) => {
                     membership = Membership::new(Some(types::log_id(id)), changed);
                 }
                 Payload::Normal(data) => {
-                    let command =
-                        Command::decode(data.command()).map_err(|error| damaged(&error))?;
+                    let command = Command::decode(data.command())
+                        .map_err(Error::undecodable(data_dir, "invalid command"))?;
                     state.apply(id.index, id.term, command);
                 }
             }

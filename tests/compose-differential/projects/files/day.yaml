@@ -19,4 +19,4 @@ expected_without_subject:
 allowed:
   - fact: "site: files in /memory"
     kontiki: "*"
-    note: its files stay when the container restarts
+    note: the files in a tmpfs stay when the container restarts

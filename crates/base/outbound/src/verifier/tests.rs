@@ -1,4 +1,5 @@
-//! Which certificates a bundle makes us trust. `scripts/differential` asks kube-apiserver about the
+//! Which certificates a bundle makes us trust.
+//! `scripts/checks/differential` asks kube-apiserver about the
 //! same cases.
 
 use std::time::Duration;

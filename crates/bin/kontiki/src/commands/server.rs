@@ -48,6 +48,8 @@ fn with_salvage_advice(
     if !matches!(error.downcast_ref(), Some(StartError::Log(_))) {
         return error;
     }
+    let error = format!("{error:#}");
+    let error = error.trim_end_matches('.');
     let has_data_dir = |file: &&Path| {
         kontiki_config::load::<ServerConfig>(file).is_ok_and(|config| config.data_dir == data_dir)
     };

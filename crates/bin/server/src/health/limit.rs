@@ -75,7 +75,7 @@ mod tests {
 
     fn finding(namespace: &str, name: impl ToString, severity: Severity) -> Finding {
         let pod = ObjectRef::new("pods", "Pod", namespace, &name.to_string());
-        Finding::new(Check::PODS, pod, severity, "NotReady", "", "")
+        kontiki_findings::testing::finding(Check::PODS, pod, severity, "NotReady", "", "")
     }
 
     #[test]

@@ -47,7 +47,7 @@ fn labels_of(finding: &Finding) -> String {
     let caused_by = finding.caused_by.as_ref().map_or_else(String::new, ToString::to_string);
     labels(&[
         ("check", finding.check.as_str()),
-        ("reason", &finding.reason),
+        ("reason", finding.reason.as_str()),
         ("severity", &format!("{:?}", finding.severity).to_lowercase()),
         ("kind", &finding.object.kind),
         ("namespace", &finding.object.namespace),
@@ -77,7 +77,7 @@ mod tests {
             since_unix_ms,
             silenced_until_unix_ms,
             hold_seconds: 60,
-            ..Finding::new(Check::NODES, ObjectRef::node(name), Severity::Error, "Down", "", "")
+            ..kontiki_findings::testing::finding(Check::NODES, ObjectRef::node(name), Severity::Error, "Down", "", "")
         };
         let findings = vec![
             finding("young", 40_001, None),

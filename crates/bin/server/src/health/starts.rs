@@ -141,7 +141,7 @@ mod tests {
     fn start_after(rounds: &[(u64, Option<u64>)], unchecked: &[&str]) -> u64 {
         let mut starts = Starts::default();
         let mut report = Report::default();
-        let finding = Finding::new(Check::NODES, ObjectRef::node("a"), Severity::Error, "", "", "");
+        let finding = kontiki_findings::testing::finding(Check::NODES, ObjectRef::node("a"), Severity::Error, "", "", "");
         for (now_s, given_s) in rounds {
             let findings = Vec::from_iter(given_s.map(|it| finding.clone().with_since(it * 1000)));
             report = Report { checked_unix_ms: now_s * 1000, findings, ..Report::default() };
@@ -163,7 +163,7 @@ mod tests {
     fn hold_begins_anew_when_a_finding_outlasts_its_cause() {
         let mut starts = Starts::default();
         let replica = ObjectRef::replica("a");
-        let own = Finding::new(Check::REPLICAS, replica, Severity::Error, "", "", "");
+        let own = kontiki_findings::testing::finding(Check::REPLICAS, replica, Severity::Error, "", "", "");
         let effect = Finding { caused_by: Some(ObjectRef::node("a")), ..own.clone() };
         let rounds = [(100, &effect), (400, &effect), (410, &own), (420, &own)];
         let due_s = rounds.map(|(now_s, finding)| {

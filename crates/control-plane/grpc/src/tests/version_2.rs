@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use kontiki_apiserver::{FindingsSource, Freshness};
 use kontiki_base::exposition::Exposition;
 use kontiki_base::status::Status;
-use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_findings::{Check, ObjectRef, Report, Severity};
 use kontiki_proto::api::v2;
 use kontiki_proto::api::v2::batch_operation::Operation;
 use kontiki_proto::api::v2::finding_service_client::FindingServiceClient;
@@ -116,7 +116,7 @@ impl FindingsSource for FullReport {
     fn report(&self, _: Freshness) -> BoxFuture<'_, Result<Arc<Report>, Status>> {
         let object = ObjectRef::node(&"n".repeat(253));
         let text = "x".repeat(2048);
-        let finding = Finding::new(Check::NODES, object, Severity::Error, "Down", &*text, &*text);
+        let finding = kontiki_findings::testing::finding(Check::NODES, object, Severity::Error, "Down", &text, &text);
         let report = Report { findings: vec![finding; 1000], ..Report::default() };
         async { Ok(Arc::new(report)) }.boxed()
     }

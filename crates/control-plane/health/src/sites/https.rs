@@ -182,7 +182,8 @@ impl Use<'_> {
     fn fault(&self, input: &Input<'_>) -> Option<Fault> {
         let mut fault = self.judge(input)?;
         if let Some(error) = self.last_issuer_error(input.snapshot) {
-            fault.cause += &format!(". The issuer reports: {error}");
+            let cause = fault.cause.trim_end_matches('.');
+            fault.cause = format!("{cause}. The issuer reports: {error}");
         }
         Some(fault)
     }

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::typed::{container_statuses, name_of};
-use kontiki_findings::Reason;
+use kontiki_findings::container::CONFIGURATION_MISSING;
 use kontiki_findings::pod::{self as findings, Related};
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ pub(crate) async fn lacks_configuration(objects: &ObjectClient, pod: &Pod) -> bo
     let events = Reader::new(objects, now_ms).events(&pod.metadata).await;
     let related = Related { node: Lookup::Unknown, events: &events, claims: Vec::new() };
     let causes = findings::causes(pod, related, now_ms);
-    causes.iter().any(|it| it.reason == Reason::ConfigurationMissing)
+    causes.iter().any(|it| it.is(CONFIGURATION_MISSING))
 }
 
 /// Explains a failed rollout. `suspect` is the new pod that is most likely at fault. Without one,

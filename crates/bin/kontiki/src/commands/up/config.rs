@@ -11,7 +11,6 @@ use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
 use kontiki_local::settings::Settings;
 
-use crate::commands::agent;
 
 pub struct CheckedConfig {
     file: ConfigFile,
@@ -38,7 +37,7 @@ pub fn check(layout: &Layout, settings: &Settings, given: Option<&Path>) -> Resu
     for node in configs.agents.iter().filter(|it| it.is_customized) {
         preflight::agent(&node.config, false)
             .ensure_valid()
-            .and_then(|()| agent::check_values(&node.config))
+            .and_then(|()| kontiki_node::check_values(&node.config))
             .with_context(|| invalid(&node.name))?;
     }
     Ok(CheckedConfig { file, configs })

@@ -14,7 +14,6 @@ use kontiki_local::layout::Layout;
 use kontiki_local::settings::{ContainerSettings, Folder, Settings};
 use kontiki_local_engine::{docker, location};
 
-use crate::commands::agent::check_root;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct ContainerArgs {
@@ -54,7 +53,7 @@ impl ContainerArgs {
         }
         let advice = "cannot start nodes (--nodes 0 starts only the control plane)";
         let Some(mut containers) = chosen else {
-            check_root().context(advice)?;
+            kontiki_node::check_root().context(advice)?;
             docker::check(&docker::host()).await?;
             return Ok(None);
         };
@@ -90,7 +89,7 @@ impl ContainerArgs {
              path of this machine without these flags."
         );
         if has_nodes {
-            check_root().context("cannot start nodes with the built-in runtime")?;
+            kontiki_node::check_root().context("cannot start nodes with the built-in runtime")?;
             image::find_nft()?;
             // The nodes of an existing cluster keep the programs that they have unpacked.
             if !layout.has_cluster()? && Archive::find()?.is_none() {

@@ -49,7 +49,7 @@ impl EvictionManager {
         if containers.is_ok_and(|all| all.iter().any(|it| it.running))
             && !pods.is_evicted(pod.uid())
         {
-            self.stop(pods, pod, format!("The pod was stopped because {error}."), signal);
+            self.stop(pods, pod, format!("The pod was stopped because {error}"), signal);
         }
     }
 

@@ -68,7 +68,7 @@ async fn autoscaler_says_why_it_does_not_scale() {
         (vec![own(&cpu), target(json!({}))], "Container app requests no cpu"),
         (vec![own(&cpu), sized(), rivals], "has further autoscalers: b."),
         (vec![own(&json!({"type": "External"})), sized()], "external.metrics.k8s.io"),
-        (vec![own(&cpu), sized()], "It is at its `maxReplicas` of 3."),
+        (vec![own(&cpu), sized()], "The autoscaler is at its `maxReplicas` of 3."),
     ] {
         let found = summaries(&responses).await;
         assert!(found.len() == 1 && found[0].contains(expected), "{expected}: {found:?}");
