@@ -155,7 +155,17 @@ fn unwanted_dependencies_stay_absent() {
 fn control_plane_builds_without_rocksdb() {
     let packages = packages();
     assert!(needed_by(&packages, "kontiki-server", true).contains("rocksdb"));
-    for name in ["apiserver", "rest", "controllers", "controller-manager", "dispatcher", "agent"] {
+    for name in [
+        "apiserver",
+        "rest",
+        "controllers",
+        "controller-manager",
+        "dispatcher",
+        "backups",
+        "replica-settings",
+        "health-monitor",
+        "agent",
+    ] {
         let name = format!("kontiki-{name}");
         assert!(!needed_by(&packages, &name, true).contains("rocksdb"), "{name} needs RocksDB");
     }

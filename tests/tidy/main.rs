@@ -18,7 +18,6 @@ use serde_json::Value;
 /// Files outside `store/` and `registry` that name create or update operations: they keep internal
 /// records, which are no API objects, or only read operations.
 const INTERNAL_WRITERS: &[&str] = &[
-    "bin/server/src/setting.rs",
     "control-plane/apiserver/src/admission/resource_quota.rs",
     "control-plane/apiserver/src/authn/revocation.rs",
     "control-plane/apiserver/src/history.rs",

@@ -31,7 +31,8 @@ fn dashboard_and_alerts_use_existing_metrics() {
         let fields = [&rule["alert"], &rule["expr"], &rule["annotations"]["summary"]];
         assert!(fields.iter().all(|text| text.is_string()), "{rule}");
     }
-    let computed = fs::read_to_string(root().join("crates/bin/server/src/health/metrics.rs"));
+    let computed =
+        fs::read_to_string(root().join("crates/control-plane/health-monitor/src/metrics.rs"));
     let mut known = named(&computed.unwrap());
     known.extend(CATALOG.iter().map(|(name, _, _)| (*name).to_owned()));
     for text in [dashboard, alerts] {

@@ -5,7 +5,7 @@
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
 //! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`], [`messages`].
 //! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`],
-//!   [`request_info`], [`devices`], [`certificates`], [`cluster_settings`], [`version`].
+//!   [`request_info`], [`devices`], [`certificates`], [`version`].
 //!
 //! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the
 //! store.
@@ -13,7 +13,6 @@
 pub mod accessors;
 pub mod certificates;
 pub mod cluster_network;
-pub mod cluster_settings;
 pub mod conditions;
 pub mod decoders;
 pub mod devices;

@@ -16,6 +16,8 @@ pub use validate::{
 use crate::json::lenient::fields;
 pub use crate::json::object_mut;
 
+/// The namespace of the objects that belong to the cluster itself.
+pub const SYSTEM_NAMESPACE: &str = "kube-system";
 /// Annotation with the SHA-256 of the CA certificates after a rotation. On the Service
 /// `default/kubernetes` it identifies the CAs to trust, and on a Node the CAs that the node
 /// currently uses.

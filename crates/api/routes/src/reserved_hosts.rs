@@ -6,8 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_apimachinery::cluster_settings;
-
 use crate::{Host, HostMap, Listener, Problem, ProblemKind, Routes, Rule};
 
 /// The namespaces that may use each host. The most specific pattern decides.
@@ -72,7 +70,10 @@ impl ReservedHosts {
     /// Why a namespace may not take a port or an address at which all hosts are served, if it may
     /// not. The namespace of the setting itself is exempt.
     pub fn refuses_takeover(&self, namespace: &str) -> Option<String> {
-        let mut reserved = self.setting.iter().filter(|_| namespace != cluster_settings::NAMESPACE);
+        let mut reserved = self
+            .setting
+            .iter()
+            .filter(|_| namespace != kontiki_apimachinery::meta::SYSTEM_NAMESPACE);
         let (host, _) = reserved.find(|(_, owners)| !Owners(Some(owners)).allow(namespace))?;
         Some(format!(
             "it would take the traffic of {host}, which is reserved for other namespaces; an administrator can add {namespace} to it in the setting reserved-hosts"

@@ -25,5 +25,6 @@ pub mod retry;
 pub mod status;
 pub mod storage_policy;
 pub mod task;
+pub mod ticks;
 pub mod trace;
 pub mod tunnel;

@@ -112,6 +112,9 @@ pub const TUNNEL_FRAME_BYTES: u32 = 64 * KIB as u32 - 9;
 pub const SNAPSHOT_CHUNK_BYTES: usize = MIB;
 /// Attempts of a read-modify-write inside the server before a conflict goes to the client.
 pub const UPDATE_RETRIES: usize = 5;
+/// The policy that makes `UPDATE_RETRIES` attempts without a delay.
+pub const UPDATE_POLICY: crate::retry::Policy =
+    crate::retry::Policy::attempts(UPDATE_RETRIES as u32);
 /// Keys a controller's work queue holds.
 pub const WORK_QUEUE_KEYS: usize = 1 << 20;
 /// Pods that the scheduler binds in one proposal.

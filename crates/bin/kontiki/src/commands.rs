@@ -5,7 +5,6 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 use kontiki_doctor::status;
 use kontiki_install::{install, switch_runtime, uninstall};
-use kontiki_server::cluster_settings;
 
 pub mod agent;
 pub mod apply;
@@ -171,7 +170,9 @@ impl Cli {
         let _ = rustls::crypto::ring::default_provider().install_default();
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
-            Command::Install(args) => block_on(install::run(args, cluster_settings::inherit)),
+            Command::Install(args) => {
+                block_on(install::run(args, kontiki_replica_settings::inherit))
+            }
             Command::Uninstall(args) => block_on(uninstall::run(args)),
             Command::SwitchRuntime(args) => {
                 block_on(switch_runtime::run(args, agent::runtime::open))

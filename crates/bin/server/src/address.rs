@@ -9,12 +9,11 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use kontiki_base::endpoint::check_endpoint;
+use kontiki_base::ticks;
 use kontiki_config::{ServerConfig, primary_address};
 use kontiki_consensus::{Consensus, MoveError};
 use kontiki_replication::Member;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::ticks;
 
 /// How often the machine's address is compared with the membership.
 const PERIOD: Duration = Duration::from_secs(1);

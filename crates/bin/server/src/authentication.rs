@@ -9,14 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use kontiki_apiserver::authn::{OidcIssuers, Tokens};
+use kontiki_apiserver::authn::Tokens;
 use kontiki_base::metrics::METRICS;
+use kontiki_base::ticks;
 use kontiki_config::ServerConfig;
 use kontiki_io::files;
-use parking_lot::Mutex;
-use serde_json::Value;
-
-use crate::ticks;
+use kontiki_replica_settings::OidcSources;
 
 /// Time between two reads of a file.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
@@ -71,54 +69,6 @@ impl Authentication {
             }
             let n_broken = self.files.iter().filter(|file| file.is_broken).count();
             METRICS.authentication_file_errors.set(n_broken as u64);
-        }
-    }
-}
-
-/// The accepted OIDC issuers, and the two configurations that they can come from.
-#[derive(Default)]
-pub struct OidcSources {
-    pub issuers: Arc<OidcIssuers>,
-    configurations: Mutex<Configurations>,
-}
-
-/// Both are valid.
-#[derive(Default)]
-struct Configurations {
-    stored: Option<Value>,
-    file: Option<Value>,
-}
-
-impl OidcSources {
-    /// The last valid content of the replica's file.
-    pub fn file(&self) -> Option<Value> {
-        self.configurations.lock().file.clone()
-    }
-
-    fn set_file(&self, configuration: Value) -> Result<()> {
-        let mut configurations = self.configurations.lock();
-        match configurations.stored {
-            Some(_) => OidcIssuers::validate(configuration.clone())?,
-            None => self.issuers.load(configuration.clone())?,
-        }
-        configurations.file = Some(configuration);
-        Ok(())
-    }
-
-    /// Sets or removes the cluster's configuration, which the caller has validated.
-    pub fn set_stored(&self, configuration: Option<Value>) {
-        let mut configurations = self.configurations.lock();
-        if configurations.stored == configuration {
-            return;
-        }
-        configurations.stored = configuration;
-        match configurations.stored.as_ref().or(configurations.file.as_ref()) {
-            Some(configuration) => {
-                if let Err(error) = self.issuers.load(configuration.clone()) {
-                    tracing::error!(%error, "failed to apply authentication-config");
-                }
-            }
-            None => self.issuers.clear(),
         }
     }
 }

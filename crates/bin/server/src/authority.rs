@@ -1,6 +1,7 @@
 //! A replica's view of the cluster's certificate authorities, and the certificates that it issues
 //! to itself.
 
+mod facts;
 mod joins;
 pub(crate) mod rotation;
 mod signer;
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result};
+pub(crate) use facts::CertificateFacts;
 pub use joins::JoinService;
 use kontiki_apiserver::TokenIssuer;
 use kontiki_client::kubeconfig;

@@ -4,34 +4,23 @@
 //! Every replica is queried. One that does not respond in time is unhealthy, and so are the
 //! leader's components if no replica responds as the leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use kontiki_apiserver::{Component, Components};
 use kontiki_consensus::Consensus;
-use kontiki_replication::{CallError, CallHandler, CallStream, Member, ReplicaId};
+use kontiki_replication::{Codec, PeerMethod};
 
-/// The name of the call that asks a replica for its health.
-const METHOD: &str = "fares";
+/// Asks a replica for its health. Any response shows that the replica's store is open. The response
+/// is `LEADS` or `FOLLOWS`.
+const HEALTH: PeerMethod<(), Bytes> = PeerMethod::new("fares", Codec::EMPTY, Codec::RAW);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The components that run on the leader.
 const LEADER_COMPONENTS: [&str; 2] = ["controller-manager", "scheduler"];
 const LEADS: &[u8] = b"leads";
 const FOLLOWS: &[u8] = b"follows";
-
-/// Any response shows that the replica's store is open. Its body says whether the replica is the
-/// leader.
-struct HealthHandler(Consensus);
-
-impl CallHandler for HealthHandler {
-    fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let is_leader = self.0.leadership().borrow().is_leader;
-        let body = Bytes::from_static(if is_leader { LEADS } else { FOLLOWS });
-        Box::pin(async move { Ok(futures::stream::iter([Ok(body)]).boxed()) })
-    }
-}
 
 /// Queries all replicas for their health.
 pub struct ReplicaHealth(Consensus);
@@ -39,8 +28,10 @@ pub struct ReplicaHealth(Consensus);
 impl ReplicaHealth {
     /// Also registers this replica's handler for the same query.
     pub fn new(consensus: &Consensus) -> Self {
-        let handler = std::sync::Arc::new(HealthHandler(consensus.clone()));
-        consensus.handle_calls(METHOD, handler);
+        HEALTH.serve(consensus, Arc::new(consensus.clone()), |consensus, ()| async move {
+            let is_leader = consensus.leadership().borrow().is_leader;
+            Ok(Bytes::from_static(if is_leader { LEADS } else { FOLLOWS }))
+        });
         Self(consensus.clone())
     }
 }
@@ -50,7 +41,8 @@ impl Components for ReplicaHealth {
         let consensus = self.0.clone();
         Box::pin(async move {
             let members = consensus.members();
-            let queries = members.iter().map(|member| query_health(&consensus, member));
+            let queries =
+                members.iter().map(|member| HEALTH.call(&consensus, member.id, &(), TIMEOUT));
             let responses = join_all(queries).await;
             let is_leader =
                 responses.iter().any(|response| matches!(response, Ok(body) if **body == *LEADS));
@@ -64,22 +56,9 @@ impl Components for ReplicaHealth {
             });
             let stores = members.iter().zip(responses).map(|(member, response)| Component {
                 name: format!("store-{}", member.name),
-                health: response.map(|_| "ok".to_owned()),
+                health: response.map(|_| "ok".to_owned()).map_err(|error| error.to_string()),
             });
             leader_components.into_iter().chain(stores).collect()
         })
-    }
-}
-
-async fn query_health(consensus: &Consensus, member: &Member) -> Result<Bytes, String> {
-    let queries = async {
-        let mut response = consensus.call(member.id, METHOD, Bytes::new()).await?;
-        response.next().await.transpose()
-    };
-    match tokio::time::timeout(TIMEOUT, queries).await {
-        Ok(Ok(Some(body))) => Ok(body),
-        Ok(Ok(None)) => Err("empty response".to_owned()),
-        Ok(Err(reason)) => Err(reason.to_string()),
-        Err(_) => Err(format!("no response within {} s", TIMEOUT.as_secs())),
     }
 }

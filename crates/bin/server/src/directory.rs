@@ -8,7 +8,7 @@
 //!                                                         ├─▶ the store's quota (`quota`)
 //!                                                         └─▶ the holder renews the virtual IP (`virtual_ip`)
 //! ```
-//! It is a setting in the replicated state, and only written when something changes.
+//! It is an internal record in the store, and only written when something changes.
 
 mod clients;
 mod coordinator;
@@ -23,25 +23,23 @@ use std::time::Duration;
 
 use kontiki_base::cluster_id::{generation, lineage};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::ticks;
 use kontiki_config::ServerConfig;
 use kontiki_consensus::{Consensus, Contact};
 use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasResponse};
-use kontiki_replication::ReplicaId;
+use kontiki_replica_settings::LiveSettings;
+use kontiki_replication::{Changes, IfUndecodable, Record, ReplicaId};
 use kontiki_rest::OpenConnections;
-use kontiki_state::Subscription;
 use kontiki_state::command::CONFIGURATION;
 use reporter::Reporter;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use virtual_ip::Holder;
 
-use crate::cluster_settings::LiveSettings;
-use crate::ticks;
-
-/// The name of the setting.
-const NAME: &str = "replicas";
+/// The leader rebuilds the record from the replicas' reports within a second.
+const RECORD: Record<Directory> = Record::new("replicas", IfUndecodable::SetAside);
 /// How often the leader asks for reports, and the holder renews the virtual IP.
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -107,13 +105,7 @@ impl SharedAddress {
 impl Directory {
     /// The directory in this replica's state; empty before a leader has written one.
     fn read(consensus: &Consensus) -> Arc<Self> {
-        let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
-        let decoded = stored.and_then(|stored| {
-            let decoded = stored.project(|it| serde_json::from_slice::<Self>(&it.bytes()));
-            let report =
-                |error: &_| tracing::error!(%error, "failed to decode the list of replicas");
-            decoded.inspect_err(report).ok()
-        });
+        let decoded = RECORD.read_or_log(&consensus.store().snapshot());
         let own = decoded.filter(|directory| directory.cluster_id == consensus.cluster_id());
         own.unwrap_or_default()
     }
@@ -125,10 +117,9 @@ impl Directory {
 
 /// The flags of `kontiki server` that reproduce the shared address recorded in a snapshot.
 pub fn shared_address_flags(snapshot: &kontiki_state::Snapshot) -> Vec<String> {
-    let stored = snapshot.find(CONFIGURATION, "", NAME);
-    let decoded = stored.and_then(|it| serde_json::from_slice::<Directory>(&it.bytes()).ok());
+    let decoded = RECORD.read_or_log(snapshot);
     // Version 0.1.0 had neither a directory nor a shared address.
-    let SharedAddress { virtual_ip, endpoint } = decoded.unwrap_or_default().shared;
+    let SharedAddress { virtual_ip, endpoint } = decoded.unwrap_or_default().shared.clone();
     let virtual_ip = virtual_ip.map(|it| format!("--virtual-ip {}", it.ip()));
     let endpoint = endpoint.map(|it| format!("--control-plane-endpoint {it}"));
     virtual_ip.into_iter().chain(endpoint).collect()
@@ -208,6 +199,7 @@ impl Tasks {
         config: &ServerConfig,
         consensus: &Consensus,
         contact: watch::Receiver<Contact>,
+        contact_check: Duration,
         connections: OpenConnections,
         settings: Arc<LiveSettings>,
     ) -> anyhow::Result<Self> {
@@ -216,7 +208,7 @@ impl Tasks {
         let (sender, list) = watch::channel(client_list(consensus));
         let kind = TaskKind::Housekeeping;
         // Whether a replica serves changes no more often than it checks its contact.
-        let settled_period = crate::timing(config).contact_check;
+        let settled_period = contact_check;
         let holder = Holder::new(consensus, reporter.clone(), config.listen, connections);
         let (stop, stopped) = oneshot::channel();
         Ok(Self {
@@ -246,28 +238,24 @@ impl Tasks {
     }
 }
 
-/// Wakes a task when a setting changes, and at the latest after a period.
-struct Ticker {
-    changed: Arc<Notify>,
-    _subscription: Subscription,
-}
+/// Wakes a task when an internal record changes, and at the latest after a period.
+struct Ticker(Changes);
 
 impl Ticker {
     fn new(consensus: &Consensus) -> Self {
-        let (changed, _subscription) = crate::setting::watch(consensus, CONFIGURATION);
-        Self { changed, _subscription }
+        Self(Changes::of_resource(consensus.store(), CONFIGURATION))
     }
 
     async fn tick(&self) {
         tokio::select! {
-            () = self.changed.notified() => {}
+            () = self.0.next() => {}
             () = ticks::next(PERIOD) => {}
         }
     }
 
-    /// Like `tick`, but waits for a whole period unless a setting changes.
+    /// Like `tick`, but waits for a whole period unless an internal record changes.
     async fn pause(&self) {
-        let _ = timeout(PERIOD, self.changed.notified()).await;
+        let _ = timeout(PERIOD, self.0.next()).await;
     }
 }
 

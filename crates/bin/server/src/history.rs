@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_apiserver::history::RETENTION;
 use kontiki_base::clock::SystemClock;
 use kontiki_consensus::Consensus;
-use kontiki_replication::Lane;
+use kontiki_replication::{Fenced, Lane, ReplicatedStore as _, while_leader};
 use kontiki_state::{Op, Proposal};
 use tokio::time::sleep;
 
@@ -14,6 +14,11 @@ const PERIOD: Duration = Duration::from_secs(600);
 
 /// Runs until it is aborted, and acts only on the leader.
 pub(crate) async fn expire(consensus: Consensus) {
+    let leadership = consensus.leadership();
+    while_leader(consensus, leadership, lead).await;
+}
+
+async fn lead(store: Fenced<Consensus>) {
     let clock = SystemClock::shared();
     loop {
         let earlier_ms = clock.unix_ms();
@@ -22,13 +27,11 @@ pub(crate) async fn expire(consensus: Consensus) {
         // nothing.
         let now_ms = earlier_ms.min(clock.unix_ms());
         let before_unix_ms = now_ms.saturating_sub(RETENTION.as_millis() as u64);
-        let is_leader = consensus.leadership().borrow().is_leader;
         // A cluster that has changes also has the format that this operation needs.
-        let is_due =
-            || consensus.store().snapshot().changes().any(|it| it.unix_ms < before_unix_ms);
-        if is_leader && is_due() {
+        let is_due = store.store().snapshot().changes().any(|it| it.unix_ms < before_unix_ms);
+        if is_due {
             let proposal = Proposal::batch(vec![Op::Expire { before_unix_ms }]);
-            if let Err(error) = consensus.propose(proposal, Lane::System).await {
+            if let Err(error) = store.propose(proposal, Lane::System).await {
                 tracing::warn!(%error, "failed to remove old changes from the history");
             }
         }

@@ -1,109 +1,183 @@
-//! Connects the store of the cluster's images to this replica's consensus and tunnels, and runs its
-//! background work.
-
-mod endpoint;
+//! Parses and authorizes the requests of [`kontiki_cluster_images::api`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
-use async_trait::async_trait;
-use axum::body::Body;
-use http::{Request, Response};
-use kontiki_apiserver::ApiServer;
-use kontiki_base::clock::SystemClock;
-use kontiki_consensus::Consensus;
-use kontiki_health::facts::{Images, UnavailableImage};
-use kontiki_image_store::{Backups, Cluster, ImageStore, Summary, Unavailable};
-use kontiki_replication::Lane;
-use kontiki_state::{OpResult, Revision, Snapshot};
-use serde_json::Value;
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use futures::FutureExt as _;
+use http::{Method, Uri};
+use kontiki_apimachinery::names::dns1123_label;
+use kontiki_apiserver::extensions::aggregation::RequestInfo;
+use kontiki_apiserver::{ApiServer, Context};
+use kontiki_base::status::{Reason, Status};
+use kontiki_cluster_images::api::{OFFER, PATH, PULL};
+use kontiki_cluster_images::{ClusterImage, Offer};
+use kontiki_image_store::ImageStore;
+use kontiki_rest::AuthorizingHandler;
+use serde_json::json;
+use tokio::time::timeout;
 
-pub(crate) use self::endpoint::handler;
-use crate::cluster_settings::LiveSettings;
-use crate::local_requests::request_node;
-use crate::{setting, ticks};
+/// Three times the size of an offer with the most layers.
+const MAX_OFFER_BYTES: usize = 64 << 10;
+const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-const PERIOD: Duration = Duration::from_secs(5);
-
-pub(crate) fn new_store(
-    settings: &LiveSettings,
-    api: &ApiServer,
-    consensus: &Consensus,
-    backups: Arc<dyn Backups>,
-) -> Arc<ImageStore> {
-    let is_local = settings.is_local_cluster();
-    let replica = Replica { api: api.clone(), consensus: consensus.clone(), is_local };
-    Arc::new(ImageStore::new(Arc::new(replica), backups, SystemClock::shared()))
+#[derive(Debug, PartialEq, Eq)]
+enum Operation {
+    List { namespace: String },
+    Offer(ClusterImage),
+    Upload { image: ClusterImage, node: String },
+    Pull { image: ClusterImage, node: String },
 }
 
-/// Runs the upkeep while this replica is the leader, until it is aborted.
-pub(crate) async fn run_upkeep(images: Arc<ImageStore>, consensus: Consensus) {
-    let mut leadership = consensus.leadership();
-    while let Ok(term) = leadership.wait_for(|it| it.is_leader).await.map(|it| it.term) {
-        tokio::select! {
-            never = images.lead() => match never {},
-            _ = leadership.wait_for(|it| !it.is_leader || it.term != term) => {}
-        }
-    }
+pub(crate) fn handler(images: &Arc<ImageStore>, api: &ApiServer) -> AuthorizingHandler<Body> {
+    let images = images.clone();
+    let api = api.clone();
+    Box::new(move |context, request| Box::pin(serve(images.clone(), api.clone(), context, request)))
 }
 
-/// Runs the backups until it is aborted. New settings need not wait for the old destination.
-pub(crate) async fn run_backups(images: Arc<ImageStore>, settings: Arc<LiveSettings>) {
-    loop {
-        let policy = settings.backup_policy();
-        tokio::select! {
-            never = images.keep_backups(), if policy.is_some() => match never {},
-            () = settings.backup_policy_changed(policy.as_ref()) => {}
-        }
-    }
-}
-
-pub(crate) fn facts(images: &ImageStore) -> Images {
-    let Summary { n_images, unavailable, single_copies, backup_failures } = images.summary();
-    let convert = |Unavailable { image, holders, is_backed_up }| UnavailableImage {
-        image,
-        holders,
-        is_backed_up,
-    };
-    let unavailable = unavailable.into_iter().map(convert).collect();
-    Images { n_images, unavailable, single_copies, backup_failures }
-}
-
-struct Replica {
+async fn serve(
+    images: Arc<ImageStore>,
     api: ApiServer,
-    consensus: Consensus,
-    is_local: bool,
+    context: Context,
+    request: Request,
+) -> Result<String, Status> {
+    let (head, body) = request.into_parts();
+    // The futures are boxed, because they would otherwise be nested too deeply to compile.
+    let response = match authorize(&api, &context, &head.method, &head.uri).await? {
+        Operation::List { namespace } => json!(images.list(&namespace).await?),
+        Operation::Offer(image) => {
+            json!(images.offer(&image, &read_offer(body).await?).boxed().await?)
+        }
+        Operation::Upload { image, node } => {
+            json!(images.upload(&image, &node, body).boxed().await?)
+        }
+        Operation::Pull { image, node } => json!(images.pull(&image, &node).boxed().await?),
+    };
+    Ok(response.to_string())
 }
 
-#[async_trait]
-impl Cluster for Replica {
-    fn snapshot(&self) -> Snapshot {
-        self.consensus.store().snapshot()
+/// Returns what the request asks for, if the user may do it. Whoever can run a pod in a namespace
+/// can read its images anyway, so they need no rights of their own.
+async fn authorize(
+    api: &ApiServer,
+    context: &Context,
+    method: &Method,
+    uri: &Uri,
+) -> Result<Operation, Status> {
+    let operation = parse(method, uri, context.user.node_name())?;
+    let info = |verb, group: &str, resource: &str, namespace: &str| RequestInfo {
+        verb,
+        group: group.to_owned(),
+        resource: resource.to_owned(),
+        namespace: namespace.to_owned(),
+        ..RequestInfo::default()
+    };
+    match &operation {
+        Operation::List { namespace } => {
+            api.authorize_request(context, &info("list", "", "pods", namespace)).await?;
+        }
+        Operation::Offer(image) | Operation::Upload { image, .. } => {
+            let deployments = info("create", "apps", "deployments", image.namespace());
+            if api.authorize_request(context, &deployments).await.is_err() {
+                let pods = info("create", "", "pods", image.namespace());
+                api.authorize_request(context, &pods).await?;
+            }
+        }
+        // The store checks the node's pods.
+        Operation::Pull { .. } => {}
+    }
+    Ok(operation)
+}
+
+/// `node` is the node that has sent the request, if any.
+fn parse(method: &Method, uri: &Uri, node: Option<&str>) -> Result<Operation, Status> {
+    let forbidden = |message| Err(Status::new(Reason::Forbidden, message));
+    let unsupported = || Err(Status::new(Reason::MethodNotAllowed, "the method is not supported"));
+    let namespace = uri.path().strip_prefix(PATH).and_then(|rest| rest.strip_prefix('/'));
+    if let Some(namespace) = namespace.filter(|it| dns1123_label(it).is_empty()) {
+        let list = Operation::List { namespace: namespace.to_owned() };
+        return if method == Method::GET { Ok(list) } else { unsupported() };
+    }
+    let Some((image, verb @ ("" | OFFER | PULL))) = ClusterImage::from_path(PATH, uri.path())
+    else {
+        let message = "expected /images/NAMESPACE or /images/NAMESPACE/NAME/ID";
+        return Err(Status::new(Reason::NotFound, message));
+    };
+    match (method, verb, node) {
+        (&Method::POST, PULL, Some(node)) => Ok(Operation::Pull { image, node: node.to_owned() }),
+        (&Method::POST, PULL, None) => forbidden("only nodes may pull the cluster's images"),
+        // A node's right to create pods is meant for mirror pods.
+        (_, _, Some(_)) => forbidden("nodes may not upload images"),
+        (&Method::POST, OFFER, None) => Ok(Operation::Offer(image)),
+        (&Method::PUT, "", None) => {
+            let mut query = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+            let node = query.find(|(name, _)| name == "node").map(|(_, node)| node.into_owned());
+            let missing = || Status::bad_request("node: must name the node that the offer chose");
+            Ok(Operation::Upload { image, node: node.ok_or_else(missing)? })
+        }
+        _ => unsupported(),
+    }
+}
+
+async fn read_offer(body: Body) -> Result<Offer, Status> {
+    let invalid = |cause: String| Status::bad_request(format!("invalid offer: {cause}"));
+    let json = timeout(OFFER_TIMEOUT, to_bytes(body, MAX_OFFER_BYTES)).await;
+    let json = json.map_err(|_| invalid("timed out reading it".into()))?;
+    let json = json.map_err(|error| invalid(error.to_string()))?;
+    serde_json::from_slice(&json).map_err(|error| invalid(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_apiserver::User;
+    use kontiki_apiserver::testing::{admin, create, jane, server};
+
+    use super::*;
+
+    /// The status codes of a listing, an offer, an upload and a pull.
+    async fn codes(api: &ApiServer, context: &Context, namespace: &str) -> Vec<u16> {
+        let image = format!("{PATH}/{namespace}/web/{}", "a".repeat(64));
+        let mut codes = Vec::new();
+        for (method, uri) in [
+            (Method::GET, format!("{PATH}/{namespace}")),
+            (Method::POST, format!("{image}/offer")),
+            (Method::PUT, format!("{image}?node=n1")),
+            (Method::POST, format!("{image}/pull")),
+        ] {
+            let outcome = authorize(api, context, &method, &uri.parse().unwrap()).await;
+            codes.push(outcome.map_or_else(|status| status.http_code(), |_| 200));
+        }
+        codes
     }
 
-    fn is_local(&self) -> bool {
-        self.is_local
+    #[tokio::test]
+    async fn images_need_the_rights_to_the_workloads_of_their_namespace() {
+        for (verb, group, resource, expected) in [
+            ("list", "", "pods", [200, 403, 403, 403]),
+            ("create", "", "pods", [403, 200, 200, 403]),
+            ("create", "apps", "deployments", [403, 200, 200, 403]),
+        ] {
+            let api = server().await;
+            let rule = json!({"verbs": [verb], "apiGroups": [group], "resources": [resource]});
+            let role = json!({"metadata": {"name": "r"}, "rules": [rule]});
+            let binding = json!({"metadata": {"name": "r"}, "roleRef": {"kind": "Role", "name": "r"},
+                "subjects": [{"kind": "User", "name": "jane"}]});
+            create(&api, "roles.rbac.authorization.k8s.io", "default", role).await;
+            create(&api, "rolebindings.rbac.authorization.k8s.io", "default", binding).await;
+            assert_eq!(codes(&api, &jane(), "default").await, expected);
+            assert_eq!(codes(&api, &jane(), "other").await, [403; 4]);
+        }
     }
 
-    async fn catch_up(&self) -> Result<()> {
-        Ok(self.consensus.read_barrier().await?)
-    }
-
-    async fn replace(&self, read_at: &Snapshot, name: &str, value: &Value) -> Result<bool> {
-        Ok(setting::replace(&self.consensus, read_at, name, value, None).await?)
-    }
-
-    async fn remove(&self, read_at: Revision, name: &str) -> Result<bool> {
-        let results = self.consensus.propose(setting::removal(name, read_at), Lane::System).await?;
-        Ok(results.iter().all(OpResult::is_done))
-    }
-
-    async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>> {
-        request_node(&self.api, node, request).await
-    }
-
-    async fn tick(&self) {
-        ticks::next(PERIOD).await;
+    #[tokio::test]
+    async fn only_nodes_pull_and_they_do_nothing_else() {
+        let api = server().await;
+        let groups = vec!["system:nodes".to_owned()];
+        let user = User { name: "system:node:n1".into(), groups, ..User::default() };
+        let node = Context { user, ..Context::default() };
+        assert_eq!(codes(&api, &node, "default").await, [403, 403, 403, 200]);
+        assert_eq!(codes(&api, &admin(), "default").await, [200, 200, 200, 403]);
+        assert_eq!(codes(&api, &admin(), "..").await, [404; 4]);
     }
 }

@@ -5,13 +5,10 @@ mod address;
 mod audit;
 mod authentication;
 pub mod authority;
-pub mod backup;
-pub mod cluster_settings;
 mod components;
 mod directory;
 mod format;
 pub mod gateway;
-mod health;
 mod history;
 mod identity;
 mod images;
@@ -24,11 +21,8 @@ mod promotion;
 mod readiness;
 mod renew;
 mod runtime;
-mod scheduling;
-mod setting;
 mod standby_volumes;
 mod successor;
-mod ticks;
 mod upgrades;
 mod watch_history;
 
@@ -39,14 +33,15 @@ use audit::AuditLog;
 use authentication::Authentication;
 use authority::Authorities;
 use axum::Router;
-use cluster_settings::LiveSettings;
 use directory::Addresses;
+pub use directory::shared_address_flags;
 use futures::future::LocalBoxFuture;
 pub use identity::next_cluster_id;
 use kontiki_apiserver::extensions::outbound::{Direct, OutboundOptions, ThroughNodes};
 use kontiki_apiserver::{
     ApiServer, FindingsSource, KubeletOptions, Kubelets, NodeLiveness as _, TokenIssuer,
 };
+use kontiki_backups::VolumeBackups;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
@@ -55,9 +50,12 @@ use kontiki_config::{InheritedSettings, PKI, STORE, ServerConfig};
 pub use kontiki_consensus::KEYRING_FILE;
 use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig, Timing};
 use kontiki_dispatcher::Dispatcher;
+use kontiki_health_monitor::{Health, notifications_handler};
 use kontiki_image_store::ImageStore;
 use kontiki_io::files;
 use kontiki_io::signal::shutdown_signal;
+use kontiki_replica_settings::{LiveSettings, Parsed, Recorder};
+use kontiki_replication::{SharedReplica, while_leader};
 use kontiki_rest::{BuildInfo, ListenerState, OpenConnections, RestOptions, Routers, tls};
 use kontiki_state::resource_set::ResourceSet;
 use outages::Outages;
@@ -77,7 +75,7 @@ async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
     // Bind first, so that a port conflict fails before anything is changed.
     let ports = listen::bind(&config)?;
     let authentication = Authentication::load(&config)?;
-    let file_settings = cluster_settings::Parsed::from_config(&config)?;
+    let file_settings = Parsed::from_config(&config)?;
     files::create_private_dir(&config.data_dir)?;
     let identity = identity::find(&config).await?;
     if identity.joined {
@@ -145,15 +143,17 @@ impl Replica {
         contact: watch::Receiver<Contact>,
         listeners: Vec<TcpListener>,
         authentication: Authentication,
-        file_settings: cluster_settings::Parsed,
+        file_settings: Parsed,
     ) -> Result<Self> {
         let oidc = authentication.oidc.clone();
-        let settings = LiveSettings::new(&config, file_settings, oidc, &consensus);
+        let shared: SharedReplica = Arc::new(consensus.clone());
+        let settings = LiveSettings::new(&config, file_settings, oidc, &shared);
         let connections = OpenConnections::default();
         let directory = directory::Tasks::start(
             &config,
             &consensus,
             contact.clone(),
+            timing(&config).contact_check,
             connections.clone(),
             settings.clone(),
         )?;
@@ -173,10 +173,11 @@ impl Replica {
         );
         renew::set_client_identities(&authorities, &api, &kubelets)?;
         authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
-        let volumes = backup::VolumeBackups::new(&settings, &api, &consensus);
-        let images = images::new_store(&settings, &api, &consensus, volumes.clone());
+        let volumes = VolumeBackups::new(settings.clone(), &api, &shared);
+        let images = Arc::new(volumes.image_store());
         let standbys = standby_volumes::run(api.clone(), consensus.clone());
-        let health = health::Health::new(&consensus, &api, &settings, &volumes, &images);
+        let certificates = Arc::new(authority::CertificateFacts(consensus.clone()));
+        let health = Health::new(&shared, &api, &settings, &volumes, &images, certificates);
         let findings = health.findings_source();
         let rest = rest(
             &config, build, &consensus, &contact, &api, &volumes, &images, &settings, &findings,
@@ -229,18 +230,23 @@ impl Replica {
         let promoting = promotion::run(config.clone(), identity, consensus.clone());
         let tracking = address::run(config.clone(), consensus.clone());
         let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
-        let recorder = cluster_settings::Recorder::new(&config, &consensus)?;
+        let recorder = Recorder::new(&config, &shared)?;
         let keys = authorities.clone();
-        let backups = backup::run(settings.clone(), consensus.clone(), move || keys.files());
+        let backups = kontiki_backups::run(settings.clone(), shared.clone(), move || keys.files());
+        let led_images = images.clone();
+        let image_upkeep = while_leader(consensus.clone(), consensus.leadership(), move |store| {
+            let images = led_images.clone();
+            async move { images.lead(store).await }
+        });
         let trimming = watch_history::trim(api.clone());
         let renewal = renew::run(config, authorities, cert, consensus.clone(), api, kubelets);
         let checks = DedicatedRuntime::health()?;
         let housekeeping = vec![
             spawn(TaskKind::Housekeeping, format::run(consensus.clone())),
             spawn(TaskKind::Housekeeping, history::expire(consensus.clone())),
-            spawn(TaskKind::Housekeeping, recorder.run(consensus.clone(), backups)),
-            spawn(TaskKind::Housekeeping, images::run_upkeep(images.clone(), consensus.clone())),
-            spawn(TaskKind::Housekeeping, images::run_backups(images, settings.clone())),
+            spawn(TaskKind::Housekeeping, recorder.run(shared, backups)),
+            spawn(TaskKind::Housekeeping, image_upkeep),
+            spawn(TaskKind::Housekeeping, volumes.clone().back_up_images(images)),
             spawn(TaskKind::Housekeeping, settings.follow()),
             spawn(TaskKind::Housekeeping, volumes.run()),
             spawn(TaskKind::Housekeeping, standbys),
@@ -296,16 +302,17 @@ fn rest(
     consensus: &Consensus,
     contact: &watch::Receiver<Contact>,
     api: &ApiServer,
-    volumes: &Arc<backup::VolumeBackups>,
+    volumes: &Arc<VolumeBackups>,
     images: &Arc<ImageStore>,
     settings: &Arc<LiveSettings>,
     findings: &Arc<dyn FindingsSource>,
 ) -> Router {
+    let shared: SharedReplica = Arc::new(consensus.clone());
     let options = RestOptions {
         build,
         advertise: config.advertise.clone(),
         checks: readiness::checks(consensus, contact.clone()),
-        notifications: Some(health::notifications_handler(consensus, api)),
+        notifications: Some(notifications_handler(&shared, api)),
         images: Some(images::handler(images, api)),
         volume_backups: Some(volumes.clone().handler()),
         settings: Some(settings.clone().handler()),
@@ -327,8 +334,9 @@ fn all_routers(
     has_dashboard: bool,
 ) -> Routers {
     let joins = Arc::new(joins);
-    let replica = consensus.clone();
-    let backups = kontiki_grpc::backup_service(api.clone(), move || backup::status_of(&replica));
+    let replica: SharedReplica = Arc::new(consensus.clone());
+    let backups =
+        kontiki_grpc::backup_service(api.clone(), move || kontiki_backups::status_of(&replica));
     let upgrades = kontiki_grpc::upgrades::service(
         api.clone(),
         consensus.clone(),
@@ -508,7 +516,7 @@ fn manager_options(
                     _ => kontiki_pki::bundle_digest(&root_ca_pem),
                 },
                 serves_api: true,
-                event_ttl: live.event_ttl().unwrap_or(settings.event_ttl),
+                event_ttl: live.event_ttl(),
                 api_endpoints: directory::api_endpoints(&consensus, pod_listen),
                 root_ca_pem,
                 front_proxy_ca_pem: signers.front_proxy.cert_pem().to_owned(),

@@ -18,6 +18,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
+use kontiki_base::ticks;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::{self, Manifests};
 use kontiki_client::objects::ObjectClient;
@@ -25,8 +26,6 @@ use kontiki_io::files;
 use kontiki_replication::Leadership;
 use serde_json::json;
 use tokio::sync::watch;
-
-use crate::ticks;
 
 /// The folder below the data directory.
 const FOLDER: &str = "manifests";

@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use kontiki_base::clock::SharedClock;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::ticks;
 use kontiki_consensus::Contact;
 use tokio::sync::watch;
-
-use crate::ticks;
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// A longer time without a check counts as a pause. It is a third of the shortest grace period.

@@ -10,6 +10,7 @@ use kontiki_base::metrics::METRICS;
 use kontiki_config::ServerConfig;
 use kontiki_consensus::Consensus;
 use kontiki_pki::{CertKeyPair, ClockSteps, Subject};
+use kontiki_replication::Changes;
 use kontiki_rest::tls::ServerCert;
 use kontiki_state::command::CONFIGURATION;
 use tokio::time::{sleep, timeout};
@@ -29,7 +30,7 @@ pub async fn run(
     api: ApiServer,
     kubelets: Arc<Kubelets>,
 ) {
-    let (changed, _subscription) = crate::setting::watch(&consensus, CONFIGURATION);
+    let changes = Changes::of_resource(consensus.store(), CONFIGURATION);
     let mut clock_steps = ClockSteps::start();
     let renewing = async {
         loop {
@@ -42,7 +43,7 @@ pub async fn run(
                 continue;
             }
             tokio::select! {
-                _ = timeout(PERIOD, changed.notified()) => {}
+                _ = timeout(PERIOD, changes.next()) => {}
                 () = clock_steps.next() => {}
             }
         }

@@ -11,13 +11,16 @@ use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kontiki_apimachinery::volumes::{BTRFS_SUFFIX, relocate};
-use kontiki_apiserver::{ApiServer, DeleteOptions, Target, WriteOptions};
+use kontiki_apiserver::{
+    ApiServer, DeleteOptions, EventType, Target, WriteOptions, server_context,
+};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::resources::{NODES, PERSISTENT_VOLUMES, PODS};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
 use kontiki_kinds::core::{persistent_volume, pod};
 use kontiki_pki::random_hex;
+use kontiki_replication::{Changes, while_leader};
 use kontiki_standby_coordinator::situation::{PodRef, Situation, VolumeView};
 use kontiki_standby_coordinator::{Cluster, TransferError, coordinate};
 use kontiki_state::Snapshot as StoreSnapshot;
@@ -30,26 +33,19 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::nodes::Nodes;
-use crate::local_requests::{self, server_context};
-use crate::setting;
 
 /// How often the volumes are listed at most, and how often a coordinator looks for changes.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 /// Runs until it is aborted.
 pub(crate) async fn run(api: ApiServer, consensus: Consensus) {
-    let mut leadership = consensus.leadership();
-    while let Ok(term) = leadership.wait_for(|it| it.is_leader).await.map(|it| it.term) {
-        tokio::select! {
-            () = lead(&api, &consensus) => {}
-            _ = leadership.wait_for(|it| !it.is_leader || it.term != term) => {}
-        }
-    }
+    let leadership = consensus.leadership();
+    while_leader(consensus.clone(), leadership, |store| lead(api.fenced(store), &consensus)).await;
 }
 
-async fn lead(api: &ApiServer, consensus: &Consensus) {
-    let (changed, _subscription) = setting::watch(consensus, PERSISTENT_VOLUMES);
-    let nodes = Arc::new(Nodes::new(api));
+async fn lead(api: ApiServer, consensus: &Consensus) {
+    let changes = Changes::of_resource(consensus.store(), PERSISTENT_VOLUMES);
+    let nodes = Arc::new(Nodes::new(api.node_client()));
     let mut running = BTreeMap::new();
     loop {
         let mut earlier = std::mem::take(&mut running);
@@ -72,7 +68,7 @@ async fn lead(api: &ApiServer, consensus: &Consensus) {
             }
         }
         drop(earlier);
-        tokio::join!(sleep(POLL_PERIOD), changed.notified());
+        tokio::join!(sleep(POLL_PERIOD), changes.next());
     }
 }
 
@@ -189,8 +185,8 @@ impl Cluster for Volume {
     async fn event(&self, is_warning: bool, reason: &str, message: &str) {
         if let Some(claim) = self.object().ok().and_then(|it| it.spec.as_ref()?.claim_ref.clone()) {
             let source = json!({"component": "standby-volumes"});
-            local_requests::record_event(&self.api, &claim, source, is_warning, reason, message)
-                .await;
+            let event_type = if is_warning { EventType::Warning } else { EventType::Normal };
+            self.api.record_own_event(&claim, source, event_type, reason, message).await;
         }
     }
 

@@ -2,9 +2,8 @@
 //! its own.
 
 use kontiki_apiserver::ApiServer;
+use kontiki_base::ticks;
 use kontiki_state::TRIM_INTERVAL;
-
-use crate::ticks;
 
 /// Runs until it is aborted.
 pub(crate) async fn trim(api: ApiServer) {

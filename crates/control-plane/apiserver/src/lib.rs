@@ -23,6 +23,7 @@ mod flow_control;
 pub mod history;
 mod kinds;
 mod nodes;
+mod own_requests;
 mod patch;
 mod request;
 mod server;
@@ -45,6 +46,7 @@ pub use nodes::tunnel::{
     LogOptions, LogRequest, LogStream, NoNodes, NodeLiveness, NodeRequest, NodeTunnel, PodPort,
     RemoteCommand, TunnelIo,
 };
+pub use own_requests::{EventType, server_context};
 pub use request::body::Body;
 pub use request::decode::missing_name;
 pub use request::labels::metric_labels;

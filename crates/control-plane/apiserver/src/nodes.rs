@@ -1,6 +1,7 @@
 //! What the API server gets from nodes: streams to their agents or kubelets, heartbeat times
 //! and the Leases that show them, resource metrics and their history, and the logs of deleted pods.
 
+mod client;
 pub(crate) mod heartbeats;
 pub(crate) mod kept_logs;
 pub(crate) mod kubelets;

@@ -26,7 +26,7 @@ use kontiki_state::{Event, EventKind, Object, Snapshot};
 use crate::events::Events;
 use crate::feed::{Feed, FeedUpdate};
 use crate::queue::Namespaced;
-use crate::{Ended, LeaderTerm, Options};
+use crate::{Ended, Options};
 
 mod api_requests;
 mod barriers;
@@ -81,7 +81,9 @@ impl Namespaced for WorkItem {
 struct Loop<B> {
     backend: B,
     options: Options,
-    leader_term: LeaderTerm,
+    /// When the term began. It is on the monotonic clock, so that setting the wall clock does not
+    /// affect the nodes' grace period.
+    elected_at: Duration,
     feed: Feed,
     relist: Relist,
     /// The served kinds, including custom ones, as of the last refresh.
@@ -103,7 +105,7 @@ struct Loop<B> {
 pub async fn run<B: ReplicatedStore + Clone>(
     backend: B,
     options: Options,
-    leader_term: LeaderTerm,
+    elected_at: Duration,
 ) -> Ended {
     let mut served = ServedKinds::default();
     served.update(&backend.store().snapshot());
@@ -116,7 +118,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
     let mut this = Loop {
         backend,
         options,
-        leader_term,
+        elected_at,
         feed,
         relist: Relist::paced(),
         served,
@@ -188,7 +190,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let settings = (self.options.settings)();
         let clock = &self.options.clock;
         let now_ms = clock.unix_ms();
-        let leader_for = clock.monotonic().saturating_sub(self.leader_term.since);
+        let leader_for = clock.monotonic().saturating_sub(self.elected_at);
         let elected_ms = now_ms.saturating_sub(leader_for.as_millis() as u64);
         read(&View {
             snapshot,
@@ -287,7 +289,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if relists {
             self.relist.pause(start, self.options.clock.monotonic());
         }
-        self.events.flush(&self.backend, &self.options, self.leader_term);
+        self.events.flush(&self.backend, &self.options);
         None
     }
 

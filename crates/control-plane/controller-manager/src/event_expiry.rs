@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
-use kontiki_apimachinery::cluster_settings;
 use kontiki_base::resources::{CONFIG_MAPS, EVENTS};
 use kontiki_kinds::core::event;
 use kontiki_registry::Registry;
@@ -20,7 +19,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::{Ended, LeaderTerm, Options};
+use crate::{Ended, Options};
 
 /// The name under which `Options::only` selects this loop.
 const NAME: &str = "event-ttl-controller";
@@ -35,14 +34,14 @@ const PROPOSAL_PAUSE: Duration = Duration::from_secs(1);
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// Runs until fenced.
-pub async fn run<B: ReplicatedStore>(backend: B, options: Options, term: LeaderTerm) -> Ended {
+pub async fn run<B: ReplicatedStore>(backend: B, options: Options) -> Ended {
     if !options.runs(NAME) {
         return std::future::pending().await;
     }
     let changed = Arc::new(Notify::new());
     let settings = Interest {
-        namespace: Some(cluster_settings::NAMESPACE.into()),
-        name: Some(cluster_settings::NAME.into()),
+        namespace: Some(kontiki_settings::NAMESPACE.into()),
+        name: Some(kontiki_settings::NAME.into()),
         ..Interest::resource(CONFIG_MAPS)
     };
     let _subscriptions = [Interest::resource(EVENTS), settings].map(|interest| {
@@ -68,7 +67,7 @@ pub async fn run<B: ReplicatedStore>(backend: B, options: Options, term: LeaderT
             continue;
         }
         let is_full = ops.len() == BATCH_SIZE;
-        let proposal = Proposal::batch(ops).fenced(term.term);
+        let proposal = Proposal::batch(ops);
         // Deletions do not use `Lane::Events`, because that lane is shed under load, just when
         // Events pile up.
         let is_fenced = |result: &OpResult| matches!(result, OpResult::Fenced { .. });

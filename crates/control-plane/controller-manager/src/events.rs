@@ -12,8 +12,8 @@ use kontiki_replication::{Lane, ReplicatedStore};
 use kontiki_state::{Op, OpResult, Proposal};
 use parking_lot::Mutex;
 
+use crate::Options;
 use crate::recorder::Recorder;
-use crate::{LeaderTerm, Options};
 
 /// The maximum number of events that are written at once. It has to exceed the number that a loop
 /// records while one proposal commits, such as the events of two proposals of bindings.
@@ -52,12 +52,7 @@ impl Events {
     }
 
     /// Proposes the recorded events, unless a proposal is still in flight.
-    pub fn flush<B: ReplicatedStore + Clone>(
-        &mut self,
-        backend: &B,
-        options: &Options,
-        leader_term: LeaderTerm,
-    ) {
+    pub fn flush<B: ReplicatedStore + Clone>(&mut self, backend: &B, options: &Options) {
         if self.in_flight.is_some() || self.recorder.lock().is_empty() {
             return;
         }
@@ -81,12 +76,12 @@ impl Events {
                     }
                 }
                 if size_bytes >= PROPOSAL_SOFT_BYTES {
-                    propose(&backend, std::mem::take(&mut ops), leader_term).await;
+                    propose(&backend, std::mem::take(&mut ops)).await;
                     size_bytes = 0;
                 }
             }
             if !ops.is_empty() {
-                propose(&backend, ops, leader_term).await;
+                propose(&backend, ops).await;
             }
         }));
     }
@@ -103,9 +98,9 @@ impl Events {
 
 /// Proposes events without retrying: a full lane means overload, and any other failure means that
 /// this leader's term is probably over.
-async fn propose(backend: &impl ReplicatedStore, ops: Vec<Op>, leader_term: LeaderTerm) {
+async fn propose(backend: &impl ReplicatedStore, ops: Vec<Op>) {
     let n_events = ops.len();
-    let proposal = Proposal::batch(ops).fenced(leader_term.term);
+    let proposal = Proposal::batch(ops);
     let n_dropped = match backend.propose(proposal, Lane::Events).await {
         Ok(results) => {
             results.iter().filter(|result| matches!(result, OpResult::Fenced { .. })).count()

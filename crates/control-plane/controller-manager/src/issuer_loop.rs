@@ -9,17 +9,13 @@ use kontiki_replication::ReplicatedStore;
 use tokio::sync::Notify;
 
 use crate::events::Events;
-use crate::{Ended, LeaderTerm, Options};
+use crate::{Ended, Options};
 
 const NAME: &str = "certificate-issuer";
 const ACTOR: Actor = Actor::Controller { name: NAME, field_manager: "kontiki-certificate-issuer" };
 
 /// Runs until it is dropped.
-pub async fn run<B: ReplicatedStore + Clone>(
-    backend: B,
-    options: Options,
-    term: LeaderTerm,
-) -> Ended {
+pub async fn run<B: ReplicatedStore + Clone>(backend: B, options: Options) -> Ended {
     if !options.runs(NAME) {
         return std::future::pending().await;
     }
@@ -28,7 +24,6 @@ pub async fn run<B: ReplicatedStore + Clone>(
     let writer_options = options.clone();
     let cluster = Cluster {
         backend: Arc::new(backend.clone()),
-        term: term.term,
         clock: Arc::clone(&options.clock),
         writer: Box::new(move |snapshot| writer_options.component(snapshot, ACTOR)),
         record: Box::new(record_into(&events, Arc::clone(&recorded))),
@@ -41,7 +36,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
             () = events.settled() => {}
             never = &mut issuer => match never {},
         }
-        events.flush(&backend, &options, term);
+        events.flush(&backend, &options);
     }
 }
 

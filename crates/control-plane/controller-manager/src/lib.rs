@@ -2,8 +2,7 @@
 //! leader only.
 //!
 //! The loops start when this replica becomes leader, and are aborted when it stops being leader.
-//! All their proposals contain the term in which they were computed, so proposals of a former
-//! leader are refused.
+//! They write through a fenced store, so the proposals of a former leader are refused.
 //!
 //! Not here: the controllers (`kontiki-controllers`) and the scheduler (`kontiki-scheduler`)
 //! themselves. There is no polling: the loops sleep until the store changes or a deadline is
@@ -31,7 +30,7 @@ use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_controllers::{ApiRequest, NeighbourVerdicts, Settings};
 use kontiki_registry::{Actor, Admission, Component, EventThrottle, Registry, ServiceRanges};
-use kontiki_replication::{Leadership, Peers, ReplicatedStore};
+use kontiki_replication::{Fenced, Peers, ReplicatedStore, while_leader};
 use kontiki_scheduler::Profile;
 use kontiki_state::{Snapshot, Term};
 pub use placement::{Placement, place};
@@ -92,15 +91,6 @@ impl Options {
     }
 }
 
-/// One term of leadership.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct LeaderTerm {
-    pub(crate) term: Term,
-    /// When the term began, on the monotonic clock, so that setting the wall clock does not affect
-    /// the nodes' grace period.
-    pub(crate) since: Duration,
-}
-
 /// Why a loop ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
@@ -108,43 +98,22 @@ pub(crate) enum Ended {
     Fenced,
 }
 
-/// Spawns the manager. It stops when consensus shuts down.
+/// Spawns the manager, which runs the loops whenever this replica is the leader. It stops when
+/// consensus shuts down.
 pub fn start(consensus: impl ReplicatedStore + Peers + Clone, options: Options) -> JoinHandle<()> {
     let leadership = consensus.leadership();
-    spawn(TaskKind::Controller, run(consensus, leadership, options))
-}
-
-/// Runs the loops whenever this replica leads, until the leadership channel closes.
-pub async fn run<B: ReplicatedStore + Clone>(
-    backend: B,
-    mut leadership: watch::Receiver<Leadership>,
-    options: Options,
-) {
-    loop {
-        let current = *leadership.borrow_and_update();
-        if current.is_leader {
-            let leader_term = LeaderTerm { term: current.term, since: options.clock.monotonic() };
-            tracing::info!(
-                term = current.term,
-                "this replica is the leader; starting controllers and scheduler"
-            );
-            tokio::select! {
-                biased;
-                () = deposed(&mut leadership, current.term) => {}
-                () = lead(&backend, &options, leader_term) => {}
-            }
-            tracing::info!(term = current.term, "controllers and scheduler stopped");
-        }
-        if leadership.changed().await.is_err() {
-            return;
-        }
-    }
+    let leading = while_leader(consensus, leadership, move |store| lead(store, options.clone()));
+    spawn(TaskKind::Controller, leading)
 }
 
 /// Runs the loops until one of them is fenced. They are separate tasks, so that a long scheduling
 /// step does not delay the controllers. Dropping this aborts them.
-async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader_term: LeaderTerm) {
-    let controllers = controllers_loop::run(backend.clone(), options.clone(), leader_term);
+async fn lead<B: ReplicatedStore + Clone>(backend: Fenced<B>, options: Options) {
+    let term = backend.term();
+    tracing::info!(term, "this replica is the leader; starting controllers and scheduler");
+    let _stopped = LogWhenStopped(term);
+    let elected_at = options.clock.monotonic();
+    let controllers = controllers_loop::run(backend.clone(), options.clone(), elected_at);
     let (loaded, scheduler_loaded) = oneshot::channel();
     let controllers = async {
         // The scheduler decides nothing until it has read all pods, and the controllers' own relist
@@ -152,12 +121,12 @@ async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader
         let _ = tokio::time::timeout(MAX_SCHEDULER_HEAD_START, scheduler_loaded).await;
         controllers.await
     };
-    let scheduler = scheduler_loop::run(backend.clone(), options.clone(), leader_term, loaded);
+    let scheduler = scheduler_loop::run(backend.clone(), options.clone(), loaded);
     let mut controllers = AbortOnDropHandle::new(spawn(TaskKind::Controller, controllers));
     let mut scheduler = AbortOnDropHandle::new(spawn(TaskKind::Scheduler, scheduler));
-    let expiry = event_expiry::run(backend.clone(), options.clone(), leader_term);
+    let expiry = event_expiry::run(backend.clone(), options.clone());
     let mut expiry = AbortOnDropHandle::new(spawn(TaskKind::Controller, expiry));
-    let issuer = issuer_loop::run(backend.clone(), options.clone(), leader_term);
+    let issuer = issuer_loop::run(backend.clone(), options.clone());
     let _issuer = AbortOnDropHandle::new(spawn(TaskKind::Controller, issuer));
     tokio::select! {
         biased;
@@ -167,15 +136,11 @@ async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader
     }
 }
 
-async fn deposed(leadership: &mut watch::Receiver<Leadership>, term: Term) {
-    loop {
-        if leadership.changed().await.is_err() {
-            return;
-        }
-        let current = *leadership.borrow();
-        if !current.is_leader || current.term != term {
-            leadership.mark_changed(); // so that the caller sees this change too
-            return;
-        }
+/// Logs the end of a term's loops, which usually end by being dropped.
+struct LogWhenStopped(Term);
+
+impl Drop for LogWhenStopped {
+    fn drop(&mut self) {
+        tracing::info!(term = self.0, "controllers and scheduler stopped");
     }
 }

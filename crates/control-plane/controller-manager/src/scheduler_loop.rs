@@ -27,7 +27,7 @@ use crate::feed::{Feed, FeedUpdate};
 use crate::placement::devices::{self, Binding, Group};
 use crate::placement::place;
 use crate::sweep::Sweep;
-use crate::{Ended, LeaderTerm, Options};
+use crate::{Ended, Options};
 
 mod stored;
 
@@ -67,7 +67,6 @@ type Outcome = (Vec<PendingDecision>, Result<Vec<OpResult>, ProposeError>);
 struct Loop<B> {
     backend: B,
     options: Options,
-    leader_term: LeaderTerm,
     feed: Feed,
     /// The objects that the scheduler has not seen yet. It makes no decisions before it knows all.
     sweep: Sweep,
@@ -105,7 +104,6 @@ async fn propose_until_known<B: ReplicatedStore + Clone>(
 pub async fn run<B: ReplicatedStore + Clone>(
     backend: B,
     options: Options,
-    leader_term: LeaderTerm,
     loaded: oneshot::Sender<()>,
 ) -> Ended {
     let resources = WATCHED_RESOURCES.map(ResourceId::clone);
@@ -117,7 +115,6 @@ pub async fn run<B: ReplicatedStore + Clone>(
     let mut this = Loop {
         backend,
         options,
-        leader_term,
         feed,
         sweep: Sweep::default(),
         scheduler,
@@ -132,7 +129,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
     loop {
         this.catch_up().await;
         this.decide().await;
-        this.events.flush(&this.backend, &this.options, this.leader_term);
+        this.events.flush(&this.backend, &this.options);
         if let Some(ended) = this.wait().await {
             return ended;
         }
@@ -311,7 +308,6 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     fn propose(&mut self, pending: Vec<PendingDecision>, proposal: Proposal) {
-        let proposal = proposal.fenced(self.leader_term.term);
         let backend = self.backend.clone();
         let random = self.options.random.clone();
         self.in_flight.push(Box::pin(async move {

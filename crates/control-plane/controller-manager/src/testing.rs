@@ -6,12 +6,17 @@ use std::time::Duration;
 use kontiki_base::clock::Clock;
 use kontiki_base::random::SeededRandom;
 use kontiki_controllers::Settings;
+use kontiki_replication::Fenced;
 use tokio::time::Instant;
 
-use crate::{LeaderTerm, Options};
+use crate::Options;
 
 pub const TERM: u64 = 3;
-pub const LEADER_TERM: LeaderTerm = LeaderTerm { term: TERM, since: Duration::ZERO };
+
+/// The store as the leader of `TERM` uses it.
+pub fn fenced<S>(store: S) -> Fenced<S> {
+    Fenced::new(store, TERM)
+}
 
 /// Reads tokio's paused clock, which only advances when all tasks are idle. The loops delay work
 /// that took long, so with the system's clock their behaviour would depend on the machine's load.

@@ -12,16 +12,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use kontiki_replication::{CallError, Codec, PeerMethod, ReplicaId};
 use parking_lot::{Mutex, RwLock};
 
 use crate::replica::ReplicaState;
 
-const METHOD: &str = "heartbeats";
+/// Nodes, each with the age of its last heartbeat in milliseconds.
+type Ages = Vec<(Arc<str>, u64)>;
+
+/// Reports a follower's heartbeats to the leader.
+const REPORT: PeerMethod<Ages, Bytes> = PeerMethod::new("heartbeats", Codec::JSON, Codec::RAW);
 /// The response of a leader that is behind with its work. Otherwise it sends none.
 const THROTTLE_EVENTS: Bytes = Bytes::from_static(b"throttle-events");
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
@@ -61,7 +64,7 @@ impl Heartbeats {
     }
 
     /// Takes the unreported nodes, each with the age of its last heartbeat in milliseconds.
-    fn take_report(&self, now_ms: u64) -> Vec<(Arc<str>, u64)> {
+    fn take_report(&self, now_ms: u64) -> Ages {
         let mut unreported = self.unreported.lock();
         let nodes: Vec<Arc<str>> = unreported.iter().take(NODES_PER_REPORT).cloned().collect();
         for node in &nodes {
@@ -95,8 +98,7 @@ impl Heartbeats {
 
 /// Starts to receive the reports of other replicas, and to send this one's.
 pub(crate) fn start(replica: &Arc<ReplicaState>) {
-    let handler = Handler(Arc::downgrade(replica));
-    replica.peers.handle_calls(METHOD, Arc::new(handler));
+    REPORT.serve_streaming(&*replica.peers, Arc::downgrade(replica), receive_report);
     of_leader::serve(replica);
     neighbours::serve(replica);
     spawn(TaskKind::Housekeeping, report_loop(Arc::downgrade(replica)));
@@ -140,8 +142,7 @@ pub(crate) async fn report_to(replica: &ReplicaState, leader: ReplicaId) {
     if report.is_empty() {
         return;
     }
-    let payload = Bytes::from(serde_json::to_vec(&report).unwrap_or_default());
-    match replica.peers.call(leader, METHOD, payload).await {
+    match REPORT.call_streaming(&*replica.peers, leader, &report).await {
         Ok(mut responses) => {
             neighbours::report_to(replica, leader).await;
             let response = tokio::time::timeout(REPORT_PERIOD, responses.next()).await;
@@ -154,26 +155,9 @@ pub(crate) async fn report_to(replica: &ReplicaState, leader: ReplicaId) {
     }
 }
 
-struct Handler(Weak<ReplicaState>);
-
-impl CallHandler for Handler {
-    fn call(
-        &self,
-        from: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let replica = self.0.upgrade();
-        Box::pin(async move {
-            let replica = replica.ok_or_else(|| CallError::Refused("stopping".into()))?;
-            let malformed =
-                |error| CallError::Refused(format!("malformed report of {from}: {error}"));
-            let report: Vec<_> = serde_json::from_slice(&payload).map_err(malformed)?;
-            let now_ms = replica.monotonic_ms();
-            replica.heartbeats.merge_report(&report, now_ms);
-            let response = replica.event_throttle.is_active().then_some(Ok(THROTTLE_EVENTS));
-            Ok(futures::stream::iter(response).boxed())
-        })
-    }
+async fn receive_report(replica: Arc<ReplicaState>, report: Ages) -> Result<Vec<Bytes>, CallError> {
+    replica.heartbeats.merge_report(&report, replica.monotonic_ms());
+    Ok(if replica.event_throttle.is_active() { vec![THROTTLE_EVENTS] } else { Vec::new() })
 }
 
 #[cfg(test)]

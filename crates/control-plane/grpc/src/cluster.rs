@@ -4,7 +4,6 @@
 pub mod backups;
 pub mod certificates;
 mod encryption;
-mod peer_call;
 pub mod revocations;
 mod status;
 pub mod upgrades;
@@ -15,8 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use futures::{Stream, StreamExt as _};
 use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::pod::PodPhase;
@@ -30,7 +28,7 @@ use kontiki_internal_proto::cluster as v2;
 use kontiki_internal_proto::v1::cluster::status_to_v1;
 use kontiki_proto::cluster as proto;
 use kontiki_proto::cluster::cluster_service_server::ClusterService;
-use kontiki_replication::{CallError, CallHandler, CallStream, Member, ReplicaId};
+use kontiki_replication::{CallError, Codec, Member, PeerMethod, ReplicaId};
 use kontiki_state::Object;
 use tonic::{Request, Response};
 
@@ -42,24 +40,18 @@ const MASTERS: &str = "system:masters";
 
 /// The peer call that returns the matched index of each replica, which only the leader knows. It
 /// also serves as a reachability check, because every replica responds to it.
-const MATCHED: &str = "matched";
+const MATCHED: PeerMethod<(), HashMap<u64, u64>> =
+    PeerMethod::new("matched", Codec::EMPTY, Codec::JSON);
 /// A replica that does not respond in time is reported as unreachable.
 const MATCHED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves `MATCHED`. Consensus drops this handler when it stops.
-struct MatchedHandler(Consensus);
-
-impl CallHandler for MatchedHandler {
-    fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let matched: HashMap<u64, u64> = self
-            .0
-            .members()
-            .into_iter()
-            .filter_map(|member| Some((member.id, member.matched_index?)))
-            .collect();
-        let body = Bytes::from(serde_json::to_vec(&matched).unwrap_or_default());
-        Box::pin(async move { Ok(futures::stream::iter([Ok(body)]).boxed()) })
-    }
+/// Serves `MATCHED`.
+async fn matched_indexes(
+    consensus: Arc<Consensus>,
+    (): (),
+) -> Result<HashMap<u64, u64>, CallError> {
+    let members = consensus.members().into_iter();
+    Ok(members.filter_map(|member| Some((member.id, member.matched_index?))).collect())
 }
 
 pub struct Service {
@@ -75,7 +67,7 @@ impl Service {
         consensus: Consensus,
         authority: Arc<dyn JoinAuthority>,
     ) -> Self {
-        consensus.handle_calls(MATCHED, Arc::new(MatchedHandler(consensus.clone())));
+        MATCHED.serve(&consensus, Arc::new(consensus.clone()), matched_indexes);
         encryption::register_handler(&consensus);
         certificates::register_handler(&consensus, authority.clone());
         Self { interceptor, consensus, authority }
@@ -105,9 +97,7 @@ impl Service {
 
     /// Asks a replica for the matched indexes that it knows. `None` if it does not respond.
     async fn matched(&self, replica: ReplicaId) -> Option<HashMap<u64, u64>> {
-        let body =
-            peer_call::call(&self.consensus, replica, MATCHED, MATCHED_TIMEOUT).await.ok()?;
-        serde_json::from_slice(&body).ok()
+        MATCHED.call(&self.consensus, replica, &(), MATCHED_TIMEOUT).await.ok()
     }
 
     /// Adds a learner, and optionally promotes it to a voter.

@@ -9,10 +9,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION;
 use kontiki_base::resources::NODES;
 use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
 use kontiki_queries::{POOL_ADDRESSES_FIELD, cluster_settings, pool_addresses_key};
+use kontiki_settings::FLOATING_IP_CONDITION;
 use kontiki_state::Object;
 use serde::Deserialize;
 

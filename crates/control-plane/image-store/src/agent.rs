@@ -3,19 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::header::{CONTENT_TYPE, HOST};
-use http::{Method, Request, StatusCode};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, StatusCode};
 use kontiki_backup_store::Content;
 use kontiki_cluster_images::node::{EXPORT, Export, HeldImage, HeldImages, Missing, OFFER, PATH};
 use kontiki_cluster_images::{ClusterImage, Description, MAX_LAYERS, Offer};
+use kontiki_node_client::{Call, Error, NodeClient};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-
-use crate::Cluster;
 
 /// How long a transfer may make no progress. Docker Engine copies a whole image before it sends the
 /// first byte.
@@ -27,20 +25,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TRANSFER_BYTES: u64 = 128 << 30;
 /// Enough for a listing of about 10,000 images.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
-const MAX_ERROR_BYTES: usize = 16 << 10;
 const MAX_PLATFORM_BYTES: usize = 32;
-
-/// An agent's error response.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-struct Refusal {
-    status: StatusCode,
-    message: String,
-}
 
 /// The status with which an agent has refused a request, if that caused the error.
 pub(crate) fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
-    error.downcast_ref::<Refusal>().map(|it| it.status)
+    match error.downcast_ref() {
+        Some(Error::Refused { status, .. }) => Some(*status),
+        _ => None,
+    }
 }
 
 /// Checks a description from a user or a node, whose digests become the names of files.
@@ -81,21 +73,21 @@ pub(crate) fn read_transfer(body: Body) -> Content {
 
 #[derive(Clone, Copy)]
 pub(crate) struct Agent<'a> {
-    pub(crate) cluster: &'a dyn Cluster,
+    pub(crate) client: &'a NodeClient,
     pub(crate) node: &'a str,
 }
 
-impl Agent<'_> {
+impl<'a> Agent<'a> {
     pub(crate) async fn list(self) -> Result<Vec<HeldImage>> {
-        let listing = async { decode(self.send(Method::GET, PATH.into(), None).await?).await };
-        let HeldImages { mut items } = self.within(REQUEST_TIMEOUT, listing).await?;
+        let call = self.client.request(self.node, Method::GET, PATH).timeout(REQUEST_TIMEOUT);
+        let HeldImages { mut items } = self.name_node(call.receive(MAX_RESPONSE_BYTES).await)?;
         items.retain(|it| validate(&it.description).is_ok());
         Ok(items)
     }
 
     pub(crate) async fn offer(self, image: &ClusterImage, offer: &Offer) -> Result<Missing> {
-        let offering = async { decode(self.post(image, OFFER, offer).await?).await };
-        let missing: Missing = self.within(STALL_TIMEOUT, offering).await?;
+        let call = self.post(image, OFFER, offer);
+        let missing: Missing = self.name_node(call.receive(MAX_RESPONSE_BYTES).await)?;
         let is_known = |layer| offer.description.layers.contains(layer);
         ensure!(
             missing.layers.len() <= MAX_LAYERS && missing.layers.iter().all(is_known),
@@ -106,17 +98,18 @@ impl Agent<'_> {
     }
 
     pub(crate) async fn export(self, image: &ClusterImage, export: &Export) -> Result<Content> {
-        Ok(read_transfer(self.within(STALL_TIMEOUT, self.post(image, EXPORT, export)).await?))
+        let response = self.name_node(self.post(image, EXPORT, export).send().await)?;
+        Ok(read_transfer(response.into_body()))
     }
 
     /// Sends a transfer, which may take any time as long as it makes progress.
     pub(crate) async fn put(self, image: &ClusterImage, transfer: Content) -> Result<Description> {
         let (progress, mut sent_bytes) = watch::channel(0);
         let count = move |chunk: &bytes::Bytes| progress.send_modify(|n| *n += chunk.len() as u64);
-        let body = ("application/octet-stream", Body::from_stream(transfer.inspect_ok(count)));
-        let putting = async {
-            decode::<HeldImage>(self.send(Method::PUT, image.path(PATH), Some(body)).await?).await
-        };
+        let putting = (self.client.request(self.node, Method::PUT, &image.path(PATH)))
+            .header(CONTENT_TYPE.as_str(), HeaderValue::from_static("application/octet-stream"))
+            .body(Body::from_stream(transfer.inspect_ok(count)))
+            .receive::<HeldImage>(MAX_RESPONSE_BYTES);
         let stalling = async {
             while let Ok(changed) = timeout(STALL_TIMEOUT, sent_bytes.changed()).await {
                 // The channel closes with the body.
@@ -126,7 +119,7 @@ impl Agent<'_> {
             }
         };
         let held = tokio::select! {
-            held = putting => held.with_context(|| format!("node {}", self.node))?,
+            held = putting => self.name_node(held)?,
             () = stalling => bail!("the transfer to node {} has stalled", self.node),
         };
         let mut description = held.description;
@@ -136,45 +129,19 @@ impl Agent<'_> {
     }
 
     pub(crate) async fn remove(self, image: &ClusterImage) -> Result<()> {
-        let removing = self.send(Method::DELETE, image.path(PATH), None);
-        match self.within(REQUEST_TIMEOUT, removing).await {
-            Err(error) if status_of(&error) != Some(StatusCode::NOT_FOUND) => Err(error),
-            _ => Ok(()),
+        let call = self.client.request(self.node, Method::DELETE, &image.path(PATH));
+        match call.timeout(REQUEST_TIMEOUT).send().await {
+            Ok(_) | Err(Error::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
+            Err(error) => self.name_node(Err(error)),
         }
     }
 
-    async fn within<T>(self, limit: Duration, call: impl Future<Output = Result<T>>) -> Result<T> {
-        let outcome = timeout(limit, call).await.context("it does not respond").and_then(|it| it);
+    fn post(self, image: &ClusterImage, verb: &str, value: &impl Serialize) -> Call<'a> {
+        let path = format!("{}/{verb}", image.path(PATH));
+        self.client.request(self.node, Method::POST, &path).json(value).timeout(STALL_TIMEOUT)
+    }
+
+    fn name_node<T>(self, outcome: Result<T, Error>) -> Result<T> {
         outcome.with_context(|| format!("node {}", self.node))
     }
-
-    async fn post(self, image: &ClusterImage, verb: &str, value: &impl Serialize) -> Result<Body> {
-        let body = ("application/json", serde_json::to_vec(value)?.into());
-        self.send(Method::POST, format!("{}/{verb}", image.path(PATH)), Some(body)).await
-    }
-
-    /// `body` includes its content type.
-    async fn send(self, method: Method, path: String, body: Option<(&str, Body)>) -> Result<Body> {
-        let request = Request::builder().method(method).uri(path).header(HOST, "localhost");
-        let request = match body {
-            Some((content_type, body)) => request.header(CONTENT_TYPE, content_type).body(body)?,
-            None => request.body(Body::empty())?,
-        };
-        let response = self.cluster.request(self.node, request).await?;
-        let status = response.status();
-        let body = response.into_body();
-        if status.is_success() {
-            return Ok(body);
-        }
-        let message = match to_bytes(body, MAX_ERROR_BYTES).await {
-            Ok(text) if !text.is_empty() => String::from_utf8_lossy(text.trim_ascii()).into_owned(),
-            _ => format!("its agent responded with {status}"),
-        };
-        Err(Refusal { status, message }.into())
-    }
-}
-
-async fn decode<T: DeserializeOwned>(body: Body) -> Result<T> {
-    let json = to_bytes(body, MAX_RESPONSE_BYTES).await.context("cannot read its response")?;
-    serde_json::from_slice(&json).context("its response is invalid")
 }

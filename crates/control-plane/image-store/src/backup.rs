@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use kontiki_backup_store::Content;
+use kontiki_base::ticks;
 use kontiki_cluster_images::ClusterImage;
 use kontiki_cluster_images::node::Export;
 
 pub use self::destination::Destination;
 use self::destination::Folder;
-use crate::ImageStore;
 use crate::record::{self, BackupState, Record, hex_of};
+use crate::{ImageStore, PERIOD};
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How often one image is read, in turn, to find damage within files.
@@ -49,7 +50,7 @@ impl ImageStore {
     pub async fn keep_backups(&self) -> Infallible {
         let mut uploader = Uploader::default();
         loop {
-            self.cluster.tick().await;
+            ticks::next(PERIOD).await;
             if let Err(error) = self.back_up(&mut uploader).await {
                 tracing::warn!("failed to maintain the backups of images: {error:#}");
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -68,16 +69,16 @@ impl ImageStore {
         let config = export.has_config.then_some(image.id());
         let blobs = config.into_iter().chain(export.layers.iter().map(|it| hex_of(it)));
         let blobs: Vec<_> = blobs.map(str::to_owned).collect();
-        destination.read(&self.backups.last_snapshot().series, image.namespace(), blobs).await
+        destination.read(&self.backups.last_snapshot()?.series, image.namespace(), blobs).await
     }
 
     /// One round. It only contacts the destination for a new image, and once after each snapshot.
     pub(crate) async fn back_up(&self, uploader: &mut Uploader) -> Result<()> {
-        let records = record::all(&self.cluster.snapshot());
+        let records = record::all(&self.snapshot());
         if records.is_empty() || !self.backups.is_uploader() {
             return Ok(());
         }
-        let last = self.backups.last_snapshot();
+        let last = self.backups.last_snapshot()?;
         let now = self.clock.monotonic();
         let destination = match self.backups.destination().await {
             Ok(Some(destination)) if !last.series.is_empty() => destination,
@@ -141,7 +142,7 @@ impl ImageStore {
     /// Writes the blobs that the folder lacks. Returns false if no connected node has them.
     async fn upload_image(&self, image: &ClusterImage, folder: &Folder) -> Result<bool> {
         // Earlier uploads of this round may have taken long.
-        let Some(record) = record::find(&self.cluster.snapshot(), image) else {
+        let Some(record) = record::find(&self.snapshot(), image) else {
             return Ok(false);
         };
         self.backups.ensure_writable().await?;
@@ -196,7 +197,7 @@ impl ImageStore {
 
     /// Has a blob uploaded again, for whichever of the namespace's images comes first.
     async fn record_damage(&self, namespace: &str, blob: &str) -> Result<()> {
-        for record in record::in_namespace(&self.cluster.snapshot(), namespace) {
+        for record in record::in_namespace(&self.snapshot(), namespace) {
             if record.blobs().contains(blob) {
                 self.modify(&record.image, |_, record| {
                     record.backup.folder = None;
@@ -210,7 +211,7 @@ impl ImageStore {
 
     /// Has the images whose files are gone uploaded again.
     async fn check_files(&self, namespace: &str, folder: &Folder) -> Result<()> {
-        let records = record::in_namespace(&self.cluster.snapshot(), namespace);
+        let records = record::in_namespace(&self.snapshot(), namespace);
         let stored = folder.list().await?;
         let location = Some(folder.location());
         for record in records {
@@ -239,11 +240,11 @@ impl ImageStore {
             let expired_at = record.expired_at.as_ref().filter(|_| record.holders.is_empty());
             expired_at.is_some_and(|it| it.series == series && it.number < oldest)
         };
-        if !record::in_namespace(&self.cluster.snapshot(), namespace).iter().any(is_unneeded) {
+        if !record::in_namespace(&self.snapshot(), namespace).iter().any(is_unneeded) {
             return Ok(());
         }
-        self.cluster.catch_up().await?;
-        let records = record::in_namespace(&self.cluster.snapshot(), namespace);
+        self.store.read_barrier().await?;
+        let records = record::in_namespace(&self.snapshot(), namespace);
         let (unneeded, needed): (Vec<_>, Vec<_>) = records.into_iter().partition(is_unneeded);
         let kept: BTreeSet<_> = needed.iter().flat_map(|it| it.blobs()).collect();
         for record in unneeded {
@@ -259,7 +260,7 @@ impl ImageStore {
     ///
     /// `is_shared` tells whether all replicas are known to see the same files at the destination.
     pub async fn verify(&self, is_shared: bool) -> Result<Verification> {
-        let records = record::all(&self.cluster.snapshot());
+        let records = record::all(&self.snapshot());
         if records.is_empty() {
             return Ok(Verification::default());
         }
@@ -284,7 +285,7 @@ impl ImageStore {
         destination: &Destination,
         records: &[Arc<Record>],
     ) -> Result<Verification> {
-        let series = self.backups.last_snapshot().series;
+        let series = self.backups.last_snapshot()?.series;
         let mut result = Verification::default();
         let mut is_intact = BTreeMap::new();
         for record in records {

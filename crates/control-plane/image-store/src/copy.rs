@@ -16,12 +16,12 @@ const MAX_TARGETS: usize = 3;
 
 impl ImageStore {
     pub(crate) fn agent<'a>(&'a self, node: &'a str) -> Agent<'a> {
-        Agent { cluster: &*self.cluster, node }
+        Agent { client: &self.agents, node }
     }
 
     /// The holders to read from. They take turns, so that a rollout does not load only the first.
     pub(crate) fn sources(&self, record: &Record, except: &str) -> Vec<String> {
-        let snapshot = self.cluster.snapshot();
+        let snapshot = self.snapshot();
         let mut holders = placement::connected_holders(self.nodes(&snapshot), record);
         holders.retain(|it| it.name != except);
         let turn = self.clock.unix_ms().checked_rem(holders.len() as u64).unwrap_or(0);
@@ -77,7 +77,7 @@ impl ImageStore {
     /// Makes one more copy, if the image needs it and a node can take it.
     pub(crate) async fn replicate(&self, record: &Record) -> Result<()> {
         let targets = {
-            let snapshot = self.cluster.snapshot();
+            let snapshot = self.snapshot();
             let targets = placement::useful_targets(self.nodes(&snapshot), record);
             let records = record::owned_by(&snapshot, record.image.namespace());
             placement::rank(targets, &record.image, &record.description, &records)

@@ -1,38 +1,10 @@
-//! What the image store needs from its replica.
+//! What the image store needs to know about the backups of its cluster.
 
 use anyhow::Result;
 use async_trait::async_trait;
-use axum::body::Body;
-use http::{Request, Response};
-use kontiki_state::{Revision, Snapshot};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::Destination;
-
-#[async_trait]
-pub trait Cluster: Send + Sync {
-    /// This replica's state, which may lag.
-    fn snapshot(&self) -> Snapshot;
-
-    /// Whether all nodes run on one machine, as those of `kontiki up` do.
-    fn is_local(&self) -> bool;
-
-    /// Waits until this replica has applied all writes that were committed before the call.
-    async fn catch_up(&self) -> Result<()>;
-
-    /// Stores an internal record, unless it has changed since `read_at`. Returns whether it did.
-    async fn replace(&self, read_at: &Snapshot, name: &str, value: &Value) -> Result<bool>;
-
-    /// Deletes an internal record, unless it has changed since `read_at`. Returns whether it did.
-    async fn remove(&self, read_at: Revision, name: &str) -> Result<bool>;
-
-    /// Sends a request to a node's agent.
-    async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>>;
-
-    /// Waits for the next round of periodic work, a few seconds at most.
-    async fn tick(&self);
-}
 
 /// Identifies a scheduled snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +18,7 @@ pub struct SnapshotId {
 #[async_trait]
 pub trait Backups: Send + Sync {
     /// The last snapshot that the cluster has begun.
-    fn last_snapshot(&self) -> SnapshotId;
+    fn last_snapshot(&self) -> Result<SnapshotId>;
 
     /// Whether this is the replica that backs up images.
     fn is_uploader(&self) -> bool;

@@ -7,8 +7,8 @@
 //! upkeep (the leader) ────┼─▶ records, placement ─▶ copy ─▶ agents
 //! backup (one replica) ───┘                          └────▶ folder or S3
 //! ```
-//! Not here: authorization of users, consensus, tunnels. The replica provides them through
-//! [`Cluster`] and [`Backups`].
+//! Not here: the authorization of users, and the schedule of backups, which the replica provides
+//! through [`Backups`].
 
 mod agent;
 mod backup;
@@ -30,29 +30,50 @@ mod upkeep;
 mod usage;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_base::clock::SharedClock;
+use kontiki_node_client::NodeClient;
+use kontiki_replication::ReplicatedStore;
 use kontiki_state::Snapshot;
 
 pub use self::backup::{Destination, Verification};
-pub use self::host::{Backups, Cluster, SnapshotId};
+pub use self::host::{Backups, SnapshotId};
 use self::nodes::Nodes;
 use self::slots::Slots;
 pub use self::summary::{Summary, Unavailable};
 
+/// The time between two rounds of the periodic work.
+const PERIOD: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
 pub struct ImageStore {
-    cluster: Arc<dyn Cluster>,
+    store: Arc<dyn ReplicatedStore>,
+    agents: NodeClient,
+    /// Whether all nodes run on one machine, as those of `kontiki up` do.
+    is_local: bool,
     backups: Arc<dyn Backups>,
     clock: SharedClock,
-    slots: Slots,
+    slots: Arc<Slots>,
 }
 
 impl ImageStore {
-    pub fn new(cluster: Arc<dyn Cluster>, backups: Arc<dyn Backups>, clock: SharedClock) -> Self {
-        Self { cluster, backups, clock, slots: Slots::default() }
+    pub fn new(
+        store: Arc<dyn ReplicatedStore>,
+        agents: NodeClient,
+        is_local: bool,
+        backups: Arc<dyn Backups>,
+        clock: SharedClock,
+    ) -> Self {
+        Self { store, agents, is_local, backups, clock, slots: Arc::default() }
+    }
+
+    /// This replica's state, which may lag behind the leader's.
+    fn snapshot(&self) -> Snapshot {
+        self.store.store().snapshot()
     }
 
     fn nodes<'a>(&self, snapshot: &'a Snapshot) -> Nodes<'a> {
-        Nodes::new(snapshot, self.cluster.is_local())
+        Nodes::new(snapshot, self.is_local)
     }
 }

@@ -1,24 +1,19 @@
-//! The replicated record of each image. It is an internal setting, which the API does not expose
+//! The replicated record of each image. It is an internal record, which the API does not expose
 //! and which older replicas store without reading it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context as _, Result};
 use kontiki_base::resources::{CONFIGURATIONS, NAMESPACES};
 use kontiki_cluster_images::{ClusterImage, Description};
+use kontiki_replication::IfUndecodable;
 use kontiki_state::{Object, Revision, Snapshot};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use tokio::time::sleep;
 
 use crate::{ImageStore, SnapshotId};
 
 const PREFIX: &str = "image.";
-/// With `WRITE_RETRY_DELAY`, enough to outlast an election.
-const WRITE_ATTEMPTS: usize = 20;
-const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -112,18 +107,22 @@ fn name_of(image: &ClusterImage) -> String {
     format!("{PREFIX}{}.{}.{}", image.namespace(), image.name(), image.id())
 }
 
+/// A record that cannot be decoded is left alone, because it says which blobs must be kept.
+fn stored(image: &ClusterImage) -> kontiki_replication::Record<Record> {
+    kontiki_replication::Record::named(name_of(image), IfUndecodable::Refuse)
+}
+
 fn decode(object: &Object) -> Option<Arc<Record>> {
     let decoded = object.project(|it| {
-        let record = serde_json::from_slice(&it.bytes());
+        let record = kontiki_replication::Record::<Record>::decode(it);
         record.map(|record| Record { revision: it.revision, ..record })
     });
-    let name = &*object.key.name;
-    decoded.inspect_err(|error| tracing::warn!(name, %error, "invalid record of an image")).ok()
+    decoded.inspect_err(|error| tracing::warn!(?error, "skipping the record of an image")).ok()
 }
 
 /// Whether the image has a record, even one that cannot be decoded.
 pub(crate) fn exists(snapshot: &Snapshot, image: &ClusterImage) -> bool {
-    snapshot.find(CONFIGURATIONS, "", &name_of(image)).is_some()
+    stored(image).revision(snapshot).is_some()
 }
 
 pub(crate) fn find(snapshot: &Snapshot, image: &ClusterImage) -> Option<Arc<Record>> {
@@ -165,31 +164,12 @@ impl ImageStore {
         image: &ClusterImage,
         change: impl Fn(&Snapshot, Option<Record>) -> Option<Record> + Send + Sync,
     ) -> Result<()> {
-        let name = name_of(image);
-        let mut failure = anyhow!("it keeps changing");
-        for _ in 0..WRITE_ATTEMPTS {
-            let snapshot = self.cluster.snapshot();
-            let before = find(&snapshot, image);
-            let after = change(&snapshot, before.as_deref().cloned());
-            let written = match (before.as_deref(), &after) {
-                (before, Some(after)) if before != Some(after) => {
-                    self.cluster.replace(&snapshot, &name, &json!(after)).await
-                }
-                (Some(before), None) => self.cluster.remove(before.revision, &name).await,
-                _ => return Ok(()),
-            };
-            drop(snapshot);
-            match written {
-                Ok(true) => return Ok(()),
-                // The replica has applied the conflicting write too, which came earlier in the log.
-                Ok(false) => {}
-                Err(error) => {
-                    failure = error;
-                    sleep(WRITE_RETRY_DELAY).await;
-                }
-            }
-        }
-        Err(failure.context(format!("cannot write the record of {image}")))
+        let stored = stored(image);
+        let updating = stored.update(&*self.store, |snapshot, record| {
+            let revision = stored.revision(snapshot).unwrap_or_default();
+            change(snapshot, record.map(|record| Record { revision, ..record }))
+        });
+        updating.await.with_context(|| format!("cannot write the record of {image}"))
     }
 
     /// Changes a record, if it exists.

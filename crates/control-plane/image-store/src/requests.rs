@@ -111,7 +111,7 @@ impl ImageStore {
         let _slot = self.slots.acquire(image.namespace()).await?;
         let record = self.find(image)?;
         let Description { os, architecture, .. } = &record.description;
-        if let Some(view) = self.nodes(&self.cluster.snapshot()).get(node)
+        if let Some(view) = self.nodes(&self.snapshot()).get(node)
             && !view.has_platform_of(&record.description)
         {
             return Err(Status::bad_request(format!(
@@ -121,16 +121,16 @@ impl ImageStore {
             )));
         }
         self.copy_to(&record, node).await.map_err(unavailable)?;
-        Ok(describe(self.nodes(&self.cluster.snapshot()), &*self.find(image)?))
+        Ok(describe(self.nodes(&self.snapshot()), &*self.find(image)?))
     }
 
     async fn current(&self) -> Result<Snapshot, Status> {
-        self.cluster.catch_up().await.map_err(unavailable)?;
-        Ok(self.cluster.snapshot())
+        self.store.read_barrier().await.map_err(|error| unavailable(error.into()))?;
+        Ok(self.snapshot())
     }
 
     fn find(&self, image: &ClusterImage) -> Result<Arc<Record>, Status> {
-        record::find(&self.cluster.snapshot(), image).ok_or_else(|| {
+        record::find(&self.snapshot(), image).ok_or_else(|| {
             let message = format!(
                 "the cluster does not have {image}; upload it with `kontiki compose up --build`"
             );
@@ -159,7 +159,7 @@ impl ImageStore {
         description: &Description,
         node: &str,
     ) -> Result<StoredImage, Status> {
-        check_platform(self.nodes(&self.cluster.snapshot()), image, description)?;
+        check_platform(self.nodes(&self.snapshot()), image, description)?;
         let now_unix_ms = self.clock.unix_ms();
         let recording = self.update(image, |snapshot, record| {
             let mut record = record
@@ -171,7 +171,7 @@ impl ImageStore {
         });
         recording.await.map_err(unavailable)?;
         let outcome = self.replicate(&*self.find(image)?).await;
-        let snapshot = self.cluster.snapshot();
+        let snapshot = self.snapshot();
         let record = self.find(image)?;
         let mut stored = describe(self.nodes(&snapshot), &record);
         if placement::lacks_second_copy(self.nodes(&snapshot), &record) {

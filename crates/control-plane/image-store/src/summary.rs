@@ -25,7 +25,7 @@ pub struct Unavailable {
 
 impl ImageStore {
     pub fn summary(&self) -> Summary {
-        let snapshot = self.cluster.snapshot();
+        let snapshot = self.snapshot();
         let nodes = self.nodes(&snapshot);
         let mut summary = Summary::default();
         for record in record::all(&snapshot).iter().filter(|it| it.is_wanted()) {

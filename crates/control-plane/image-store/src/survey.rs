@@ -62,7 +62,7 @@ impl Survey {
 
 impl ImageStore {
     pub(crate) async fn survey(&self, survey: &mut Survey, usage: &Usage) -> Result<()> {
-        let snapshot = self.cluster.snapshot();
+        let snapshot = self.snapshot();
         let now = self.clock.monotonic();
         let records = record::all(&snapshot);
         let due = survey.due(self.nodes(&snapshot), &records, now);
@@ -119,7 +119,7 @@ impl ImageStore {
         let earlier = std::mem::take(&mut visit.unrecorded);
         let mut n_removals = 0;
         for HeldImage { image, description } in held {
-            let is_recorded = record::exists(&self.cluster.snapshot(), image);
+            let is_recorded = record::exists(&self.snapshot(), image);
             if !is_recorded && usage.scope(image) == Some(Scope::Namespace) {
                 self.update(image, |snapshot, record| {
                     let Some(uid) = record::namespace_uid(snapshot, image.namespace()) else {
@@ -147,14 +147,14 @@ impl ImageStore {
     }
 
     fn is_unwanted(&self, image: &ClusterImage) -> bool {
-        let snapshot = self.cluster.snapshot();
+        let snapshot = self.snapshot();
         record::find(&snapshot, image)
             .map_or(!record::exists(&snapshot, image), |it| !it.is_wanted())
     }
 
     async fn remove_from(&self, node: &str, image: &ClusterImage) -> Result<()> {
         // Another replica may have stored the image again.
-        self.cluster.catch_up().await?;
+        self.store.read_barrier().await?;
         if !self.is_unwanted(image) {
             return Ok(());
         }

@@ -4,24 +4,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use kontiki_backup_store::S3Config;
 use kontiki_base::clock::ManualClock;
-use kontiki_base::resources::{CONFIGURATIONS, NAMESPACES, NODES, PODS, ResourceId};
+use kontiki_base::resources::{NAMESPACES, NODES, PODS, ResourceId};
 use kontiki_cluster_images::node::{Export, HeldImage, HeldImages, Missing, PATH};
 use kontiki_cluster_images::{ClusterImage, Description, FEATURE, Offer};
-use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal, Revision, Snapshot, Store};
+use kontiki_node_client::{NodeClient, Transport, TransportError};
+use kontiki_replication::ReplicatedStore as _;
+use kontiki_replication::testing::SoleReplica;
+use kontiki_state::{Header, Key, Op, Precondition, Proposal, Snapshot, Store};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::record::Record;
-use crate::{Backups, Cluster, Destination, ImageStore, SnapshotId};
+use crate::{Backups, Destination, ImageStore, SnapshotId};
 
 pub(crate) fn image(id: u64) -> ClusterImage {
     ClusterImage::new("shop", "web", &format!("c{id:063x}")).unwrap()
@@ -64,6 +67,7 @@ pub(crate) struct State {
 }
 
 pub(crate) struct Fake {
+    pub(crate) replica: Arc<SoleReplica>,
     pub(crate) store: Store,
     pub(crate) state: Mutex<State>,
     pub(crate) clock: Arc<ManualClock>,
@@ -73,8 +77,10 @@ pub(crate) struct Fake {
 impl Fake {
     /// Each node is on a machine of its own, and the namespace `shop` exists.
     pub(crate) fn with_nodes(names: &[&str]) -> Arc<Self> {
+        let replica = SoleReplica::new("c");
         let fake = Self {
-            store: Store::default(),
+            store: replica.store().clone(),
+            replica,
             state: Mutex::default(),
             clock: ManualClock::new(1_800_000_000_000),
             backups: TempDir::new().unwrap(),
@@ -85,12 +91,12 @@ impl Fake {
     }
 
     pub(crate) fn image_store(self: &Arc<Self>) -> ImageStore {
-        ImageStore::new(self.clone(), self.clone(), self.clock.clone())
+        let agents = NodeClient::new(self.clone());
+        ImageStore::new(self.replica.clone(), agents, false, self.clone(), self.clock.clone())
     }
 
     fn apply(&self, op: Op) -> bool {
-        let command = Command::Batch { proposals: vec![Proposal::batch(vec![op])] };
-        self.store.apply(self.store.snapshot().index() + 1, 1, &command).results[0][0].is_done()
+        self.replica.apply(Proposal::batch(vec![op])).unwrap()[0].is_done()
     }
 
     fn write(&self, read_at: &Snapshot, key: Key, value: &Value) -> bool {
@@ -191,29 +197,17 @@ impl Fake {
     }
 }
 
-#[async_trait]
-impl Cluster for Fake {
-    fn snapshot(&self) -> Snapshot {
-        self.store.snapshot()
+impl Transport for Fake {
+    fn send<'a>(
+        &'a self,
+        node: &'a str,
+        request: Request<Body>,
+    ) -> BoxFuture<'a, Result<Response<Body>, TransportError>> {
+        Box::pin(async move { Ok(self.request(node, request).await?) })
     }
+}
 
-    fn is_local(&self) -> bool {
-        false
-    }
-
-    async fn catch_up(&self) -> Result<()> {
-        Ok(())
-    }
-
-    async fn replace(&self, read_at: &Snapshot, name: &str, value: &Value) -> Result<bool> {
-        Ok(self.write(read_at, Key::new(CONFIGURATIONS, "", name), value))
-    }
-
-    async fn remove(&self, read_at: Revision, name: &str) -> Result<bool> {
-        let key = Key::new(CONFIGURATIONS, "", name);
-        Ok(self.apply(Op::Delete { key, pre: Precondition::revision(read_at) }))
-    }
-
+impl Fake {
     async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>> {
         self.state.lock().n_requests += 1;
         if self.state.lock().broken.contains(node) {
@@ -228,16 +222,12 @@ impl Cluster for Fake {
             self.respond(node, head.method.as_str(), head.uri.path(), str::from_utf8(&body)?);
         Ok(Response::builder().status(status).body(text.into())?)
     }
-
-    async fn tick(&self) {
-        tokio::time::sleep(Duration::from_secs(5)).await;
-    }
 }
 
 #[async_trait]
 impl Backups for Fake {
-    fn last_snapshot(&self) -> SnapshotId {
-        self.state.lock().last_snapshot.clone()
+    fn last_snapshot(&self) -> Result<SnapshotId> {
+        Ok(self.state.lock().last_snapshot.clone())
     }
 
     fn is_uploader(&self) -> bool {

@@ -9,14 +9,16 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kontiki_base::ticks;
 use kontiki_cluster_images::ClusterImage;
+use kontiki_replication::{Fenced, ReplicatedStore};
 use kontiki_state::Snapshot;
 
 use crate::nodes::NodeView;
 use crate::record::{self, Record};
 use crate::survey::Survey;
 use crate::usage::{self, Scope, Usage};
-use crate::{ImageStore, placement, retention};
+use crate::{ImageStore, PERIOD, placement, retention};
 
 /// How often a cluster without records looks for images that are left on its nodes.
 const IDLE_PERIOD: Duration = Duration::from_secs(600);
@@ -35,12 +37,16 @@ pub(crate) struct Upkeep {
 }
 
 impl ImageStore {
-    /// Runs for as long as this replica is the leader.
-    pub async fn lead(&self) -> Infallible {
+    /// Does the leader's work for one term, writing through `store`.
+    pub async fn lead(&self, store: Fenced<impl ReplicatedStore>) -> Infallible {
+        Self { store: Arc::new(store), ..self.clone() }.keep_up().await
+    }
+
+    async fn keep_up(&self) -> Infallible {
         let reviewing = async {
             let mut upkeep = Upkeep::default();
             loop {
-                self.cluster.tick().await;
+                ticks::next(PERIOD).await;
                 if let Err(error) = self.review(&mut upkeep).await {
                     tracing::warn!("failed to review the cluster's images: {error:#}");
                 }
@@ -58,8 +64,8 @@ impl ImageStore {
             return Ok(());
         }
         // A new leader may not have applied the objects that name an image yet.
-        self.cluster.catch_up().await?;
-        let snapshot = self.cluster.snapshot();
+        self.store.read_barrier().await?;
+        let snapshot = self.snapshot();
         let mut usage = std::mem::take(&mut upkeep.usage);
         // The first update reads every pod.
         let updating = tokio::task::spawn_blocking(move || {
@@ -69,7 +75,7 @@ impl ImageStore {
         upkeep.usage = updating.await?;
         let usage = &upkeep.usage;
         let now_unix_ms = self.clock.unix_ms();
-        for record in record::all(&self.cluster.snapshot()) {
+        for record in record::all(&self.snapshot()) {
             let used_in = usage.scope(&record.image);
             let refresh = |snapshot: &Snapshot, it: &mut Record| {
                 self.refresh(snapshot, it, used_in, now_unix_ms)
@@ -81,7 +87,7 @@ impl ImageStore {
     }
 
     fn is_idle(&self, upkeep: &mut Upkeep) -> bool {
-        let snapshot = self.cluster.snapshot();
+        let snapshot = self.snapshot();
         let now = self.clock.monotonic();
         if !record::all(&snapshot).is_empty() {
             return false;
@@ -122,8 +128,8 @@ impl ImageStore {
     }
 
     async fn expire(&self, now_unix_ms: u64) -> Result<()> {
-        let snapshot = self.cluster.snapshot();
-        let last = self.backups.last_snapshot();
+        let snapshot = self.snapshot();
+        let last = self.backups.last_snapshot()?;
         let records = record::all(&snapshot);
         let is_full = |node: &str| self.nodes(&snapshot).get(node).is_some_and(|it| !it.has_room);
         for records in record::by_namespace(&records) {
@@ -146,7 +152,7 @@ impl ImageStore {
 
     /// The wanted images that need another copy, starting with those in use.
     pub(crate) fn needing_copies(&self) -> Vec<Arc<Record>> {
-        let snapshot = self.cluster.snapshot();
+        let snapshot = self.snapshot();
         let now_unix_ms = self.clock.unix_ms();
         let mut records = record::all(&snapshot);
         let nodes = self.nodes(&snapshot);
@@ -177,7 +183,7 @@ impl ImageStore {
             }
             let (outcome, record) = tokio::select! {
                 Some(ended) = copies.next() => ended,
-                () = self.cluster.tick() => continue,
+                () = ticks::next(PERIOD) => continue,
             };
             // The pause after a success keeps a record that does not change from causing a spin.
             let mut delay = Duration::from_secs(1);

@@ -15,10 +15,10 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
     Identifier, NewOrder, OrderStatus, Problem, RetryPolicy,
 };
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
 use kontiki_outbound::{Proxies, Trust, env_var};
 use kontiki_routes::HTTP_PORT;
 use kontiki_routes::challenges::Challenge;
+use kontiki_settings::ClusterSettings;
 use kontiki_state::Object;
 use rcgen::KeyPair;
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kontiki_apimachinery::cluster_settings;
 use kontiki_base::resources::{
     CONFIG_MAPS, GATEWAY_CLASSES, GATEWAYS, GRPC_ROUTES, HTTP_ROUTES, INGRESS_CLASSES, INGRESSES,
     LISTENER_SETS, NAMESPACES, ResourceId, SECRETS, TLS_ROUTES,
@@ -52,7 +51,7 @@ impl Changes {
         .into_iter()
         .chain([
             Interest::resource(ResourceId::new(CERT_MANAGER_CERTIFICATES)),
-            config_map(cluster_settings::NAME),
+            config_map(kontiki_settings::NAME),
         ]);
         let others = [Interest::resource(SECRETS), config_map(ledger::NAME)];
         let subscribe = |(interest, is_input): (Interest, bool)| {

@@ -10,7 +10,7 @@ use kontiki_base::resources::{CONFIG_MAPS, SECRETS};
 use kontiki_kinds::core::{config_map, secret};
 use kontiki_registry::{Component, Ownership};
 use kontiki_replication::{Lane, ReplicatedStore};
-use kontiki_state::{Key, Object, OpResult, Proposal, Snapshot, Term};
+use kontiki_state::{Key, Object, OpResult, Proposal, Snapshot};
 use serde_json::{Value, json};
 
 use crate::{Context, Error, SYSTEM_NAMESPACE};
@@ -22,9 +22,8 @@ pub type Data = BTreeMap<String, String>;
 
 /// What the leader provides.
 pub struct Cluster {
+    /// The store, fenced to the term in which this replica leads.
     pub backend: Arc<dyn ReplicatedStore>,
-    /// Writes are only applied in this term.
-    pub term: Term,
     pub clock: SharedClock,
     /// Returns the write path for one write.
     pub writer: Box<dyn Fn(&Snapshot) -> Component + Send + Sync>,
@@ -67,7 +66,7 @@ impl Cluster {
             (true, None) => return Err(failed("its namespace is not active".to_owned())),
             (false, _) => ops.append(&mut writer.charges),
         }
-        let proposal = Proposal::transaction(ops).fenced(self.term);
+        let proposal = Proposal::transaction(ops);
         let proposed = self.backend.propose(proposal, Lane::User).await;
         if proposed.map_err(|error| failed(error.to_string()))?.iter().all(OpResult::is_done) {
             Ok(())

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
+use kontiki_settings::ClusterSettings;
 use kontiki_state::Snapshot;
 use serde::{Deserialize, Serialize};
 

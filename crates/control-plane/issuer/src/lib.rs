@@ -35,7 +35,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::cluster::{Cluster, Event};
 
 /// The namespace of the issuer's own objects.
-const SYSTEM_NAMESPACE: &str = kontiki_apimachinery::cluster_settings::NAMESPACE;
+const SYSTEM_NAMESPACE: &str = kontiki_settings::NAMESPACE;
 
 /// Runs until it is dropped. With `local_by_default`, the local authority stands in for missing
 /// Secrets while the settings name no issuer.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_apimachinery::cluster_settings::{ClusterSettings, Issuer};
 use kontiki_apimachinery::names;
 use kontiki_base::resources::{GATEWAYS, INGRESSES, LISTENER_SETS, ResourceId, SECRETS};
 use kontiki_queries::{GatewayIndex, SnapshotResolver, certificates, parent_object_key};
 use kontiki_routes::{Host, gateway, ingress, issuance};
+use kontiki_settings::{ClusterSettings, Issuer};
 use kontiki_state::{Key, Object, Revision, Snapshot};
 use serde::Deserialize;
 

@@ -18,7 +18,6 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use instant_acme::CertificateIdentifier;
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::metrics::FAMILIES;
 use kontiki_base::resources::NAMESPACES;
@@ -26,6 +25,7 @@ use kontiki_queries::certificates;
 use kontiki_routes::certificate::TlsCertificate;
 use kontiki_routes::challenges;
 use kontiki_routes::issuance::{self, ISSUE_FAILED, ISSUED, ISSUING, NOT_ISSUED};
+use kontiki_settings::ClusterSettings;
 use kontiki_state::{Key, Object, Snapshot};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
-use kontiki_apimachinery::cluster_settings::{Issuer, NAMESPACE};
 use kontiki_base::resources::{
     CONFIG_MAPS, GATEWAY_CLASSES, GATEWAYS, INGRESSES, LISTENER_SETS, SECRETS,
 };
@@ -15,6 +14,7 @@ use kontiki_routes::gateway::{
     CONTROLLER, Gateway, GatewayClass, Gateways, ListenerSet, ObjectName, Parent,
 };
 use kontiki_routes::{HTTP_PORT, Host, ListenerProtocol, Routes, challenges, ingress, issuance};
+use kontiki_settings::{Issuer, NAMESPACE};
 use kontiki_state::{Key, Object, Snapshot};
 
 use crate::gateway_resolver::GatewayResolver;

@@ -3,11 +3,11 @@
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::accessors::node_condition;
-use kontiki_apimachinery::cluster_settings::Disabled;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_base::resources::NODES;
 use kontiki_routes::{MOVED_PORTS, NODE_CONDITION};
+use kontiki_settings::Disabled;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_apimachinery::cluster_settings::AddressPool;
 use kontiki_base::resources::NODES;
 use kontiki_routes::gateway::{Address, Gateway, GatewayAddresses};
+use kontiki_settings::AddressPool;
 use kontiki_state::Snapshot;
 
 use crate::settings::is_shared_address;

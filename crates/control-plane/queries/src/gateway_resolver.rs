@@ -8,7 +8,6 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_apimachinery::cluster_settings::{self, ClusterSettings};
 use kontiki_base::resources::{
     CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, ResourceId, SECRETS, SERVICES,
 };
@@ -18,6 +17,7 @@ use kontiki_routes::gateway::{
     ObjectResolver, Policies, ReferenceGrant,
 };
 use kontiki_routes::{Host, ReservedHosts, Transport, ingress, issuance};
+use kontiki_settings::ClusterSettings;
 use kontiki_state::{Key, Object, Snapshot};
 use serde::de::DeserializeOwned;
 
@@ -124,7 +124,7 @@ impl<'a> GatewayResolver<'a> {
     }
 
     fn record_settings(&self) {
-        self.find(CONFIG_MAPS, cluster_settings::NAMESPACE, cluster_settings::NAME);
+        self.find(CONFIG_MAPS, kontiki_settings::NAMESPACE, kontiki_settings::NAME);
     }
 
     fn collect_ingress_hosts(&self) -> BTreeSet<String> {

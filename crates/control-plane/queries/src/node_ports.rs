@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use k8s_openapi::api::core::v1::{Endpoints, Service};
-use kontiki_apimachinery::cluster_settings::AddressPool;
 use kontiki_base::resources::{CONFIGURATIONS, ENDPOINTS, NODE_PORT_CLAIMS, SERVICES};
 use kontiki_routes::Transport;
 use kontiki_routes::gateway::Gateways;
+use kontiki_settings::AddressPool;
 use kontiki_state::{Object, Snapshot};
 
 use crate::cluster_settings;

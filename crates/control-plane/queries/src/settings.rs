@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use kontiki_apimachinery::cluster_settings::{ClusterSettings, NAME, NAMESPACE};
 use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_routes::ReservedHosts;
+use kontiki_settings::{ClusterSettings, NAME, NAMESPACE};
 use kontiki_state::{Key, Object, Snapshot};
 use serde::Deserialize;
 

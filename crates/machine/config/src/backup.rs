@@ -42,10 +42,11 @@ impl BackupConfig {
 
 impl Default for BackupConfig {
     fn default() -> Self {
+        let declared = kontiki_settings::ReplicaSettings::default();
         Self {
             to: String::new(),
-            interval: "1h".into(),
-            keep: 48,
+            interval: declared.backup_interval,
+            keep: declared.backup_keep,
             recipients: Vec::new(),
             s3: None,
             volumes: None,

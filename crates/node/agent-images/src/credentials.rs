@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kontiki_agent_core::cache::ObjectCache;
 use kontiki_agent_core::pod::PodExt as _;
-use kontiki_apimachinery::cluster_settings::CREDENTIALS_SECRET;
 use kontiki_apimachinery::pod::image::Reference;
 use kontiki_base::resources;
 use kontiki_runtime::Credentials;
+use kontiki_settings::CREDENTIALS_SECRET;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 

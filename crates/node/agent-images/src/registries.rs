@@ -7,11 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_agent_core::cache::ObjectCache;
 use kontiki_agent_core::node::NodeInfo;
-use kontiki_apimachinery::cluster_settings::{
-    CREDENTIALS_SECRET, ClusterSettings, NAME, NAMESPACE, RegistryUrl,
-};
 use kontiki_base::resources::{NODE_SETTINGS, OWN_NODE, REGISTRY_CREDENTIALS};
 use kontiki_runtime::registries::{Insecure, Mirror, Registries};
+use kontiki_settings::{CREDENTIALS_SECRET, ClusterSettings, NAME, NAMESPACE, RegistryUrl};
 use kontiki_traffic::parse_settings;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;

@@ -51,7 +51,7 @@ impl Node {
 
     fn give_cluster_credentials(&self, config: &Value) {
         let data = json!({".dockerconfigjson": BASE64_STANDARD.encode(config.to_string())});
-        let name = kontiki_apimachinery::cluster_settings::CREDENTIALS_SECRET;
+        let name = kontiki_settings::CREDENTIALS_SECRET;
         let resource = resources::REGISTRY_CREDENTIALS.as_str();
         let change = testing::change(resource, "", name, "", &json!({"data": data}));
         self.agent.cache.apply(false, vec![change]);

@@ -16,9 +16,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, LocalBoxFuture};
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::linux::marker::is_table_of_earlier_release;
+use kontiki_settings::ClusterSettings;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};

@@ -13,7 +13,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::trace;
 use kontiki_replication::{
     CallError, CallHandler, CallStream, Lane, Leadership, Member, ProposeError, ReadError,
-    ReplicaId,
+    RecordError, ReplicaId,
 };
 use kontiki_state::{OpResult, Proposal, Revision, Store};
 use kontiki_storage::{KEYRING_FILE, archive};
@@ -333,9 +333,9 @@ impl Consensus {
 
     /// Starts a rotation of the encryption keys on all replicas and returns its number. A replica
     /// deletes its old keys once nothing on its disk needs them.
-    pub async fn rotate_keys(&self) -> Result<u64, ProposeError> {
+    pub async fn rotate_keys(&self) -> Result<u64, RecordError> {
         self.read_barrier().await.map_err(|_| ProposeError::NoLeader)?;
-        encryption::rotate(&self.replica).await
+        encryption::rotate(self).await
     }
 
     /// The number of the latest requested key rotation that this replica has applied.

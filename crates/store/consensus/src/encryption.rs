@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_base::limits;
-use kontiki_replication::{Lane, ProposeError, ReadError};
-use kontiki_state::command::CONFIGURATION;
-use kontiki_state::{Header, Key, Op, OpResult, Precondition, Proposal, Snapshot};
+use kontiki_replication::{
+    IfUndecodable, ProposeError, ReadError, Record, RecordError, ReplicatedStore,
+};
+use kontiki_state::Snapshot;
 use kontiki_storage::{Error, KeyInfo, KeyUsage, SnapshotDir};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -26,8 +26,8 @@ use crate::replica::Replica;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Delay after a failed pass.
 const RETRY: Duration = Duration::from_secs(30);
-/// The setting with the number of the requested rotation.
-const ROTATION: &str = "encryption-rotation";
+/// The number of the requested rotation. Counting from zero again would not rotate any key.
+const ROTATION: Record<u64> = Record::new("encryption-rotation", IfUndecodable::Refuse);
 
 /// The status of encryption at rest on a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,38 +129,22 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-fn rotation_key() -> Key {
-    Key::new(CONFIGURATION, "", ROTATION)
-}
-
 /// The number of the latest requested rotation.
 pub(crate) fn requested_rotation(snapshot: &Snapshot) -> u64 {
-    let stored = snapshot.get(&rotation_key());
-    let number = stored.and_then(|object| std::str::from_utf8(&object.bytes()).ok()?.parse().ok());
-    number.unwrap_or(0)
+    ROTATION.read_or_log(snapshot).map_or(0, |number| *number)
 }
 
 /// Requests new keys on all replicas, and returns the number of the rotation.
-pub(crate) async fn rotate(replica: &Replica) -> Result<u64, ProposeError> {
-    for _ in 0..limits::UPDATE_RETRIES {
-        let snapshot = replica.machine.store.snapshot();
+pub(crate) async fn rotate(store: &dyn ReplicatedStore) -> Result<u64, RecordError> {
+    let mut attempts = limits::UPDATE_POLICY.start();
+    while attempts.next().await {
+        let snapshot = store.store().snapshot();
         let rotation = requested_rotation(&snapshot) + 1;
-        let key = rotation_key();
-        let header = Header::default();
-        let bytes = Bytes::from(rotation.to_string());
-        let op = match snapshot.get(&key) {
-            None => Op::Create { key, header, bytes },
-            Some(current) => {
-                Op::Update { key, pre: Precondition::revision(current.revision), header, bytes }
-            }
-        };
-        let proposal = Proposal::batch(vec![op]);
-        let results = replica.propose(proposal, Lane::System).await?;
-        if results.iter().all(OpResult::is_done) {
+        if ROTATION.write(store, ROTATION.revision(&snapshot), &rotation).await? {
             return Ok(rotation);
         }
     }
-    Err(ProposeError::Unknown)
+    Err(ProposeError::Unknown.into())
 }
 
 pub(crate) async fn status(replica: &Arc<Replica>) -> Result<EncryptionStatus, ReadError> {

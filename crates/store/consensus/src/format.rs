@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kontiki_replication::{Lane, Member, ReplicaId};
+use kontiki_replication::{Lane, Member, PeerMethod, ReplicaId};
 use kontiki_state::format::{self, FIRST, Format, NEWEST};
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ use crate::{Consensus, FormatError, MembershipError};
 
 /// The peer method of the agreement. It takes the format that the callee should record, and returns
 /// its `Formats`. Versions that only know format 1 lack the method.
-const METHOD: &str = "format";
+const METHOD: PeerMethod<Format, Response> = probe::method("format");
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sent between replicas, so only append fields.
@@ -87,7 +87,7 @@ impl Consensus {
 }
 
 pub(crate) fn serve(replica: &Arc<Replica>) {
-    probe::handle(replica, METHOD, |replica, to: Format| async move { respond(&replica, to) });
+    probe::handle(replica, &METHOD, |replica, to: Format| async move { respond(&replica, to) });
 }
 
 /// Records a format if this replica offers it.
@@ -133,7 +133,7 @@ async fn ask(replica: &Replica, member: &Member, to: Format) -> Result<Formats, 
         Some(respond(replica, to))
     } else {
         let peer = Peer { id, endpoint };
-        let called = probe::call(&*replica.transport, &peer, METHOD, &to, CALL_TIMEOUT).await;
+        let called = probe::call(&*replica.transport, &peer, &METHOD, &to, CALL_TIMEOUT).await;
         called.map_err(|error| FormatError::Unreachable(id, error.to_string()))?
     };
     match response {

@@ -23,8 +23,8 @@ pub(crate) fn accepts(proposal: &Proposal, lane: Lane, snapshot: &Snapshot) -> b
     let creates = ops.iter().any(|op| matches!(op, Op::Create { .. }));
     match lane {
         Lane::System => true,
-        // Only controllers fence their proposals. They bundle unrelated writes, so a creation must
-        // not hold up the deletion beside it.
+        // Only the leader's own tasks fence their proposals. Controllers bundle unrelated writes,
+        // so a creation must not hold up the deletion beside it.
         Lane::User if proposal.fence.is_some() => {
             deletes || !creates || ops.iter().any(|op| op.key().resource == PERSISTENT_VOLUMES)
         }

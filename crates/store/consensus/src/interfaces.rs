@@ -1,5 +1,6 @@
 //! `Consensus` as the implementation of the interfaces in `kontiki-replication`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kontiki_replication::{
     CallError, CallHandler, CallStream, Lane, Leadership, Member, Peers, ProposeError, ReadError,
-    ReplicaId, ReplicatedStore,
+    Replica, ReplicaId, ReplicatedStore,
 };
 use kontiki_state::{OpResult, Proposal, Revision, Store};
 use tokio::sync::watch;
@@ -72,5 +73,23 @@ impl Peers for Consensus {
 
     fn handle_calls(&self, method: &'static str, handler: Arc<dyn CallHandler>) {
         Consensus::handle_calls(self, method, handler);
+    }
+}
+
+impl Replica for Consensus {
+    fn cluster_id(&self) -> &str {
+        Consensus::cluster_id(self)
+    }
+
+    fn free_bytes(&self, id: ReplicaId) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(Consensus::free_bytes(self, id))
+    }
+
+    fn save_snapshot(
+        &self,
+        now_unix_ms: u64,
+        key_files: BTreeMap<String, String>,
+    ) -> BoxFuture<'_, Result<CallStream, CallError>> {
+        Box::pin(Consensus::save_snapshot(self, now_unix_ms, key_files))
     }
 }

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use kontiki_replication::ReplicaId;
+use kontiki_replication::{PeerMethod, ReplicaId};
 use kontiki_storage::LogId;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ use crate::runtime::watch;
 use crate::types::{self, TypeConfig};
 
 /// The method that returns a replica's `Position`. Older versions do not implement it.
-const POSITION_METHOD: &str = "log-position";
+const POSITION_METHOD: PeerMethod<(), Position> = probe::method("log-position");
 /// A silent voter delays the first vote after a start by this long.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a vote waits for the first round, which never ends if the replica stops meanwhile.
@@ -119,7 +119,7 @@ impl RequiredLog {
 
 /// Registers the handler that `poll_voters` calls on other replicas.
 pub(crate) fn serve(replica: &Arc<Replica>) {
-    probe::handle(replica, POSITION_METHOD, |replica, (): ()| async move {
+    probe::handle(replica, &POSITION_METHOD, |replica, (): ()| async move {
         Position { last: replica.log.last(), committed: replica.log.committed() }
     });
 }
@@ -165,7 +165,7 @@ async fn ask_voters(replica: &Replica) -> Vec<(ReplicaId, Position)> {
 
 async fn ask(replica: &Replica, id: ReplicaId) -> Option<(ReplicaId, Position)> {
     let peer = replica.peer(id)?;
-    let answer = probe::call(&*replica.transport, &peer, POSITION_METHOD, &(), CALL_TIMEOUT).await;
+    let answer = probe::call(&*replica.transport, &peer, &POSITION_METHOD, &(), CALL_TIMEOUT).await;
     // Failures are expected: a minority of the voters may be down.
     Some((id, answer.ok()??))
 }

@@ -1,5 +1,5 @@
-//! Cluster membership, leadership, and calls between replicas. Dispatchers use calls for heartbeats
-//! and tunnels.
+//! Cluster membership, leadership, and calls between replicas as bytes. Callers and handlers use
+//! the typed [`PeerMethod`](crate::PeerMethod) on top of these calls.
 
 use std::sync::Arc;
 

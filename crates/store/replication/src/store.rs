@@ -1,5 +1,6 @@
 //! Reading from and writing to the replicated store.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -26,6 +27,32 @@ pub trait ReplicatedStore: Send + Sync + 'static {
         revision: Revision,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), ReadError>>;
+}
+
+impl<S: ReplicatedStore + ?Sized> ReplicatedStore for Arc<S> {
+    fn store(&self) -> &Store {
+        S::store(self)
+    }
+
+    fn propose(
+        &self,
+        proposal: Proposal,
+        lane: Lane,
+    ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
+        S::propose(self, proposal, lane)
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        S::read_barrier(self)
+    }
+
+    fn wait_revision(
+        &self,
+        revision: Revision,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), ReadError>> {
+        S::wait_revision(self, revision, timeout)
+    }
 }
 
 /// The queue in which a proposal waits, in order of priority.

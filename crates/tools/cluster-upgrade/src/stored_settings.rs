@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kontiki_apimachinery::cluster_settings::{NAME, NAMESPACE, replica_values};
+use kontiki_settings::{NAME, NAMESPACE, replica_values};
 use kontiki_upgrade::Build;
 
 use super::cluster::{Cluster, RETRY_TIMEOUT, retry};

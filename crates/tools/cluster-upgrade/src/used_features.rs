@@ -1,9 +1,9 @@
 //! Keeps a cluster from going back to a release that lacks a feature on which it relies.
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki_apimachinery::cluster_settings::{NAME, SECRET_KEYS};
 use kontiki_apimachinery::volumes::is_btrfs_volume;
 use kontiki_cluster_images::ClusterImage;
+use kontiki_settings::{NAME, secret_keys};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, RETRY_TIMEOUT, retry};
@@ -96,7 +96,7 @@ fn runs_cluster_image(object: &Value) -> bool {
 
 fn is_notification_secret(secret: &Value) -> bool {
     let name = &secret["metadata"]["name"];
-    SECRET_KEYS.iter().any(|it| it.key.starts_with(NOTIFY_PREFIX) && *name == it.secret)
+    secret_keys().any(|it| it.key.starts_with(NOTIFY_PREFIX) && *name == it.secret)
 }
 
 fn has_notification_settings(config_map: &Value) -> bool {

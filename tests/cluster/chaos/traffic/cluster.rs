@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use kontiki_apimachinery::cluster_settings;
 use kontiki_tests::{eventually, eventually_within, kontiki_binary, run_checked};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -95,13 +94,13 @@ impl Cluster {
     async fn deploy(&self) {
         let [first, last] = self.pool();
         let settings = json!({
-            "metadata": { "name": cluster_settings::NAME },
+            "metadata": { "name": kontiki_settings::NAME },
             "data": {
                 "address-pool": format!("{first}-{last}"),
                 "node-monitor-grace-period": format!("{}s", GRACE_PERIOD.as_secs()),
             },
         });
-        let config_maps = format!("/api/v1/namespaces/{}/configmaps", cluster_settings::NAMESPACE);
+        let config_maps = format!("/api/v1/namespaces/{}/configmaps", kontiki_settings::NAMESPACE);
         let local = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Local" });
         let objects = [
             (config_maps.as_str(), settings),

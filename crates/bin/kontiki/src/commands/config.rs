@@ -9,15 +9,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use kontiki_apimachinery::cluster_settings::{
-    BACKUP_CREDENTIALS, NAME, NAMESPACE, SECRET_KEYS, trimmed,
-};
 use kontiki_client::https::{Client, Connection, Response};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::settings::{ReplicaState, Row, Settings, disagree};
 use kontiki_config::ServerConfig;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::{files, output};
+use kontiki_settings::{BACKUP_CREDENTIALS, NAME, NAMESPACE, secret_keys, trimmed};
 use serde_json::{Value, json};
 
 /// A table shows this many characters of a value. `get` prints all of it.
@@ -182,7 +180,7 @@ struct Write {
 async fn write(connection: &mut Connection, mut changes: Changes) -> Result<()> {
     let mut writes = Vec::new();
     let mut deleted = Vec::new();
-    for secret in SECRET_KEYS {
+    for secret in secret_keys() {
         match changes.remove(secret.key) {
             Some(Some(text)) => writes.push(Write {
                 keys: secret.key.to_owned(),

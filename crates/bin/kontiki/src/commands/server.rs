@@ -8,7 +8,6 @@ use kontiki_config::identity::IDENTITY;
 use kontiki_consensus::StartError;
 use kontiki_daemon::server::{Args, merge};
 use kontiki_daemon::{self as daemon, preflight};
-use kontiki_server::cluster_settings;
 
 use crate::upgrade;
 
@@ -23,7 +22,7 @@ pub async fn run(args: Args) -> Result<()> {
         dir.check_no_second_cluster()?;
     }
     kontiki_consensus::release_reserved_space(&config.data_dir.join(kontiki_config::STORE))?;
-    let warnings = cluster_settings::inherit(&mut config)?;
+    let warnings = kontiki_replica_settings::inherit(&mut config)?;
     preflight::server(&config).start("kontiki-server")?;
     for warning in warnings {
         tracing::warn!("{warning}");

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use futures::future::LocalBoxFuture;
+use kontiki_backups::{LocalSnapshot, Source};
 use kontiki_base::clock::SystemClock;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -18,7 +19,6 @@ use kontiki_consensus::offline;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output::{self, Progress};
 use kontiki_proto::cluster::SaveSnapshotRequest;
-use kontiki_server::backup::{self, LocalSnapshot, Source};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -63,7 +63,7 @@ pub async fn run(args: Args) -> Result<()> {
     match args.action {
         Action::Save { file, keep } => save(&args.kubeconfig, &file, keep).await,
         Action::List { location, s3 } => {
-            for backup in backup::list(&location, &s3).await? {
+            for backup in kontiki_backups::list(&location, &s3).await? {
                 println!("{}", output::single_line(&backup));
             }
             Ok(())

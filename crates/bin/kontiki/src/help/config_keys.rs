@@ -1,12 +1,12 @@
-//! Checks that `docs/reference/configuration.md` lists exactly the keys that the code accepts, and
-//! the defaults of the cluster's settings.
+//! Checks that `docs/reference/configuration.md` lists exactly the keys that the code accepts. The
+//! tables of the cluster settings are generated from their declarations by `UPDATE_GOLDEN=1`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use kontiki_apimachinery::cluster_settings;
 use kontiki_config::{
     AgentConfig, BackupConfig, GatewayConfig, S3Config, ServerConfig, VolumeBackupConfig,
 };
+use kontiki_settings::Declaration;
 use serde::de::DeserializeOwned;
 
 const PAGE: &str = include_str!("../../../../../docs/reference/configuration.md");
@@ -21,13 +21,12 @@ fn code_spans(text: &str) -> impl Iterator<Item = String> {
     text.split('`').skip(1).step_by(2).map(|span| span.trim_matches(['[', ']']).to_owned())
 }
 
-/// The keys in the first column of a section's tables, each with the cell of its default.
-fn documented(title: &str) -> BTreeMap<String, &'static str> {
+/// The keys in the first column of a section's tables.
+fn documented(title: &str) -> BTreeSet<String> {
     let tables =
         section(title).split("\n\n").map(str::trim).filter(|block| block.starts_with("| key |"));
     let rows = tables.flat_map(str::lines).filter_map(|line| line.strip_prefix("| "));
-    let rows = rows.map(|row| row.split(" | ").collect::<Vec<_>>());
-    rows.flat_map(|cells| code_spans(cells[0]).map(move |key| (key, cells[1]))).collect()
+    rows.flat_map(|row| code_spans(row.split(" | ").next().unwrap())).collect()
 }
 
 /// The keys of a config, which serde lists when it meets an unknown one.
@@ -37,18 +36,51 @@ fn accepted<T: DeserializeOwned>() -> BTreeSet<String> {
 }
 
 fn assert_same(title: &str, accepted: &BTreeSet<String>) {
-    let documented: BTreeSet<_> = documented(title).into_keys().collect();
+    let documented = documented(title);
     let different: Vec<_> = documented.symmetric_difference(accepted).collect();
     assert!(different.is_empty(), "{title}: the page and the code differ in {different:?}");
 }
 
+/// The table of the keys whose first part is `group`. Keys without a dot have the group "".
+fn settings_table(group: &str) -> String {
+    let mut table = "| key | default | meaning |\n|---|---|---|".to_owned();
+    for Declaration { key, default, otherwise, help, secret } in kontiki_settings::declarations() {
+        if key.split_once('.').map_or("", |(first, _)| first) != group {
+            continue;
+        }
+        let default = match default {
+            Some(default) => format!("`{default}`"),
+            None => otherwise.unwrap_or("none").to_owned(),
+        };
+        let mut help = help.concat().trim().to_owned();
+        if let Some(stored) = secret {
+            help += &format!(
+                " The value is stored in the entry `{}` of the Secret `kube-system/{}`.",
+                stored.entry, stored.secret
+            );
+        }
+        table += &format!("\n| `{key}` | {default} | {help} |");
+    }
+    table
+}
+
 #[test]
 fn reference_has_the_cluster_settings_and_their_defaults() {
-    let keys = cluster_settings::keys();
-    let documented = documented("Cluster settings");
-    assert_same("Cluster settings", &keys.keys().map(|key| (*key).to_owned()).collect());
-    for (key, default) in keys.into_iter().filter(|(_, default)| !default.is_empty()) {
-        assert_eq!(documented[key].trim_matches('`'), default, "{key}");
+    let groups = kontiki_settings::declarations()
+        .map(|declared| declared.key.split_once('.').map_or("", |(first, _)| first));
+    let mut page = PAGE.to_owned();
+    for group in groups.collect::<BTreeSet<_>>() {
+        let marker = format!("<!-- Generated from the declarations of `{group}*`. -->\n\n");
+        let start = page.find(&marker).unwrap_or_else(|| panic!("the page lacks {marker}"));
+        let start = start + marker.len();
+        let end = start + page[start..].find("\n\n").unwrap();
+        page.replace_range(start..end, &settings_table(group));
+    }
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+        std::fs::write(root.join("docs/reference/configuration.md"), page).unwrap();
+    } else {
+        assert!(page == PAGE, "configuration.md is outdated; run this test with UPDATE_GOLDEN=1");
     }
 }
 
@@ -64,7 +96,7 @@ fn reference_has_the_keys_of_servers_agents_and_gateways() {
 
 #[test]
 fn reference_has_the_keys_of_the_backup_table() {
-    let settings = cluster_settings::keys();
+    let settings = kontiki_settings::keys();
     let server = section("Server");
     for (prefix, keys) in [
         ("", accepted::<BackupConfig>()),

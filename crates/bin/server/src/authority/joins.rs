@@ -19,6 +19,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::names::dns1123_subdomain;
 use kontiki_apiserver::authn::revocation::{OpenConnections, Record};
+use kontiki_apiserver::server_context;
 use kontiki_apiserver::{
     ApiServer, DeleteOptions, GetOptions, ListOptions, ResponseObject, Target, WriteOptions,
 };
@@ -40,7 +41,6 @@ use serde_json::{Value, json};
 use self::names::ValidToken;
 use super::{Authorities, lock};
 use crate::address::is_loopback;
-use crate::local_requests::server_context;
 
 const NAMESPACE: &str = "kube-system";
 const SECRET_TYPE: &str = "kontiki.io/join-token";

@@ -8,14 +8,15 @@ use anyhow::Result;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::authn::revocation::{RESOURCE, voiding_record};
 use kontiki_base::clock::SystemClock;
+use kontiki_base::ticks;
 use kontiki_consensus::Consensus;
 use kontiki_pki::rotation::Rotation;
 use kontiki_pki::{CertKeyPair, Subject};
+use kontiki_replication::{Changes, Fenced, ReplicatedStore as _, while_leader};
 use kontiki_state::Snapshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::{Authorities, rotation};
-use crate::{setting, ticks};
 
 /// How often dates are checked.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -25,21 +26,23 @@ const RETRY: Duration = Duration::from_secs(30);
 impl Authorities {
     /// Runs until it is aborted.
     pub async fn maintain(&self, consensus: &Consensus) {
-        tokio::join!(self.enforce_revocations(consensus), self.check_dates(consensus));
+        let repair = |store| self.repair_dates(store);
+        let repairing = while_leader(consensus.clone(), consensus.leadership(), repair);
+        tokio::join!(self.enforce_revocations(consensus), self.close_expired(), repairing);
     }
 
     async fn enforce_revocations(&self, consensus: &Consensus) {
-        let (changed, _subscription) = setting::watch(consensus, RESOURCE);
+        let changes = Changes::of_resource(consensus.store(), RESOURCE);
         loop {
             let snapshot = consensus.store().snapshot();
             self.clients.connections().close_if(|cert| voiding_record(&snapshot, cert).is_some());
             let replaced = self.replace_revoked_admin(&snapshot);
             drop(snapshot);
             match replaced {
-                Ok(()) => changed.notified().await,
+                Ok(()) => changes.next().await,
                 Err(error) => {
                     tracing::error!("failed to replace the administrator's certificate: {error:#}");
-                    let _ = timeout(RETRY, changed.notified()).await;
+                    let _ = timeout(RETRY, changes.next()).await;
                 }
             }
         }
@@ -62,28 +65,28 @@ impl Authorities {
         self.write_kubeconfig()
     }
 
-    async fn check_dates(&self, consensus: &Consensus) {
+    async fn close_expired(&self) {
         let clock = SystemClock::shared();
-        let mut retry_at = Instant::now();
         loop {
             // A session would otherwise outlive the certificate that opened it, and its other calls
             // would be refused.
             let now_unix_ms = clock.unix_ms();
             self.clients.connections().close_if(|cert| !cert.is_current(now_unix_ms));
+            ticks::next(PERIOD).await;
+        }
+    }
 
-            let is_leader = consensus.leadership().borrow().is_leader;
-            if is_leader
-                && Instant::now() >= retry_at
-                && let Err(error) = self.redate(consensus).await
-            {
+    async fn repair_dates(&self, store: Fenced<Consensus>) {
+        loop {
+            if let Err(error) = self.redate(&store).await {
                 tracing::error!("failed to repair the certificate authorities: {error:#}");
-                retry_at = Instant::now() + RETRY;
+                sleep(RETRY).await;
             }
             ticks::next(PERIOD).await;
         }
     }
 
-    async fn redate(&self, consensus: &Consensus) -> Result<()> {
+    async fn redate(&self, consensus: &Fenced<Consensus>) -> Result<()> {
         let problem = || {
             let now = self.current();
             [&*now.api, &now.peers, &now.front_proxy]

@@ -5,20 +5,19 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::future::join_all;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use kontiki_replication::{Codec, PeerMethod};
 use kontiki_rest::OpenConnections;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::neighbours::PROBE_TIME;
 
-/// The name of the call.
-const METHOD: &str = "virtual-ip-clients";
+/// Passes the addresses of the clients to another replica. It has no response.
+const SHARE: PeerMethod<Vec<SocketAddr>, ()> =
+    PeerMethod::new("virtual-ip-clients", Codec::JSON, Codec::EMPTY);
 /// Maximum number of connections that are shared. Others, and those opened just before the holder
 /// failed, are closed by their clients' keep-alives.
 const MAX_CLIENTS: usize = 4096;
@@ -38,26 +37,19 @@ impl HolderClients {
     /// Lets the other replicas send their lists.
     pub fn register(consensus: &Consensus) -> Arc<Self> {
         let clients = Arc::new(Self::default());
-        consensus.handle_calls(METHOD, clients.clone());
+        SHARE.serve_streaming(consensus, clients.clone(), |clients, list| async move {
+            clients.set(list);
+            Ok(Vec::new())
+        });
         clients
+    }
+
+    fn set(&self, clients: Vec<SocketAddr>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = clients;
     }
 
     pub fn take(&self) -> Vec<SocketAddr> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-impl CallHandler for HolderClients {
-    fn call(
-        &self,
-        _: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let response = serde_json::from_slice(&payload)
-            .map(|clients| *self.0.lock().unwrap_or_else(PoisonError::into_inner) = clients)
-            .map(|()| futures::stream::empty().boxed())
-            .map_err(|error| CallError::Refused(error.to_string()));
-        std::future::ready(response).boxed()
     }
 }
 
@@ -70,14 +62,14 @@ pub async fn announce(
     released: oneshot::Receiver<()>,
 ) {
     let list = || connections.clients_of(address.into(), MAX_CLIENTS);
-    publish(list, |payload| send_to_others(&consensus, payload), released).await;
+    publish(list, |clients| send_to_others(&consensus, clients), released).await;
 }
 
 /// Sends the list whenever it changes or is due again, and once more after the release, because the
 /// successor may have started since the previous time.
 async fn publish(
     list: impl Fn() -> Vec<SocketAddr>,
-    send: impl Fn(Bytes),
+    send: impl Fn(Vec<SocketAddr>),
     mut released: oneshot::Receiver<()>,
 ) {
     let mut sent = Vec::new();
@@ -87,7 +79,7 @@ async fn publish(
         let clients = list();
         let now = Instant::now();
         if clients != sent || now >= repeat_at || is_released {
-            send(serde_json::to_vec(&clients).expect("addresses can be serialized").into());
+            send(clients.clone());
             (sent, repeat_at) = (clients, now + REPEAT_PERIOD);
         }
         if is_released {
@@ -98,11 +90,11 @@ async fn publish(
 }
 
 /// Does not wait for the responses, so that a replica that is down delays no list for the others.
-fn send_to_others(consensus: &Consensus, payload: Bytes) {
+fn send_to_others(consensus: &Consensus, clients: Vec<SocketAddr>) {
     let consensus = consensus.clone();
     spawn(TaskKind::Housekeeping, async move {
         let others = consensus.members().into_iter().filter(|it| it.id != consensus.id());
-        let calls = others.map(|it| consensus.call(it.id, METHOD, payload.clone()));
+        let calls = others.map(|it| SHARE.call_streaming(&consensus, it.id, &clients));
         let _ = timeout(CALL_TIMEOUT, join_all(calls)).await;
     });
 }
@@ -121,8 +113,7 @@ mod tests {
     /// Starts a holder with unchanging clients. Dropping the sender releases the address.
     fn start_holder(peer: Arc<HolderClients>) -> (oneshot::Sender<()>, JoinHandle<()>) {
         let (release, released) = oneshot::channel();
-        let send =
-            move |payload: Bytes| assert!(peer.call(1, payload).now_or_never().unwrap().is_ok());
+        let send = move |clients| peer.set(clients);
         (release, spawn(TaskKind::Housekeeping, publish(clients, send, released)))
     }
 

@@ -4,17 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::join_all;
 use kontiki_consensus::Consensus;
-use kontiki_replication::{CallError, Lane, Member, ReplicaId};
-use kontiki_state::command::CONFIGURATION;
-use kontiki_state::{Header, Term};
-use tokio::time::{Instant, sleep_until, timeout};
+use kontiki_replication::{
+    CallError, Fenced, Member, ReplicaId, ReplicatedStore as _, while_leader,
+};
+use tokio::time::{Instant, sleep_until};
 
-use super::reporter::{Candidacy, METHOD, Report, for_pods};
-use super::{Directory, Entry, NAME, PERIOD, SharedAddress};
+use super::reporter::{Candidacy, REPORT, Report, for_pods};
+use super::{Directory, Entry, PERIOD, RECORD, SharedAddress};
 
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Requests in a row that a replica may miss before it counts as not serving. One lost connection
@@ -45,20 +43,12 @@ impl PollResult {
 /// Maintains the directory while this replica is the leader. `settled_period` replaces `PERIOD`
 /// while all replicas serve.
 pub async fn run(consensus: Consensus, settled_period: Duration) {
-    let mut leadership = consensus.leadership();
-    loop {
-        let leading = leadership.wait_for(|now| now.is_leader).await;
-        let Ok(term) = leading.map(|now| now.term) else {
-            return;
-        };
-        tokio::select! {
-            () = lead(&consensus, term, settled_period) => {}
-            _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => {}
-        }
-    }
+    let leadership = consensus.leadership();
+    while_leader(consensus.clone(), leadership, |store| lead(&consensus, store, settled_period))
+        .await;
 }
 
-async fn lead(consensus: &Consensus, term: Term, settled_period: Duration) {
+async fn lead(consensus: &Consensus, store: Fenced<Consensus>, settled_period: Duration) {
     let mut n_misses = BTreeMap::new();
     loop {
         let started = Instant::now();
@@ -77,7 +67,7 @@ async fn lead(consensus: &Consensus, term: Term, settled_period: Duration) {
             results.push((member, result));
         }
         let next = current.next(consensus.cluster_id(), &results);
-        let has_changed = next != *current && write(consensus, term, &current, &next).await;
+        let has_changed = next != *current && write(&store, &current, &next).await;
         let is_missed = |(_, result): &(Member, PollResult)| matches!(result, PollResult::Missed);
         let is_unsettled = has_changed || results.iter().any(is_missed);
         let soon = Instant::now() + SHORT_PERIOD;
@@ -88,25 +78,23 @@ async fn lead(consensus: &Consensus, term: Term, settled_period: Duration) {
 }
 
 async fn poll_report(consensus: &Consensus, member: &Member) -> Option<Report> {
-    let request = async {
-        match consensus.call(member.id, METHOD, Bytes::new()).await {
-            Ok(mut responses) => serde_json::from_slice(&responses.next().await?.ok()?).ok(),
-            // An older version without this call. It is running, so assume that it serves.
-            Err(CallError::UnknownMethod(_)) => Some(Report { serving: true, ..Report::default() }),
-            Err(_) => None,
-        }
-    };
-    timeout(REPORT_TIMEOUT, request).await.ok()?
+    match REPORT.call(consensus, member.id, &(), REPORT_TIMEOUT).await {
+        Ok(report) => Some(report),
+        // An older version without this call. It is running, so assume that it serves.
+        Err(CallError::UnknownMethod(_)) => Some(Report { serving: true, ..Report::default() }),
+        Err(_) => None,
+    }
 }
 
 /// Stores the directory, and logs what has changed. Returns whether that has succeeded; if not, the
 /// next round tries again.
-async fn write(consensus: &Consensus, term: Term, current: &Directory, next: &Directory) -> bool {
-    let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
-    let read_at = stored.map(|stored| stored.revision);
-    let proposal = crate::setting::proposal(NAME, read_at, Header::default(), next);
-    if let Err(error) = consensus.propose(proposal.fenced(term), Lane::System).await {
+async fn write(store: &Fenced<Consensus>, current: &Directory, next: &Directory) -> bool {
+    let read_at = RECORD.revision(&store.store().snapshot());
+    let is_stored = RECORD.write(store, read_at, next).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "failed to store the list of serving replicas");
+        false
+    });
+    if !is_stored {
         return false;
     }
     let serving = |directory: &Directory| -> Vec<ReplicaId> {

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::Result;
 use kontiki_config::{ServerConfig, memory};
 use kontiki_consensus::Consensus;
+use kontiki_replica_settings::LiveSettings;
 use kontiki_state::quota::Limit;
 use tokio::time::Instant;
 
 use super::reporter::Reporter;
 use super::{Directory, Ticker};
-use crate::cluster_settings::LiveSettings;
 
 /// How often the memory is looked up again. A cgroup's limit can change, and a node can be added.
 const MEMORY_PERIOD: Duration = Duration::from_secs(10);

@@ -4,21 +4,18 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use kontiki_base::ticks;
 use kontiki_config::{ServerConfig, primary_address};
 use kontiki_consensus::{Consensus, Contact};
 use kontiki_network::linux::virtual_ip::is_disconnected;
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use kontiki_replication::{Codec, PeerMethod};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{PERIOD, SharedAddress};
-use crate::ticks;
 
-/// The name of the call.
-pub const METHOD: &str = "serving";
+/// The call with which the leader polls each replica.
+pub const REPORT: PeerMethod<(), Report> = PeerMethod::new("serving", Codec::EMPTY, Codec::JSON);
 /// How often an advertised name is resolved again.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(30);
 
@@ -82,7 +79,11 @@ impl Reporter {
             state: Mutex::default(),
         });
         reporter.state().address = config.advertise.parse().ok().and_then(for_pods);
-        consensus.handle_calls(METHOD, reporter.clone());
+        REPORT.serve(
+            consensus,
+            reporter.clone(),
+            |reporter, ()| async move { Ok(reporter.report()) },
+        );
         reporter
     }
 
@@ -156,15 +157,6 @@ pub fn for_pods(address: SocketAddr) -> Option<SocketAddrV4> {
     match address {
         SocketAddr::V4(address) if !address.ip().is_loopback() => Some(address),
         _ => None,
-    }
-}
-
-impl CallHandler for Reporter {
-    fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let response = serde_json::to_vec(&self.report())
-            .map(|report| futures::stream::iter([Ok(Bytes::from(report))]).boxed())
-            .map_err(|error| CallError::Refused(error.to_string()));
-        std::future::ready(response).boxed()
     }
 }
 

@@ -10,12 +10,10 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use kontiki_apimachinery::cluster_settings::{
-    ClusterSettings, NAME, NAMESPACE, SECRET_KEYS, SecretKey, replica_values,
-};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{CONFIG_MAPS, SECRETS};
 use kontiki_base::status::Status;
+use kontiki_settings::{ClusterSettings, NAME, NAMESPACE, SecretKey, replica_values, secret_keys};
 use kontiki_state::{Op, Snapshot};
 use serde_json::Value;
 
@@ -81,8 +79,8 @@ impl Plugin for ValidateClusterSettings {
             let is_secret = request.target.kind.resource() == SECRETS;
             let outcome = match (is_secret, Meta::new(object).name()) {
                 (false, NAME) => validate_config_map(request, new, effects).await,
-                (true, name) => match SECRET_KEYS.iter().find(|it| it.secret == name) {
-                    Some(key) => validate_secret(request, key, new, effects).await,
+                (true, name) => match secret_keys().find(|it| it.secret == name) {
+                    Some(key) => validate_secret(request, &key, new, effects).await,
                     None => Ok(()),
                 },
                 _ => Ok(()),

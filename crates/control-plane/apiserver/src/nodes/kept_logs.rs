@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use http::Method;
 use kontiki_base::resources::{EVENTS, NAMESPACES, NODES, PODS};
 use kontiki_base::status::{Reason, Status};
 use kontiki_kept_logs::{ANY_POD, Filter, KeptLogList, NODE_PATH};
@@ -99,9 +100,9 @@ impl ApiServer {
     /// `None` if the node does not answer, or is a stock kubelet or an older agent.
     async fn kept_on_node(&self, node: &str, filter: &Filter) -> Option<KeptLogList> {
         let path = format!("{NODE_PATH}?{}", filter.to_query());
-        let request = self.get_from_node(node, &path, RESPONSE_BYTES);
-        let response = tokio::time::timeout(NODE_TIMEOUT, request).await.ok()?.ok()?;
-        let mut list: KeptLogList = serde_json::from_value(response).ok()?;
+        let client = self.node_client();
+        let call = client.request(node, Method::GET, &path).timeout(NODE_TIMEOUT);
+        let mut list: KeptLogList = call.receive(RESPONSE_BYTES).await.ok()?;
         list.items.retain(|pod| filter.matches(pod));
         // The pod's file has the name that the node had when it wrote it.
         list.items.iter_mut().for_each(|pod| node.clone_into(&mut pod.node));

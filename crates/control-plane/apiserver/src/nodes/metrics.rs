@@ -7,23 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use http::Request;
-use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::Method;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
-use kontiki_base::task::{TaskKind, spawn};
 use kontiki_kinds::metrics::node_metrics;
 use kontiki_state::{Object, Snapshot};
 use serde_json::{Value, json};
 
 use crate::errors::not_found;
-use crate::extensions::outbound::read_body;
-use crate::nodes::tunnel::{NodeRequest, TunnelIo};
 use crate::request::selection::Selection;
 use crate::request::{ListOptions, Page, Target};
 use crate::server::ApiServer;
@@ -78,12 +71,10 @@ impl ApiServer {
         nodes.sort();
         nodes.dedup();
         let requests = nodes.into_iter().map(|node| async move {
-            let summary = tokio::time::timeout(
-                NODE_TIMEOUT,
-                self.get_from_node(&node, SUMMARY_PATH, SUMMARY_BYTES),
-            )
-            .await;
-            Some((node, summary.ok()?.ok()?))
+            let client = self.node_client();
+            let call = client.request(&node, Method::GET, SUMMARY_PATH).timeout(NODE_TIMEOUT);
+            let summary = call.receive::<Value>(SUMMARY_BYTES).await.ok()?;
+            Some((node, summary))
         });
         let summaries = stream::iter(requests).buffer_unordered(CONCURRENT_NODES);
         let summaries: BTreeMap<String, Value> =
@@ -103,32 +94,6 @@ impl ApiServer {
             }
         }
         Ok(found)
-    }
-
-    /// The JSON at one of a node's paths.
-    pub(super) async fn get_from_node(
-        &self,
-        node: &str,
-        path: &str,
-        max_bytes: usize,
-    ) -> Result<Value, Status> {
-        let failed =
-            |error: &dyn std::fmt::Display| Status::internal(format!("node {node:?}: {error}"));
-        let tunnel = self.options().node_tunnel.open(node, None, NodeRequest::Http).await?;
-        let handshake = http1::handshake(TokioIo::new(TunnelIo::from(tunnel))).await;
-        let (mut sender, connection) = handshake.map_err(|error| failed(&error))?;
-        spawn(TaskKind::Connection, async move {
-            // Errors of the connection are also reported by the request.
-            let _ = connection.await;
-        });
-        let request = Request::get(path)
-            .header("host", "node")
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| failed(&error))?;
-        let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
-        let body =
-            read_body(response.into_body(), max_bytes).await.map_err(|error| failed(&error))?;
-        serde_json::from_slice(&body).map_err(|error| failed(&error))
     }
 }
 

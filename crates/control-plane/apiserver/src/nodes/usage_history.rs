@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use http::Method;
 use kontiki_apimachinery::time;
 use kontiki_base::resources::{NODES, PODS};
 use kontiki_base::status::Status;
@@ -144,9 +145,9 @@ impl ApiServer {
 
     /// `None` if the node does not answer, or is a stock kubelet or an older agent.
     async fn usage_report(&self, node: &str, path: &str) -> Option<Report> {
-        let request = self.get_from_node(node, path, REPORT_BYTES);
-        let response = tokio::time::timeout(NODE_TIMEOUT, request).await.ok()?.ok()?;
-        let report: Report = serde_json::from_value(response).ok()?;
+        let client = self.node_client();
+        let call = client.request(node, Method::GET, path).timeout(NODE_TIMEOUT);
+        let report: Report = call.receive(REPORT_BYTES).await.ok()?;
         (report.step_seconds == STEP_SECONDS).then_some(report)
     }
 }

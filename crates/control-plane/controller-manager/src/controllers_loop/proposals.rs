@@ -75,7 +75,6 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let ops = bundle.ops.iter().map(kind).collect();
         let proposal =
             if atomic { Proposal::transaction(bundle.ops) } else { Proposal::batch(bundle.ops) };
-        let proposal = proposal.fenced(self.leader_term.term);
         let backend = self.backend.clone();
         let lane = bundle.lane;
         let members = bundle.members;

@@ -11,6 +11,7 @@ use kontiki_controllers::commit::commit;
 use kontiki_controllers::{ApiRequest, Settings, Write, maps_to_same_keys};
 use kontiki_kinds::Kinds;
 use kontiki_registry::testing::{fixture_writer, ready};
+use kontiki_replication::Fenced;
 use kontiki_replication::{Lane, ProposeError, ReadError};
 use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::{Command, Header, Key, Op, OpResult, Proposal, Revision, Store};
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::sweep::SLICE_SIZE;
-use crate::testing::{LEADER_TERM, TERM, options};
+use crate::testing::{TERM, fenced, options};
 
 mod overload;
 mod slow_webhooks;
@@ -149,9 +150,9 @@ async fn settle() {
 #[tokio::test(start_paused = true)]
 async fn deployment_results_in_bound_pods_with_few_proposals() {
     let backend = LocalStore::default();
-    let controllers = Box::pin(run(backend.clone(), options(), LEADER_TERM));
+    let controllers = Box::pin(run(fenced(backend.clone()), options(), Duration::ZERO));
     let (loaded, _) = tokio::sync::oneshot::channel();
-    let scheduler = crate::scheduler_loop::run(backend.clone(), options(), LEADER_TERM, loaded);
+    let scheduler = crate::scheduler_loop::run(fenced(backend.clone()), options(), loaded);
     let scheduler = Box::pin(scheduler);
     let scenario = async {
         settle().await;
@@ -223,7 +224,7 @@ async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
     }
     let options = Options { only: Some(&["replicaset-controller"]), ..options() };
     tokio::select! {
-        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        ended = run(fenced(backend.clone()), options, Duration::ZERO) => panic!("controllers ended: {ended:?}"),
         () = settle() => {}
     }
     let snapshot = backend.store.snapshot();
@@ -272,7 +273,7 @@ async fn new_leader_reconciles_during_its_relist() {
         assert!(!has_orphan());
     };
     tokio::select! {
-        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        ended = run(fenced(backend.clone()), options, Duration::ZERO) => panic!("controllers ended: {ended:?}"),
         () = scenario => {}
     }
 }
@@ -309,7 +310,7 @@ async fn ca_rotation_is_published_without_a_resync() {
         assert_eq!(published(), "digest");
     };
     tokio::select! {
-        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        ended = run(fenced(backend.clone()), options, Duration::ZERO) => panic!("controllers ended: {ended:?}"),
         () = scenario => {}
     }
 }
@@ -344,7 +345,7 @@ async fn crd_established_during_a_refresh_is_not_missed() {
         assert!(class.is_some(), "the GatewayClass should be created");
     };
     tokio::select! {
-        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        ended = run(fenced(backend.clone()), options, Duration::ZERO) => panic!("controllers ended: {ended:?}"),
         () = scenario => {}
     }
 }
@@ -380,8 +381,8 @@ fn csi_calls_for_one_object_are_serialized() {
 #[tokio::test(start_paused = true)]
 async fn deposed_leader_is_fenced() {
     let backend = LocalStore::default();
-    let leader_term = LeaderTerm { term: TERM - 1, ..LEADER_TERM };
-    assert_eq!(run(backend.clone(), options(), leader_term).await, Ended::Fenced);
+    let former = Fenced::new(backend.clone(), TERM - 1);
+    assert_eq!(run(former, options(), Duration::ZERO).await, Ended::Fenced);
     assert!(backend.store.snapshot().is_empty(), "a fenced write landed");
 }
 
@@ -447,7 +448,7 @@ async fn busy_loop_reaches_the_final_statuses() {
         assert_eq!(backend.store.snapshot().count(PODS), 2 * NUM_DEPLOYMENTS);
     };
     tokio::select! {
-        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        ended = run(fenced(backend.clone()), options, Duration::ZERO) => panic!("controllers ended: {ended:?}"),
         () = scenario => {}
     }
 }

@@ -7,13 +7,14 @@ use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::clock::ManualClock;
 use kontiki_controllers::Settings;
 use kontiki_registry::testing::{create_op, update_op};
+use kontiki_replication::Fenced;
 use kontiki_replication::{ProposeError, ReadError};
 use kontiki_state::{Command, Store};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::*;
-use crate::testing::{LEADER_TERM, TERM, options};
+use crate::testing::{TERM, fenced, options};
 
 const TTL: Duration = Duration::from_secs(600);
 const START_MS: u64 = 1_000_000_000;
@@ -120,7 +121,7 @@ async fn events_expire_in_batches_after_their_ttl() {
         assert_eq!(backend.count(), 0);
     };
     tokio::select! {
-        ended = run(backend.clone(), options_with(&clock), LEADER_TERM) => panic!("{ended:?}"),
+        ended = run(fenced(backend.clone()), options_with(&clock)) => panic!("{ended:?}"),
         () = scenario => {}
     }
 }
@@ -144,7 +145,7 @@ async fn refused_deletion_is_retried_and_a_repeated_event_stays() {
         assert_eq!(backend.count(), 0);
     };
     tokio::select! {
-        ended = run(backend.clone(), options_with(&clock), LEADER_TERM) => panic!("{ended:?}"),
+        ended = run(fenced(backend.clone()), options_with(&clock)) => panic!("{ended:?}"),
         () = scenario => {}
     }
 }
@@ -154,7 +155,7 @@ async fn former_leader_deletes_nothing() {
     let backend = LocalStore::default();
     let clock = ManualClock::new(START_MS);
     backend.record([0], 0);
-    let former = LeaderTerm { term: TERM - 1, ..LEADER_TERM };
-    let ended = run(backend.clone(), options_with(&clock), former).await;
+    let former = Fenced::new(backend.clone(), TERM - 1);
+    let ended = run(former, options_with(&clock)).await;
     assert_eq!((ended, backend.count()), (Ended::Fenced, 1));
 }

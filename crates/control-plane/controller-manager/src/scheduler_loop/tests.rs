@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::sweep::SLICE_SIZE;
-use crate::testing::{LEADER_TERM, TERM, options};
+use crate::testing::{TERM, fenced, options};
 
 /// What happens to the first binding. A second pod is created while it is in flight.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -234,7 +234,7 @@ fn bound(store: &Store) -> Vec<String> {
 }
 
 async fn run_scheduler<B: ReplicatedStore + Clone>(backend: B) {
-    let scheduling = run(backend, options(), LEADER_TERM, oneshot::channel().0);
+    let scheduling = run(fenced(backend), options(), oneshot::channel().0);
     let ended = tokio::time::timeout(Duration::from_secs(120), scheduling).await;
     assert!(ended.is_err(), "{ended:?}");
 }

@@ -9,10 +9,10 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kontiki_apimachinery::cluster_settings::{CREDENTIALS_SECRET, NAME, NAMESPACE};
 use kontiki_base::resources::{CONFIG_MAPS, NODE_SETTINGS, REGISTRY_CREDENTIALS, SECRETS};
 use kontiki_proto::node::AssignmentChange;
 use kontiki_queries::{POOL_ADDRESSES_FIELD, pool_addresses_key};
+use kontiki_settings::{CREDENTIALS_SECRET, NAME, NAMESPACE};
 use kontiki_state::{Key, Object, Snapshot};
 use parking_lot::Mutex;
 use serde_json::{Value, json};

@@ -2,20 +2,19 @@
 //! heartbeats are missing. Followers pass new reports on to the leader with the heartbeats.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::future::BoxFuture;
 use kontiki_internal_proto::node::NeighbourReport;
 use kontiki_queries::{NeighbourVerdict, NeighbourVerdicts, cluster_settings};
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use kontiki_replication::{Codec, PeerMethod, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::replica::ReplicaState;
 
-const METHOD: &str = "neighbour-reports";
+/// Passes the reports that a follower has received on to the leader. It has no response.
+const FORWARD: PeerMethod<Vec<Forwarded>, ()> =
+    PeerMethod::new("neighbour-reports", Codec::JSON, Codec::EMPTY);
 /// Further names of a report are ignored. Agents send at most a quarter of this.
 const MAX_NEIGHBOURS: usize = 64;
 const MAX_NAME_BYTES: usize = 253;
@@ -185,8 +184,7 @@ pub(super) fn publish_verdicts(replica: &ReplicaState, leader_since_ms: Option<u
 pub(super) async fn report_to(replica: &ReplicaState, leader: ReplicaId) {
     let reports = replica.heartbeats.neighbours.take_unreported(replica.monotonic_ms());
     for chunk in reports.chunks(REPORTS_PER_CALL) {
-        let payload = Bytes::from(serde_json::to_vec(chunk).unwrap_or_default());
-        if let Err(error) = replica.peers.call(leader, METHOD, payload).await {
+        if let Err(error) = FORWARD.call_streaming(&*replica.peers, leader, &chunk.to_vec()).await {
             tracing::debug!(leader, %error, "failed to pass on the reports about neighbours");
             return;
         }
@@ -194,27 +192,14 @@ pub(super) async fn report_to(replica: &ReplicaState, leader: ReplicaId) {
 }
 
 pub(super) fn serve(replica: &Arc<ReplicaState>) {
-    replica.peers.handle_calls(METHOD, Arc::new(Handler(Arc::downgrade(replica))));
-}
-
-struct Handler(Weak<ReplicaState>);
-
-impl CallHandler for Handler {
-    fn call(
-        &self,
-        from: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let replica = self.0.upgrade();
-        Box::pin(async move {
-            let replica = replica.ok_or_else(|| CallError::Refused("stopping".into()))?;
-            let reports = serde_json::from_slice(&payload).map_err(|error| {
-                CallError::Refused(format!("malformed neighbour reports of {from}: {error}"))
-            })?;
+    FORWARD.serve_streaming(
+        &*replica.peers,
+        Arc::downgrade(replica),
+        |replica, reports| async move {
             replica.heartbeats.neighbours.merge(reports, replica.monotonic_ms());
-            Ok(futures::stream::empty().boxed())
-        })
-    }
+            Ok(Vec::new())
+        },
+    );
 }
 
 #[cfg(test)]

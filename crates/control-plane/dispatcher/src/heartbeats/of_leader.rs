@@ -3,19 +3,18 @@
 //! alive.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{StreamExt as _, TryStreamExt as _};
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use futures::TryStreamExt as _;
+use kontiki_replication::{CallError, Codec, PeerMethod, ReplicaId};
 use tokio::sync::Mutex;
 
-use super::NODES_PER_REPORT;
+use super::{Ages, NODES_PER_REPORT};
 use crate::replica::ReplicaState;
 
-const METHOD: &str = "read-heartbeats";
+/// Returns all heartbeats that the callee knows, in several responses.
+const READ: PeerMethod<(), Ages> = PeerMethod::new("read-heartbeats", Codec::EMPTY, Codec::JSON);
 /// How long a copy is used before the leader is asked again.
 const MAX_AGE_MS: u64 = 1_000;
 /// How long a read waits for the leader. After that, the read uses the previous copy.
@@ -30,8 +29,7 @@ type Times = Arc<HashMap<Arc<str>, u64>>;
 pub(crate) struct LeaderHeartbeats(Mutex<(Times, Option<u64>)>);
 
 pub(super) fn serve(replica: &Arc<ReplicaState>) {
-    let handler = Handler(Arc::downgrade(replica));
-    replica.peers.handle_calls(METHOD, Arc::new(handler));
+    READ.serve_streaming(&*replica.peers, Arc::downgrade(replica), respond);
 }
 
 pub(crate) async fn read(replica: &ReplicaState) -> Times {
@@ -57,34 +55,20 @@ pub(crate) async fn read(replica: &ReplicaState) -> Times {
 }
 
 async fn fetch(replica: &ReplicaState, leader: ReplicaId) -> Result<Times, CallError> {
-    let mut chunks = replica.peers.call(leader, METHOD, Bytes::new()).await?;
+    let mut chunks = READ.call_streaming(&*replica.peers, leader, &()).await?;
     let mut times = HashMap::new();
     let now_ms = replica.now_unix_ms();
-    while let Some(chunk) = chunks.try_next().await? {
-        let ages: Vec<(Arc<str>, u64)> = serde_json::from_slice(&chunk)
-            .map_err(|error| CallError::Refused(format!("malformed heartbeats: {error}")))?;
+    while let Some(ages) = chunks.try_next().await? {
         times
             .extend((ages.into_iter()).map(|(node, age_ms)| (node, now_ms.saturating_sub(age_ms))));
     }
     Ok(Arc::new(times))
 }
 
-struct Handler(Weak<ReplicaState>);
-
-impl CallHandler for Handler {
-    fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let replica = self.0.upgrade();
-        Box::pin(async move {
-            let replica = replica.ok_or_else(|| CallError::Refused("stopping".into()))?;
-            let now_ms = replica.monotonic_ms();
-            let ages: Vec<_> = (replica.heartbeats.last.read().iter())
-                .map(|(node, time_ms)| (Arc::clone(node), now_ms.saturating_sub(*time_ms)))
-                .collect();
-            let chunks: Vec<_> = ages
-                .chunks(NODES_PER_REPORT)
-                .map(|chunk| Ok(Bytes::from(serde_json::to_vec(chunk).unwrap_or_default())))
-                .collect();
-            Ok(futures::stream::iter(chunks).boxed())
-        })
-    }
+async fn respond(replica: Arc<ReplicaState>, (): ()) -> Result<Vec<Ages>, CallError> {
+    let now_ms = replica.monotonic_ms();
+    let ages: Ages = (replica.heartbeats.last.read().iter())
+        .map(|(node, time_ms)| (Arc::clone(node), now_ms.saturating_sub(*time_ms)))
+        .collect();
+    Ok(ages.chunks(NODES_PER_REPORT).map(<[_]>::to_vec).collect())
 }

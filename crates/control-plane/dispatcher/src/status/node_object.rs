@@ -45,7 +45,8 @@ pub(crate) async fn register(
     let labels: Map<String, Value> =
         labels.filter(|(name, _)| may_set_label(name)).map(|(k, v)| (k, v.into())).collect();
     let status = json!(sent.status.unwrap_or_default());
-    for _ in 0..limits::UPDATE_RETRIES {
+    let mut attempts = limits::UPDATE_POLICY.start();
+    while attempts.next().await {
         let mut agent = writer.component();
         let ops = match agent.snapshot().find(resources::NODES, "", node) {
             None => {

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodStatus;
-use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION;
 use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::resources::PODS;
@@ -19,6 +18,7 @@ use kontiki_findings::node::DEFAULT_CERTIFICATE_CONDITION;
 use kontiki_policy::node_restriction::PROTECTED_POD_STATUS_FIELDS;
 use kontiki_proto::node::PodStatusUpdate;
 use kontiki_registry::Component;
+use kontiki_settings::FLOATING_IP_CONDITION;
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::Value;
 

@@ -1,19 +1,29 @@
 //! Forwards a tunnel request to the replica that has the node's session. The agent then connects to
 //! the requesting replica.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::future::BoxFuture;
 use kontiki_proto::node::OpenTunnel;
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use kontiki_replication::{CallError, Codec, PeerMethod};
 use prost::Message as _;
 
 use crate::replica::ReplicaState;
 use crate::tunnel;
 
-const METHOD: &str = "open-tunnel";
+/// The name of a node, and the message for its agent.
+type Request = (String, OpenTunnel);
+
+/// The node's name, a NUL byte, and the message in protobuf.
+const REQUEST: Codec<Request> = Codec {
+    encode: |(node, message)| [node.as_bytes(), &[0], &message.encode_to_vec()].concat().into(),
+    decode: |bytes| {
+        let end = bytes.iter().position(|byte| *byte == 0).ok_or("the node's name has no end")?;
+        let node = String::from_utf8_lossy(&bytes[..end]).into_owned();
+        Ok((node, OpenTunnel::decode(&bytes[end + 1..])?))
+    },
+};
+/// It has no response. A callee without the node's session refuses the call.
+const OPEN_TUNNEL: PeerMethod<Request, ()> = PeerMethod::new("open-tunnel", REQUEST, Codec::EMPTY);
 
 pub(crate) enum Outcome {
     Delivered,
@@ -23,18 +33,17 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
-/// Tries the other replicas in turn. The payload is the node's name, a NUL byte and the encoded
-/// message.
+/// Tries the other replicas in turn.
 pub(crate) async fn forward_request(
     replica: &ReplicaState,
     node: &str,
     message: &OpenTunnel,
 ) -> Outcome {
-    let payload = Bytes::from([node.as_bytes(), &[0], &message.encode_to_vec()].concat());
+    let request = (node.to_owned(), message.clone());
     let peers = &replica.peers;
     let mut outcome = Outcome::Refused;
     for member in peers.members().into_iter().filter(|m| m.id != peers.id()) {
-        match peers.call(member.id, METHOD, payload.clone()).await {
+        match OPEN_TUNNEL.call_streaming(&**peers, member.id, &request).await {
             Ok(_) => return Outcome::Delivered,
             Err(error) => {
                 tracing::debug!(node, peer = member.id, %error, "session not found");
@@ -49,33 +58,16 @@ pub(crate) async fn forward_request(
 
 /// Starts to handle the requests of other replicas.
 pub(crate) fn serve(replica: &Arc<ReplicaState>) {
-    let handler = Handler(Arc::downgrade(replica));
-    replica.peers.handle_calls(METHOD, Arc::new(handler));
+    OPEN_TUNNEL.serve_streaming(&*replica.peers, Arc::downgrade(replica), deliver);
 }
 
-struct Handler(Weak<ReplicaState>);
-
-impl CallHandler for Handler {
-    fn call(
-        &self,
-        _: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let replica = self.0.upgrade();
-        Box::pin(async move {
-            let refused = |reason: &str| CallError::Refused(reason.to_owned());
-            let replica = replica.ok_or_else(|| refused("stopping"))?;
-            let end = payload
-                .iter()
-                .position(|byte| *byte == 0)
-                .ok_or_else(|| refused("malformed request"))?;
-            let node = String::from_utf8_lossy(&payload[..end]);
-            let message = OpenTunnel::decode(&payload[end + 1..])
-                .map_err(|_| refused("malformed request"))?;
-            tunnel::send_request(&replica, &node, message)
-                .ok_or_else(|| refused("the node has no session on this replica"))?
-                .map_err(|status| refused(&status.message))?;
-            Ok(futures::stream::empty().boxed())
-        })
+async fn deliver(
+    replica: Arc<ReplicaState>,
+    (node, message): Request,
+) -> Result<Vec<()>, CallError> {
+    match tunnel::send_request(&replica, &node, message) {
+        Some(Ok(_)) => Ok(Vec::new()),
+        Some(Err(status)) => Err(CallError::Refused(status.message)),
+        None => Err(CallError::Refused("the node has no session on this replica".to_owned())),
     }
 }

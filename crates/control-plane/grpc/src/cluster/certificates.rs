@@ -6,40 +6,30 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Bytes;
-use futures::StreamExt as _;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::Consensus;
 use kontiki_proto::cluster as proto;
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use kontiki_replication::{Codec, PeerMethod, ReplicaId};
 use kontiki_state::Object;
-use prost::Message as _;
 
-use super::{peer_call, unavailable};
+use super::unavailable;
 use crate::join::JoinAuthority;
 
 /// The peer call that returns the certificates of a replica.
-const CERTIFICATES: &str = "certificates";
+const CERTIFICATES: PeerMethod<(), proto::ReplicaCertificates> =
+    PeerMethod::new("certificates", Codec::EMPTY, Codec::PROTOBUF);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many lagging components an error message names. The rest are counted.
 const MAX_NAMED: usize = 5;
 
-struct CertificatesHandler(Arc<dyn JoinAuthority>, ReplicaId);
-
-impl CallHandler for CertificatesHandler {
-    fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let certificates =
-            proto::ReplicaCertificates { replica_id: self.1, ..self.0.certificates() };
-        let body = Bytes::from(certificates.encode_to_vec());
-        Box::pin(async move { Ok(futures::stream::iter([Ok(body)]).boxed()) })
-    }
-}
-
 pub(super) fn register_handler(consensus: &Consensus, authority: Arc<dyn JoinAuthority>) {
-    consensus.handle_calls(CERTIFICATES, Arc::new(CertificatesHandler(authority, consensus.id())));
+    let replica_id = consensus.id();
+    CERTIFICATES.serve(consensus, Arc::new(authority), move |authority, ()| async move {
+        Ok(proto::ReplicaCertificates { replica_id, ..authority.certificates() })
+    });
 }
 
 /// Asks a replica for its certificates. If it does not respond, the result has only an `error`.
@@ -47,7 +37,7 @@ pub async fn replica_certificates(
     consensus: &Consensus,
     replica_id: ReplicaId,
 ) -> proto::ReplicaCertificates {
-    let response = peer_call::call_proto(consensus, replica_id, CERTIFICATES, CALL_TIMEOUT).await;
+    let response = CERTIFICATES.call(consensus, replica_id, &(), CALL_TIMEOUT).await;
     response.unwrap_or_else(|error| proto::ReplicaCertificates {
         replica_id,
         error: error.to_string(),

@@ -3,55 +3,38 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Bytes;
-use futures::StreamExt as _;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::{Consensus, EncryptionStatus, KeyId, KeyInfo, KeyUsage};
 use kontiki_proto::cluster as proto;
-use kontiki_replication::{CallError, CallHandler, CallStream, ProposeError, ReplicaId};
-use prost::Message as _;
-
-use super::peer_call;
+use kontiki_replication::{CallError, Codec, PeerMethod, ProposeError, RecordError, ReplicaId};
 
 /// The peer call that returns the encryption status of a replica.
-const ENCRYPTION: &str = "encryption";
+const ENCRYPTION: PeerMethod<(), proto::ReplicaEncryption> =
+    PeerMethod::new("encryption", Codec::EMPTY, Codec::PROTOBUF);
 /// A replica reads all encrypted records to respond. If it takes longer than this, it is reported
 /// as not responding.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Serves `ENCRYPTION`. Consensus drops this handler when it stops.
-struct EncryptionHandler(Consensus);
-
-impl CallHandler for EncryptionHandler {
-    fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let consensus = self.0.clone();
-        Box::pin(async move {
-            let encryption = consensus
-                .encryption()
-                .await
-                .map_err(|error| CallError::Refused(error.to_string()))?;
-            let body = Bytes::from(to_proto(consensus.id(), encryption).encode_to_vec());
-            Ok(futures::stream::iter([Ok(body)]).boxed())
-        })
-    }
-}
-
 pub(super) fn register_handler(consensus: &Consensus) {
-    consensus.handle_calls(ENCRYPTION, Arc::new(EncryptionHandler(consensus.clone())));
+    ENCRYPTION.serve(consensus, Arc::new(consensus.clone()), |consensus, ()| async move {
+        let status = consensus.encryption().await;
+        let status = status.map_err(|error| CallError::Refused(error.to_string()))?;
+        Ok(to_proto(consensus.id(), status))
+    });
 }
 
 /// The state of encryption at rest on all replicas.
 pub(super) async fn status(consensus: &Consensus) -> proto::GetEncryptionResponse {
     let members = consensus.members();
     let replicas = members.iter().map(|member| async {
-        peer_call::call_proto(consensus, member.id, ENCRYPTION, CALL_TIMEOUT).await.unwrap_or_else(
-            |error| proto::ReplicaEncryption {
+        ENCRYPTION.call(consensus, member.id, &(), CALL_TIMEOUT).await.unwrap_or_else(|error| {
+            proto::ReplicaEncryption {
                 replica_id: member.id,
                 error: error.to_string(),
                 ..proto::ReplicaEncryption::default()
-            },
-        )
+            }
+        })
     });
     proto::GetEncryptionResponse {
         replicas: join_all(replicas).await,
@@ -87,7 +70,7 @@ pub(super) async fn rotate(
 ) -> Result<proto::RotateEncryptionKeysResponse, Status> {
     let rotation = consensus.rotate_keys().await.map_err(|error| {
         let reason = match &error {
-            ProposeError::Unknown => Reason::Timeout,
+            RecordError::Propose(ProposeError::Unknown) => Reason::Timeout,
             _ => Reason::ServiceUnavailable,
         };
         Status::new(reason, format!("failed to rotate the encryption keys: {error}"))

@@ -4,17 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use futures::StreamExt as _;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::authn::revocation::{Changes, RESOURCE, Record, Revoked};
-use kontiki_base::limits::UPDATE_RETRIES;
+use kontiki_base::limits::UPDATE_POLICY;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::Consensus;
 use kontiki_proto::cluster as proto;
 use kontiki_proto::cluster::revocation_service_server::RevocationService;
-use kontiki_replication::{CallError, CallHandler, CallStream, Lane, ReplicaId};
+use kontiki_replication::{CallError, Codec, Lane, PeerMethod, ReplicaId};
 use kontiki_state::{Interest, OpResult, Proposal, Revision, Store};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -25,7 +24,12 @@ use crate::interceptor::{CallInterceptor, RequestAttributes};
 
 /// The call with which a replica confirms that it has applied a revision, and thereby that it
 /// enforces revocations.
-const CONFIRM: &str = "confirm-revocation";
+const CONFIRM: PeerMethod<Revision, ()> =
+    PeerMethod::new("confirm-revocation", BIG_ENDIAN, Codec::EMPTY);
+const BIG_ENDIAN: Codec<Revision> = Codec {
+    encode: |revision| Bytes::copy_from_slice(&revision.to_be_bytes()),
+    decode: |bytes| Ok(Revision::from_be_bytes(bytes[..].try_into()?)),
+};
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the poll of a gateway waits for a change.
 const POLL_WAIT: Duration = Duration::from_secs(5);
@@ -43,7 +47,7 @@ pub struct Service {
 impl Service {
     /// Creates the service, and registers the handler for confirmation calls from other replicas.
     pub fn new(interceptor: CallInterceptor, consensus: Consensus) -> Self {
-        consensus.handle_calls(CONFIRM, Arc::new(ConfirmHandler(consensus.clone())));
+        CONFIRM.serve(&consensus, Arc::new(consensus.clone()), wait_for_revision);
         Self { interceptor, consensus }
     }
 
@@ -54,7 +58,8 @@ impl Service {
         kept_key: Option<&str>,
     ) -> Result<proto::RevokeResponse, Status> {
         let unix_s = (self.interceptor.api.options().clock.unix_ms() / 1000).cast_signed();
-        for _ in 0..UPDATE_RETRIES {
+        let mut attempts = UPDATE_POLICY.start();
+        while attempts.next().await {
             self.consensus.read_barrier().await.map_err(unavailable)?;
             let snapshot = self.consensus.store().snapshot();
             let previous = Record::find(&snapshot, name);
@@ -146,36 +151,17 @@ impl RevocationService for Service {
     }
 }
 
-/// Serves `CONFIRM`. Consensus drops this handler when it stops.
-struct ConfirmHandler(Consensus);
-
-impl CallHandler for ConfirmHandler {
-    fn call(&self, _: ReplicaId, body: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let consensus = self.0.clone();
-        Box::pin(async move {
-            let revision = <[u8; 8]>::try_from(&*body)
-                .map(Revision::from_be_bytes)
-                .map_err(|error| CallError::Refused(error.to_string()))?;
-            consensus
-                .wait_applied_revision(revision, CONFIRM_TIMEOUT)
-                .await
-                .map_err(|error| CallError::Refused(error.to_string()))?;
-            Ok(futures::stream::iter([Ok(Bytes::new())]).boxed())
-        })
-    }
+/// Serves `CONFIRM`.
+async fn wait_for_revision(consensus: Arc<Consensus>, revision: Revision) -> Result<(), CallError> {
+    let applied = consensus.wait_applied_revision(revision, CONFIRM_TIMEOUT).await;
+    applied.map_err(|error| CallError::Refused(error.to_string()))
 }
 
 /// Asks every replica to confirm a revision, and returns the failures.
 async fn confirm(consensus: &Consensus, revision: Revision) -> Vec<(ReplicaId, CallError)> {
     let members = consensus.members();
     let calls = members.iter().map(|member| async move {
-        let body = Bytes::copy_from_slice(&revision.to_be_bytes());
-        let call = async {
-            let mut response = consensus.call(member.id, CONFIRM, body).await?;
-            response.next().await.transpose()
-        };
-        let timed_out = |_| Err(CallError::Unreachable("timed out".to_owned()));
-        let response = timeout(CONFIRM_TIMEOUT, call).await.unwrap_or_else(timed_out);
+        let response = CONFIRM.call(consensus, member.id, &revision, CONFIRM_TIMEOUT).await;
         response.err().map(|error| (member.id, error))
     });
     join_all(calls).await.into_iter().flatten().collect()

@@ -13,10 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _};
 use kontiki_apimachinery::certificates::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apiserver::authn::{PeerCert, user_of_cert};
 use kontiki_apiserver::{ApiServer, Context, User};
@@ -28,8 +27,7 @@ use kontiki_proto::cluster::{
     CallProcessRequest, ListProcessesRequest, ListProcessesResponse, Process, ProcessReach,
     ProcessRequest, ProcessResponse, ProcessRole,
 };
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
-use prost::Message;
+use kontiki_replication::{CallError, Codec, PeerMethod};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::{Request, Response, Streaming};
@@ -41,8 +39,12 @@ use crate::interceptor::{CallInterceptor, RequestAttributes};
 use crate::join::JoinAuthority;
 
 /// The peer calls that carry `ListProcesses` and `CallProcess`.
-const LIST: &str = "upgrade-list";
-const CALL: &str = "upgrade-call";
+const LIST: PeerMethod<ListProcessesRequest, ListProcessesResponse> =
+    PeerMethod::new("upgrade-list", Codec::PROTOBUF, Codec::PROTOBUF);
+const CALL: PeerMethod<CallProcessRequest, ProcessResponse> =
+    PeerMethod::new("upgrade-call", Codec::PROTOBUF, Codec::PROTOBUF);
+/// A last resort. `kontiki upgrade` has a shorter time limit for each of its requests.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A replica that takes longer to list its processes is reported as `Away`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A replica that takes longer to catch up with the leader is not ready.
@@ -69,8 +71,12 @@ pub fn service(
     let streams = Arc::new(Streams::default());
     let local =
         Arc::new(Local { consensus: consensus.clone(), streams: streams.clone(), authority, own });
-    consensus.handle_calls(LIST, Arc::new(ListHandler(local.clone())));
-    consensus.handle_calls(CALL, Arc::new(ProcessHandler(local)));
+    LIST.serve(
+        &consensus,
+        local.clone(),
+        |local, request| async move { Ok(local.list(&request.name)) },
+    );
+    CALL.serve(&consensus, local, |local, request| async move { local.call(request).await });
     let interceptor = CallInterceptor::new(api);
     UpgradeServiceServer::new(Service { interceptor, consensus, contact, is_stopping, streams })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -105,45 +111,11 @@ impl Local {
             let response = self.streams.call((process.role(), process.name), request).await;
             return response.ok_or_else(|| CallError::Refused("it is not connected".into()));
         }
-        let own = self.own.as_ref().ok_or_else(|| CallError::UnknownMethod(CALL.into()))?;
+        let own = self.own.as_ref().ok_or_else(|| CallError::UnknownMethod(CALL.name().into()))?;
         let is_ready = matches!(request.action, Some(Action::GetStatus(_)))
             && matches!(timeout(READY_TIMEOUT, self.consensus.read_barrier()).await, Ok(Ok(_)));
         Ok(own(request, is_ready).await)
     }
-}
-
-struct ListHandler(Arc<Local>);
-
-impl CallHandler for ListHandler {
-    fn call(
-        &self,
-        _: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let list = decode(payload).map(|it: ListProcessesRequest| respond(&self.0.list(&it.name)));
-        std::future::ready(list).boxed()
-    }
-}
-
-struct ProcessHandler(Arc<Local>);
-
-impl CallHandler for ProcessHandler {
-    fn call(
-        &self,
-        _: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let local = Arc::clone(&self.0);
-        async move { Ok(respond(&local.call(decode(payload)?).await?)) }.boxed()
-    }
-}
-
-fn decode<T: Message + Default>(payload: Bytes) -> Result<T, CallError> {
-    T::decode(payload).map_err(|error| CallError::Refused(error.to_string()))
-}
-
-fn respond(message: &impl Message) -> CallStream {
-    futures::stream::iter([Ok(Bytes::from(message.encode_to_vec()))]).boxed()
 }
 
 struct Service {
@@ -170,24 +142,12 @@ impl Service {
         Ok(context)
     }
 
-    async fn call_peer<T: Message + Default>(
-        &self,
-        replica: ReplicaId,
-        method: &'static str,
-        request: &impl Message,
-    ) -> Result<T, CallError> {
-        let mut responses =
-            self.consensus.call(replica, method, request.encode_to_vec().into()).await?;
-        let empty = || CallError::Unreachable("the response is empty".into());
-        decode(responses.next().await.ok_or_else(empty)??)
-    }
-
     async fn list(&self, request: &ListProcessesRequest) -> ListProcessesResponse {
         let ask = |member: kontiki_replication::Member| async move {
-            let list = self.call_peer::<ListProcessesResponse>(member.id, LIST, request);
-            let (reach, mut processes) = match timeout(LIST_TIMEOUT, list).await {
-                Ok(Ok(list)) => (ProcessReach::Connected, list.processes),
-                Ok(Err(CallError::UnknownMethod(_))) => (ProcessReach::Outdated, Vec::new()),
+            let list = LIST.call(&self.consensus, member.id, request, LIST_TIMEOUT).await;
+            let (reach, mut processes) = match list {
+                Ok(list) => (ProcessReach::Connected, list.processes),
+                Err(CallError::UnknownMethod(_)) => (ProcessReach::Outdated, Vec::new()),
                 _ => (ProcessReach::Away, Vec::new()),
             };
             if request.name.is_empty() || request.name == member.name {
@@ -212,7 +172,7 @@ impl Service {
             .process
             .as_ref()
             .ok_or_else(|| Status::bad_request("the request names no process"))?;
-        let response = self.call_peer(process.replica_id, CALL, call).await;
+        let response = CALL.call(&self.consensus, process.replica_id, call, CALL_TIMEOUT).await;
         let response: ProcessResponse = response.map_err(unavailable)?;
         if response.error.is_empty() {
             Ok(response)

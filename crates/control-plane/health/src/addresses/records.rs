@@ -7,7 +7,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_apimachinery::cluster_settings::NAMESPACE;
 use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::time::unix_ms;
 use kontiki_apimachinery::version::runs_stock_kubelet;
@@ -19,6 +18,7 @@ use kontiki_findings::addresses::{
     ALLOCATIONS, HELD_ADDRESSES_CONDITION, HeldAddresses, REFUSALS_FIELD, Refusal,
 };
 use kontiki_queries::{POOL_ADDRESSES_FIELD, pool_addresses_key};
+use kontiki_settings::NAMESPACE;
 use kontiki_state::{Object, Snapshot};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

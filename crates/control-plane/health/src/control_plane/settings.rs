@@ -1,8 +1,8 @@
 //! The check that all replicas use the same settings, and that those in the store are in effect.
 
-use kontiki_apimachinery::cluster_settings::is_replica_key;
 use kontiki_client::settings::{ReplicaState, Row, Settings, Source, disagree};
 use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
+use kontiki_settings::is_replica_key;
 
 use crate::facts::Facts;
 use crate::facts::machines::{LONG_HOLD, Machines, summarize_unchecked};

@@ -46,11 +46,11 @@ async fn leader_copies_images_to_a_second_machine_when_one_joins() {
     it.fake.clock.advance(Duration::from_secs(60));
     let copied = async {
         while (0..10).any(|id| it.fake.holders(id).len() < 2) {
-            crate::Cluster::tick(&*it.fake).await;
+            tokio::time::sleep(crate::PERIOD).await;
         }
     };
     tokio::select! {
-        never = it.store.lead() => match never {},
+        never = it.store.lead(kontiki_replication::Fenced::new(it.fake.replica.clone(), 1)) => match never {},
         outcome = tokio::time::timeout(Duration::from_secs(600), copied) => outcome.unwrap(),
     }
 }

@@ -6,9 +6,9 @@
 
 use http::response::Parts;
 use instant_acme::CertificateIdentifier;
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
 use kontiki_apimachinery::time;
 use kontiki_routes::certificate::TlsCertificate;
+use kontiki_settings::ClusterSettings;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};

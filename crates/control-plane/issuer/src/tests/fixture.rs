@@ -67,7 +67,6 @@ impl Fixture {
         let actor = Actor::Controller { name: "issuer", field_manager: "issuer" };
         let cluster = Cluster {
             backend: self.clone(),
-            term: TERM,
             clock: self.clone(),
             writer: Box::new(move |snapshot| {
                 testing::component(snapshot, for_writes.unix_ms(), snapshot.index(), actor.clone())

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use kontiki_agent_core::cache::{ObjectCache, parse};
-use kontiki_apimachinery::cluster_settings::NAME;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::scheduling::UNSCHEDULABLE_TAINT;
 use kontiki_base::resources::NODE_SETTINGS;
 use kontiki_network::linux::virtual_ip::{Interfaces, Unusable};
 use kontiki_network::{NodeNetwork, ServiceName, Warning};
 use kontiki_routes::NODE_LABEL;
+use kontiki_settings::NAME;
 use kontiki_traffic::{Name, PoolAddress, PoolAddresses, STALE_AFTER, parse_settings};
 use serde::Deserialize;
 use serde_json::Value;

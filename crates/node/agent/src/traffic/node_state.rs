@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use kontiki_agent_core::cache::{ObjectCache, parse};
-use kontiki_apimachinery::cluster_settings::NAME;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_base::resources::NODE_SETTINGS;
+use kontiki_settings::NAME;
 use kontiki_traffic::{NodeState, parse_settings};
 
 /// The taint with which the Cluster Autoscaler announces that it will delete a node.

@@ -222,7 +222,7 @@ fn send_all(socket: &UdpSocket, responses: &[(SocketAddrV4, Message)]) {
 mod tests {
     use std::path::Path;
 
-    use kontiki_apimachinery::cluster_settings::ClusterSettings;
+    use kontiki_settings::ClusterSettings;
 
     use super::*;
     use crate::dns::tests::{DROPS_DATAGRAMS, add_pod, catalog, config};

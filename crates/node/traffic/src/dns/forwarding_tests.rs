@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
+use kontiki_settings::ClusterSettings;
 use parking_lot::Mutex;
 use simple_dns::Packet;
 use simple_dns::rdata::RData;

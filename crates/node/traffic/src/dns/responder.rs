@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_settings::ClusterSettings;
 use parking_lot::RwLock;
 
 use super::exchange::Transport;

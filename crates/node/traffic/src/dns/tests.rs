@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
 use kontiki_base::metrics::FAMILIES;
+use kontiki_settings::ClusterSettings;
 use parking_lot::RwLock;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, RCODE, TYPE};

@@ -6,7 +6,7 @@ use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kontiki_apimachinery::cluster_settings::ClusterSettings;
+use kontiki_settings::ClusterSettings;
 use tokio_util::task::TaskTracker;
 
 use crate::DnsConfig;

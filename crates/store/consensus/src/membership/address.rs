@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use kontiki_replication::ReplicaId;
+use kontiki_replication::{PeerMethod, ReplicaId};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -22,7 +22,8 @@ use crate::transport::Peer;
 use crate::types::PeerNode;
 use crate::{MembershipError, MoveError};
 
-const ANNOUNCE: &str = "announce-addresses";
+const ANNOUNCE: PeerMethod<Announcement, Result<Accepted, MoveError>> =
+    probe::method("announce-addresses");
 /// Time-out of an announcement: probes, and the commit of the new membership.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -60,7 +61,7 @@ impl Addresses {
         probe::serve(replica, Arc::clone(&redirects.direct), instance);
         let addresses = Self { redirects, instance };
         let serving = addresses.clone();
-        probe::handle(replica, ANNOUNCE, move |replica, announcement| {
+        probe::handle(replica, &ANNOUNCE, move |replica, announcement| {
             let addresses = serving.clone();
             async move { addresses.accept(&replica, announcement).await }
         });
@@ -154,7 +155,7 @@ impl Addresses {
         announcement: &Announcement,
     ) -> Option<Result<Accepted, MoveError>> {
         let transport = &*self.redirects;
-        let response = probe::call(transport, other, ANNOUNCE, announcement, ANNOUNCE_TIMEOUT);
+        let response = probe::call(transport, other, &ANNOUNCE, announcement, ANNOUNCE_TIMEOUT);
         response.await.ok()?
     }
 

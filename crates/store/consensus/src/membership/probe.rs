@@ -8,22 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, StreamExt as _, stream};
-use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use futures::FutureExt as _;
+use kontiki_replication::{CallError, Codec, PeerMethod, ReplicaId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use crate::maintenance::DISK_RESERVE_BYTES;
 use crate::replica::Replica;
 use crate::transport::{Peer, Transport};
 use crate::types;
 
-const PROBE: &str = "probe";
-/// Asks the callee to probe another replica.
-const RELAY: &str = "relay-probe";
+const PROBE: PeerMethod<(), Health> = method("probe");
+/// Asks the callee to probe the replica with this ID and endpoint.
+const RELAY: PeerMethod<(ReplicaId, String), ProbeResult> = method("relay-probe");
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -44,8 +41,8 @@ pub(crate) type ProbeResult = Result<Option<Health>, String>;
 
 /// Registers the probe handlers. `direct` is the transport without redirects.
 pub(super) fn serve(replica: &Arc<Replica>, direct: Arc<dyn Transport>, instance: u64) {
-    handle(replica, PROBE, move |replica, (): ()| async move { health(&replica, instance) });
-    handle(replica, RELAY, move |_, (id, endpoint)| {
+    handle(replica, &PROBE, move |replica, (): ()| async move { health(&replica, instance) });
+    handle(replica, &RELAY, move |_, (id, endpoint)| {
         let direct = Arc::clone(&direct);
         async move { peer(&*direct, &Peer { id, endpoint }).await }
     });
@@ -78,7 +75,7 @@ pub(crate) async fn member(replica: &Replica, id: ReplicaId) -> ProbeResult {
 
 /// Probes a replica at an endpoint.
 pub(super) async fn peer(transport: &dyn Transport, peer: &Peer) -> ProbeResult {
-    let response = call(transport, peer, PROBE, &(), PROBE_TIMEOUT).await;
+    let response = call(transport, peer, &PROBE, &(), PROBE_TIMEOUT).await;
     response.map_err(|error| error.to_string())
 }
 
@@ -90,69 +87,49 @@ pub(super) async fn relayed(
     to: &Peer,
 ) -> Result<Option<ProbeResult>, CallError> {
     let target = (to.id, to.endpoint.clone());
-    call(transport, from, RELAY, &target, RELAY_TIMEOUT).await
+    call(transport, from, &RELAY, &target, RELAY_TIMEOUT).await
 }
 
-/// Makes a unary call. Returns `None` if the callee does not implement the method.
-pub(crate) async fn call<A: DeserializeOwned>(
+/// Declares one of consensus's own methods. Their messages are encoded like Raft's.
+pub(crate) const fn method<Q, A>(name: &'static str) -> PeerMethod<Q, A>
+where
+    Q: Serialize + DeserializeOwned + Send + Sync + 'static,
+    A: Serialize + DeserializeOwned + Send + 'static,
+{
+    const fn codec<T: Serialize + DeserializeOwned>() -> Codec<T> {
+        Codec {
+            encode: |value| types::encode(value).into(),
+            decode: |bytes| Ok(types::decode(&bytes)?),
+        }
+    }
+    PeerMethod::new(name, codec(), codec())
+}
+
+/// Calls a replica at a given endpoint. Returns `None` if the callee does not know the method.
+pub(crate) async fn call<Q: Send + Sync + 'static, A: Send + 'static>(
     transport: &dyn Transport,
     to: &Peer,
-    method: &'static str,
-    request: &(impl Serialize + Sync),
+    method: &PeerMethod<Q, A>,
+    request: &Q,
     limit: Duration,
 ) -> Result<Option<A>, CallError> {
-    let calling = transport.call(to, method, types::encode(request).into());
-    let response = timeout(limit, async { calling.await?.next().await.transpose() });
-    match response.await {
-        Ok(Ok(Some(bytes))) => types::decode(&bytes).map(Some).map_err(malformed),
-        Ok(Ok(None)) => Err(CallError::Unreachable("the response is empty".to_owned())),
-        Ok(Err(CallError::UnknownMethod(_))) => Ok(None),
-        Ok(Err(error)) => Err(error),
-        Err(_) => Err(CallError::Unreachable(format!("no answer in {limit:?}"))),
+    let send = |name, payload| transport.call(to, name, payload);
+    match method.call_through(send, request, limit).await {
+        Err(CallError::UnknownMethod(_)) => Ok(None),
+        response => response.map(Some),
     }
 }
 
-/// Registers the handler of a unary method.
-pub(crate) fn handle<Q, A, F>(
+/// Registers the handler of a method that has one response.
+pub(crate) fn handle<Q: Send + Sync + 'static, A: Send + 'static, F>(
     replica: &Arc<Replica>,
-    method: &'static str,
-    response: impl Fn(Arc<Replica>, Q) -> F + Send + Sync + 'static,
+    method: &PeerMethod<Q, A>,
+    respond: impl Fn(Arc<Replica>, Q) -> F + Send + Sync + 'static,
 ) where
-    Q: DeserializeOwned,
-    A: Serialize,
     F: Future<Output = A> + Send + 'static,
 {
-    // Weak, because the replica owns its handlers.
-    let weak = Arc::downgrade(replica);
-    let handler = Handler(Box::new(move |payload| {
-        let stopped = || CallError::Unreachable("the replica has stopped".to_owned());
-        let replica = weak.upgrade().ok_or_else(stopped)?;
-        let responding = response(replica, types::decode(payload).map_err(malformed)?);
-        Ok(responding.map(|value| Bytes::from(types::encode(&value))).boxed())
-    }));
-    let mut calls = replica.calls.write();
-    calls.insert(method.to_owned(), Arc::new(handler));
-}
-
-type Respond = dyn Fn(&[u8]) -> Result<BoxFuture<'static, Bytes>, CallError> + Send + Sync;
-
-struct Handler(Box<Respond>);
-
-impl CallHandler for Handler {
-    fn call(
-        &self,
-        _: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let responding = (self.0)(&payload);
-        async move {
-            let response = responding?.await;
-            Ok(stream::iter([Ok(response)]).boxed())
-        }
-        .boxed()
-    }
-}
-
-fn malformed(error: std::io::Error) -> CallError {
-    CallError::Refused(format!("malformed message: {error}"))
+    let handler = method.handler(Arc::downgrade(replica), move |replica, _, request| {
+        respond(replica, request).map(|response| Ok(vec![response]))
+    });
+    replica.calls.write().insert(method.name().to_owned(), handler);
 }

@@ -13,26 +13,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::future::join_all;
 use kontiki_base::limits;
 use kontiki_base::random::{Random as _, SystemRandom};
-use kontiki_replication::{
-    CallError, CallHandler, CallStream, Lane, Member, ProposeError, ReplicaId,
-};
+use kontiki_replication::{CallError, Lane, Member, PeerMethod, ProposeError, ReplicaId};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Key, Op, OpResult, Proposal, Snapshot};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use super::probe;
 use crate::replica::Replica;
 use crate::transport::Peer;
-use crate::{Consensus, StartError, types};
+use crate::{Consensus, StartError};
 
 /// The registry consists of the settings with this prefix, one for each id.
 const PREFIX: &str = "replica-";
 /// The method by which a founder asks another whether the caller's id is registered.
-const REGISTRATION_METHOD: &str = "standing";
+const REGISTRATION: PeerMethod<(), Registration> = probe::method("standing");
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often a waiting founder logs which others it is waiting for.
@@ -49,22 +47,13 @@ enum Registration {
     Registered,
 }
 
-struct RegistrationHandler(Consensus);
-
-impl CallHandler for RegistrationHandler {
-    fn call(&self, from: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let consensus = self.0.clone();
-        async move {
-            let registration = registration(&consensus, from).await?;
-            Ok(stream::iter([Ok(Bytes::from(types::encode(&registration)))]).boxed())
-        }
-        .boxed()
-    }
-}
-
 /// Registers the handler that other founders call.
 pub(crate) fn serve(consensus: &Consensus) {
-    consensus.handle_calls(REGISTRATION_METHOD, Arc::new(RegistrationHandler(consensus.clone())));
+    let respond = |consensus: Arc<Consensus>, caller, ()| async move {
+        Ok(vec![registration(&consensus, caller).await?])
+    };
+    let handler = REGISTRATION.handler(Arc::new(consensus.clone()), respond);
+    consensus.handle_calls(REGISTRATION.name(), handler);
 }
 
 async fn registration(consensus: &Consensus, id: ReplicaId) -> Result<Registration, CallError> {
@@ -109,17 +98,9 @@ pub(crate) async fn admission(replica: &Replica) -> Result<(), StartError> {
 
 async fn ask(replica: &Replica, other: &Member) -> Result<Registration, String> {
     let peer = Peer { id: other.id, endpoint: other.peer_endpoint.clone() };
-    let call = async {
-        let mut response = replica.transport.call(&peer, REGISTRATION_METHOD, Bytes::new()).await?;
-        let none = || CallError::Unreachable("the response is empty".to_owned());
-        response.next().await.ok_or_else(none)?
-    };
-    let with_context =
-        |reason: String| format!("replica {} at {}: {reason}", other.id, peer.endpoint);
-    let response =
-        timeout(CALL_TIMEOUT, call).await.map_err(|_| with_context("no answer".to_owned()))?;
-    let bytes = response.map_err(|error| with_context(error.to_string()))?;
-    types::decode(&bytes).map_err(|error| with_context(error.to_string()))
+    let send = |name, payload| replica.transport.call(&peer, name, payload);
+    let response = REGISTRATION.call_through(send, &(), CALL_TIMEOUT).await;
+    response.map_err(|error| format!("replica {} at {}: {error}", other.id, peer.endpoint))
 }
 
 /// Registers a founder's id once it has data, retrying indefinitely.
@@ -131,7 +112,8 @@ pub(crate) async fn register_founder(replica: Arc<Replica>) {
 
 /// Registers and returns an id that no replica has ever had.
 pub(crate) async fn next_id(replica: &Replica) -> Result<ReplicaId, ProposeError> {
-    for _ in 0..limits::UPDATE_RETRIES {
+    let mut attempts = limits::UPDATE_POLICY.start();
+    while attempts.next().await {
         let snapshot = replica.machine.store.snapshot();
         let assigned_ids = assigned_ids(&snapshot);
         let highest = replica.nodes().into_keys().chain(assigned_ids).max();

@@ -8,7 +8,6 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy, NetworkPolicyPeer};
 use k8s_openapi::api::storage::v1::CSIDriver;
-use kontiki_apimachinery::cluster_settings;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::selector::LabelSelector;
@@ -192,7 +191,7 @@ fn refuses_inline_volumes(object: &Value) -> Result<bool> {
 
 fn reserves_hosts(object: &Value) -> Result<bool> {
     let map = ConfigMap::decode(object)?;
-    Ok(name_of(&map) == cluster_settings::NAME
+    Ok(name_of(&map) == kontiki_settings::NAME
         && map.data.is_some_and(|it| it.contains_key("reserved-hosts")))
 }
 

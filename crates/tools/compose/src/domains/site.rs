@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::networking::v1::Ingress;
-use kontiki_apimachinery::cluster_settings;
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
 use serde_json::json;
@@ -116,8 +115,8 @@ pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Resu
 }
 
 async fn has_acme_issuer(cluster: &Cluster, domain: &Domain) -> Result<bool> {
-    let namespace = cluster_settings::NAMESPACE;
-    let name = cluster_settings::NAME;
+    let namespace = kontiki_settings::NAMESPACE;
+    let name = kontiki_settings::NAME;
     let path = format!("/api/v1/namespaces/{namespace}/configmaps/{name}");
     let response = cluster.objects.send("GET", &path, None).await?;
     match response.code {

@@ -5,13 +5,13 @@
 //! it looks up the PriorityClass; it also applies to pods that controllers create. The
 //! ServiceAccount plugin may have to wait for the account, so it lives in the API server.
 
-use kontiki_apimachinery::cluster_settings::{self, ClusterSettings};
 use kontiki_apimachinery::json::{
     Fields, default_if_null, ensure_object, find, int, is_unset, object_mut, text,
 };
 use kontiki_apimachinery::messages::MISSING_PRIORITY_CLASS;
 use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_scheme::admission::{AdmissionContext, Denied};
+use kontiki_settings::ClusterSettings;
 use serde_json::{Value, json};
 
 use crate::cluster::priority_class;
@@ -32,8 +32,8 @@ pub fn admit_tolerations(pod: &mut Value, admission: &AdmissionContext<'_>) {
     if admission.subresource.is_some() {
         return;
     }
-    let namespace = cluster_settings::NAMESPACE;
-    let name = cluster_settings::NAME;
+    let namespace = kontiki_settings::NAMESPACE;
+    let name = kontiki_settings::NAME;
     let Some(config_map) = admission.objects.get(CONFIG_MAPS, namespace, name) else {
         return;
     };

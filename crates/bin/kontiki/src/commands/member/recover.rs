@@ -92,7 +92,7 @@ pub async fn run(args: Args) -> Result<()> {
     );
     println!(
         "  Backups in the cluster's settings are paused until you run\n  `{}`.",
-        kontiki_server::cluster_settings::resume_backups_command(&cluster_id)
+        kontiki_replica_settings::resume_backups_command(&cluster_id)
     );
     Ok(())
 }

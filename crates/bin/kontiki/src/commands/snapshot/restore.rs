@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_apimachinery::time;
+use kontiki_backups::Source;
 use kontiki_config::identity::{IDENTITY, Identity};
 use kontiki_config::{INHERITED, InheritedSettings, PKI, STORE, ServerConfig};
 use kontiki_consensus::KEYRING_FILE;
@@ -12,8 +13,7 @@ use kontiki_consensus::offline::{self, Keys};
 use kontiki_io::output::Progress;
 use kontiki_io::{files, output};
 use kontiki_replication::Member;
-use kontiki_server::backup::{self, Source};
-use kontiki_server::{cluster_settings, next_cluster_id};
+use kontiki_server::{next_cluster_id, shared_address_flags};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -138,7 +138,7 @@ fn print_next_steps(args: &Args, restored: &Restored, cluster_id: &str) {
         println!("To take over the old cluster's address, add `{flags}`.");
     }
     if restored.paused_backups.is_some() && !args.no_backups {
-        let command = cluster_settings::resume_backups_command(cluster_id);
+        let command = kontiki_replica_settings::resume_backups_command(cluster_id);
         println!("To continue the backups at that destination, run `{command}`.");
     }
     if !restored.has_keys {
@@ -172,7 +172,7 @@ fn create_data_dir(
     let (_, keys) = offline::restore(file, &to.join(STORE), cluster_id, member)?;
     save_keys(&to.join(PKI), &keys)?;
     let state = offline::read_state(&to.join(STORE), &to.join(PKI).join(KEYRING_FILE))?;
-    let (mut settings, mut warnings) = cluster_settings::from_snapshot(&state)?;
+    let (mut settings, mut warnings) = kontiki_replica_settings::from_snapshot(&state)?;
     settings.backup.take_if(|_| args.no_backups);
     warnings.extend(check_settings(&settings, to));
     settings.save(to)?;
@@ -182,9 +182,9 @@ fn create_data_dir(
     Ok(Restored {
         has_keys: !keys.is_empty(),
         settings,
-        paused_backups: cluster_settings::stored_destination(&state),
+        paused_backups: kontiki_replica_settings::stored_destination(&state),
         warnings,
-        shared_address_flags: cluster_settings::shared_address_flags(&state),
+        shared_address_flags: shared_address_flags(&state),
     })
 }
 
@@ -198,7 +198,7 @@ fn check_settings(settings: &InheritedSettings, to: &Path) -> Option<String> {
                 .to_owned(),
         );
     }
-    let error = backup::validate(settings.backup.as_ref()?).err()?;
+    let error = kontiki_backups::validate(settings.backup.as_ref()?).err()?;
     Some(format!(
         "the replica takes no backups unless you fix this before it starts: [backup] of {}: {error:#}",
         to.join(INHERITED).display()

@@ -2,7 +2,7 @@
 //! each node name.
 
 use kontiki_apiserver::authn::revocation::{Joined, RESOURCE, Record};
-use kontiki_base::limits::UPDATE_RETRIES;
+use kontiki_base::limits::UPDATE_POLICY;
 use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_grpc::{ClientIdentity, JoinNode};
@@ -50,7 +50,8 @@ impl JoinService {
         let name = &request.node_name;
         let csr = kontiki_pki::Request::parse(&request.csr_pem).map_err(bad_request)?;
         let key = Some(csr.key);
-        for _ in 0..UPDATE_RETRIES {
+        let mut attempts = UPDATE_POLICY.start();
+        while attempts.next().await {
             // The store is up to date, because the token was just read from it.
             let snapshot = self.consensus.store().snapshot();
             let subject = Subject::node(name).issued_at(snapshot.revision());

@@ -5,6 +5,7 @@ use kontiki_apimachinery::certificates::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::authn::revocation::{NODE_PREFIX, voiding_record};
+use kontiki_apiserver::server_context;
 use kontiki_apiserver::{PatchType, Target, WriteOptions};
 use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};
@@ -13,7 +14,6 @@ use kontiki_pki::{ADMIN_GROUP, NODE_GROUP, Subject};
 use serde_json::json;
 
 use super::{GatewayPoll, JoinService, bad_request, check_host, target};
-use crate::local_requests::server_context;
 
 /// The groups whose certificates are renewed.
 const RENEWABLE: [&str; 3] = [NODE_GROUP, GATEWAYS, ADMIN_GROUP];

@@ -1,6 +1,7 @@
 //! Takes a step of a rotation, and replaces the credentials that are stored as Secrets:
 //! ServiceAccount tokens and join tokens.
 
+use kontiki_apiserver::server_context;
 use kontiki_apiserver::{PatchType, Target, WriteOptions};
 use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Reason, Status};
@@ -8,7 +9,6 @@ use kontiki_pki::rotation::Step;
 
 use super::super::rotation;
 use super::{JoinService, internal, target};
-use crate::local_requests::server_context;
 
 impl JoinService {
     pub(super) async fn advance_rotation(&self) -> Result<Step, Status> {

@@ -91,7 +91,7 @@ impl ApiServer {
     /// The `iss` claim of new tokens.
     pub(crate) fn issuer_name(&self) -> String {
         let settings = cluster_settings(&self.store().snapshot());
-        settings.service_account_issuer.as_deref().unwrap_or(ISSUER).to_owned()
+        settings.service_account_issuer.clone()
     }
 
     /// The API's audiences, which are the default for new tokens. They always include the built-in

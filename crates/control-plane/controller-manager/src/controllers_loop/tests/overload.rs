@@ -88,7 +88,7 @@ async fn with_application(scenario: impl AsyncFnOnce(&LocalStore, &Options)) {
         scenario(&backend, &options).await;
     };
     tokio::select! {
-        ended = run(backend.clone(), options.clone(), LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        ended = run(fenced(backend.clone()), options.clone(), Duration::ZERO) => panic!("controllers ended: {ended:?}"),
         () = scenario => {}
     }
 }

@@ -66,7 +66,7 @@ async fn slow_webhook_of_one_namespace_holds_up_no_controller_in_another() {
     let admission = Arc::new(SlowWebhook(answers.subscribe()));
     let options = Options { only: Some(&["replicaset-controller"]), admission, ..options() };
     tokio::select! {
-        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        ended = run(fenced(backend.clone()), options, Duration::ZERO) => panic!("controllers ended: {ended:?}"),
         () = scenario => {}
     }
 }

@@ -6,11 +6,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kontiki_apimachinery::cluster_settings::NAMESPACE;
 use kontiki_apimachinery::json::lenient::text;
 use kontiki_base::resources::{CONFIG_MAPS, INGRESSES, SERVICES};
 use kontiki_findings::addresses::{ALLOCATIONS, REFUSALS_FIELD, Refusal};
 use kontiki_routes::gateway::GATEWAYS;
+use kontiki_settings::NAMESPACE;
 use kontiki_state::{Key, Snapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -10,9 +10,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kontiki_apimachinery::cluster_settings::AddressPool;
 use kontiki_apimachinery::json::lenient::text;
 use kontiki_base::fair_quota::Limits;
+use kontiki_settings::AddressPool;
 use serde_json::Value;
 
 use crate::framework::prelude::*;

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Node, Service};
-use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION;
 use kontiki_apimachinery::time::unix_ms;
 use kontiki_queries::cluster_settings;
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
+use kontiki_settings::FLOATING_IP_CONDITION;
 
 use super::node_addresses::{EXCLUDED, serving_nodes};
 use super::record::{Entry, Record};

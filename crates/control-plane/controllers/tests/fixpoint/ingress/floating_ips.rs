@@ -1,9 +1,9 @@
 //! The nodes that are chosen for floating IPs.
 
-use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION as HOOK;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::resources::{CONFIG_MAPS, INGRESSES, NODES};
 use kontiki_routes::NODE_CONDITION;
+use kontiki_settings::FLOATING_IP_CONDITION as HOOK;
 use serde_json::{Value, json};
 
 use super::gateways::{create_settings, object};

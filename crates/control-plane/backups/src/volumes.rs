@@ -1,0 +1,89 @@
+//! The replica's side of the backups of local volumes.
+//!
+//! ```text
+//! schedule ─┐
+//!           ├─▶ holds the claim's record ─▶ job ─tunnel─▶ agent
+//! endpoint ─┘                                └─▶ folder or S3
+//! ```
+//! Each claim has a replicated record, as scheduled snapshots do. The record ensures that only one
+//! replica backs up the claim at a time, and lets every replica report whether the claim's backups
+//! succeed.
+
+mod claims;
+mod endpoint;
+mod facts;
+mod images;
+mod job;
+mod key;
+mod maintenance;
+mod schedule;
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use kontiki_apimachinery::volumes::claim_reference;
+use kontiki_apiserver::{ApiServer, EventType};
+use kontiki_base::clock::{SharedClock, SystemClock};
+use kontiki_replication::SharedReplica;
+use serde_json::json;
+
+use self::claims::LocalClaim;
+use crate::catalog::Checker;
+use crate::policy::{Policy, VolumePolicy};
+use crate::settings::Settings;
+
+pub struct VolumeBackups {
+    settings: Arc<dyn Settings>,
+    /// The replica's name.
+    replica: String,
+    api: ApiServer,
+    consensus: SharedReplica,
+    clock: SharedClock,
+}
+
+impl VolumeBackups {
+    pub fn new(
+        settings: Arc<dyn Settings>,
+        api: &ApiServer,
+        consensus: &SharedReplica,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replica: settings.replica_name().to_owned(),
+            settings,
+            api: api.clone(),
+            consensus: consensus.clone(),
+            clock: SystemClock::shared(),
+        })
+    }
+
+    /// Fails if this replica backs up no volumes. It can still report the claims' status then.
+    fn policy(&self) -> Result<Arc<VolumePolicy>> {
+        self.settings.backup_policy().and_then(|it| it.volumes.clone()).with_context(|| {
+            format!(
+                "the setting backup.volumes is not in effect, and the replica {} has no \
+                 [backup.volumes] table (docs/operate/volume-backups.md)",
+                self.replica
+            )
+        })
+    }
+
+    fn snapshot_policy(&self) -> Result<Arc<Policy>> {
+        self.settings.backup_policy().with_context(|| {
+            format!(
+                "the setting backup.to is not in effect, and the replica {} has no [backup] table \
+                 (docs/operate/backups.md)",
+                self.replica
+            )
+        })
+    }
+
+    fn checker<'a>(&'a self, policy: &'a Policy) -> Checker<'a> {
+        policy.checker(&self.consensus, &self.replica)
+    }
+
+    async fn warn(&self, local: &LocalClaim, reason: &str, message: &str) {
+        let source = json!({"component": "volume-backup", "host": self.replica});
+        let claim = claim_reference(&local.claim);
+        self.api.record_own_event(&claim, source, EventType::Warning, reason, message).await;
+    }
+}

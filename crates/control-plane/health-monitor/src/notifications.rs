@@ -1,0 +1,99 @@
+//! Runs the notifier while this replica is the leader, and marks the findings that are silenced.
+
+mod endpoint;
+mod host;
+mod records;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kontiki_apiserver::ApiServer;
+use kontiki_base::clock::SystemClock;
+use kontiki_findings::Report;
+use kontiki_notifier::{Network, Notifier, Reports};
+use kontiki_replica_settings::LiveSettings;
+use kontiki_replication::{Fenced, SharedReplica, while_leader};
+use parking_lot::Mutex;
+
+pub use self::endpoint::handler;
+use self::host::Leader;
+
+pub(crate) struct Notifications(Arc<Shared>);
+
+struct Shared {
+    consensus: SharedReplica,
+    api: ApiServer,
+    settings: Arc<LiveSettings>,
+    /// The notifier of the current term, or `None` on a follower.
+    notifier: Mutex<Option<Arc<Notifier>>>,
+    /// The names of the checks in the last report.
+    checks: Mutex<BTreeSet<String>>,
+}
+
+impl Notifications {
+    pub(crate) fn new(
+        consensus: &SharedReplica,
+        api: &ApiServer,
+        settings: &Arc<LiveSettings>,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            consensus: consensus.clone(),
+            api: api.clone(),
+            settings: settings.clone(),
+            notifier: Mutex::default(),
+            checks: Mutex::default(),
+        });
+        endpoint::serve_calls(&shared);
+        Self(shared)
+    }
+
+    /// Marks the findings that are silenced, and adds the check of the notifications themselves.
+    pub(crate) fn annotate(&self, report: &mut Report) {
+        let Shared { consensus, settings, notifier, checks, .. } = &*self.0;
+        let notifier = notifier.lock().clone();
+        if let Some(notifier) = notifier {
+            notifier.check(&settings.notify().borrow(), report);
+        }
+        records::silences(&consensus.store().snapshot()).mark(report);
+        *checks.lock() = report.checks.iter().map(|it| it.check.as_str().to_owned()).collect();
+    }
+
+    /// Runs until it is aborted. A report is `None` while this replica is not the leader.
+    pub(crate) async fn run(&self, reports: Reports) {
+        let consensus = &self.0.consensus;
+        let lead = |store| self.lead(store, reports.clone());
+        while_leader(consensus.clone(), consensus.leadership(), lead).await;
+    }
+
+    /// Returns only if the replica stops.
+    async fn lead(&self, store: Fenced<SharedReplica>, mut reports: Reports) {
+        let Shared { consensus, api, settings, .. } = &*self.0;
+        // A leader has applied all entries of earlier terms, so this is its predecessor's last
+        // record.
+        let record = records::sent(&consensus.store().snapshot());
+        let now_ms = SystemClock::shared().unix_ms();
+        let notifier = Arc::new(Notifier::new(record, consensus.cluster_id(), now_ms));
+        *self.0.notifier.lock() = Some(notifier.clone());
+        let _remove = RemoveNotifier(&self.0);
+        // A report may be left from an earlier term.
+        reports.mark_unchanged();
+        let host = Leader { store, api };
+        let mut configs = settings.notify();
+        loop {
+            let config = configs.borrow_and_update().clone();
+            tokio::select! {
+                () = notifier.run(&config, &host, &Network, &mut reports) => return,
+                Ok(()) = configs.changed() => {}
+            }
+        }
+    }
+}
+
+/// Removes the notifier when its term ends.
+struct RemoveNotifier<'a>(&'a Shared);
+
+impl Drop for RemoveNotifier<'_> {
+    fn drop(&mut self) {
+        *self.0.notifier.lock() = None;
+    }
+}

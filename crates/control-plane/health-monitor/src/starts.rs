@@ -1,0 +1,184 @@
+//! Remembers when each finding began: from round to round, and in a replicated record for the next
+//! leader.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_findings::{Finding, Report};
+use kontiki_replication::{IfUndecodable, ReplicatedStore, SharedReplica};
+use kontiki_state::Snapshot;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::limit::MAX_FINDINGS;
+
+/// Without this record, findings only seem to have begun later than they did.
+const RECORD: kontiki_replication::Record<Record> =
+    kontiki_replication::Record::new("finding-starts", IfUndecodable::SetAside);
+/// A finding that comes back keeps its start if it was absent for at most this many rounds, or at
+/// most for `MAX_GAP_MS`. Requests add rounds and the pacer delays them, so both are needed.
+const MAX_GAP_ROUNDS: u32 = 2;
+const MAX_GAP_MS: u64 = 25_000;
+/// The same time while the finding's check is incomplete, so that its absence means little.
+const MAX_UNCHECKED_GAP_MS: u64 = 600_000;
+/// Beyond this number, absent findings are forgotten at once.
+const MAX_ENTRIES: usize = 2 * MAX_FINDINGS;
+/// A round does not wait longer for the record, so that it also ends if the disks are full.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Record {
+    /// A restored cluster has another id, and ignores the record in its snapshot.
+    cluster_id: String,
+    /// By the id of the finding.
+    since_unix_ms: BTreeMap<String, u64>,
+}
+
+struct Entry {
+    since_unix_ms: u64,
+    seen_unix_ms: u64,
+    n_missed_rounds: u32,
+    /// When the finding was last the effect of another; 0 if it never was.
+    effect_unix_ms: u64,
+}
+
+impl Entry {
+    fn new(since_unix_ms: u64, seen_unix_ms: u64) -> Self {
+        Self { since_unix_ms, seen_unix_ms, n_missed_rounds: 0, effect_unix_ms: 0 }
+    }
+}
+
+/// The entries by the id of their finding.
+#[derive(Default)]
+pub(crate) struct Starts(BTreeMap<String, Entry>);
+
+impl Starts {
+    /// Continues where the last leader has stopped. This replica must be up to date.
+    pub(crate) fn load(consensus: &SharedReplica, now_ms: u64) -> Self {
+        let entry = |(id, since_unix_ms)| (id, Entry::new(since_unix_ms, now_ms));
+        let recorded = read_record(&consensus.store().snapshot(), consensus.cluster_id());
+        Self(recorded.into_iter().map(entry).collect())
+    }
+
+    pub(crate) fn contains(&self, finding: &Finding) -> bool {
+        self.0.contains_key(&finding.id())
+    }
+
+    /// Gives each finding the earliest start that is known of it. If a finding outlasts its cause,
+    /// its hold begins anew, so that it is not sent while things recover.
+    pub(crate) fn update(&mut self, report: &mut Report) {
+        let now_ms = report.checked_unix_ms;
+        for entry in self.0.values_mut() {
+            entry.n_missed_rounds = entry.n_missed_rounds.saturating_add(1);
+        }
+        for finding in &mut report.findings {
+            let entry = self.0.entry(finding.id()).or_insert(Entry::new(now_ms, now_ms));
+            (entry.seen_unix_ms, entry.n_missed_rounds) = (now_ms, 0);
+            if finding.since_unix_ms != 0 {
+                entry.since_unix_ms = entry.since_unix_ms.min(finding.since_unix_ms);
+            }
+            finding.since_unix_ms = entry.since_unix_ms;
+            if finding.caused_by.is_some() {
+                entry.effect_unix_ms = now_ms;
+            } else {
+                let as_effect_s = entry.effect_unix_ms.saturating_sub(entry.since_unix_ms) / 1000;
+                finding.hold_seconds = finding.hold_seconds.saturating_add(as_effect_s);
+            }
+        }
+        let is_full = self.0.len() > MAX_ENTRIES;
+        self.0.retain(|id, entry| match entry.n_missed_rounds {
+            0 => true,
+            _ if is_full => false,
+            1..=MAX_GAP_ROUNDS => true,
+            _ => now_ms.saturating_sub(entry.seen_unix_ms) <= max_gap_ms(report, id),
+        });
+    }
+
+    /// Writes the record if it differs from the stored one. The store's quota does not apply to it.
+    pub(crate) async fn save(&self, store: &dyn ReplicatedStore, cluster_id: &str) -> Result<()> {
+        let starts = self.0.iter().map(|(id, entry)| (id.clone(), entry.since_unix_ms));
+        let record = Record { cluster_id: cluster_id.to_owned(), since_unix_ms: starts.collect() };
+        let snapshot = store.store().snapshot();
+        if record.since_unix_ms == read_record(&snapshot, cluster_id) {
+            return Ok(());
+        }
+        let write = async { RECORD.write(store, RECORD.revision(&snapshot), &record).await };
+        let is_stored = timeout(SAVE_TIMEOUT, write).await.context("the write has timed out")??;
+        ensure!(is_stored, "the record has changed meanwhile");
+        Ok(())
+    }
+}
+
+fn max_gap_ms(report: &Report, id: &str) -> u64 {
+    if report.would_list(id) { MAX_GAP_MS } else { MAX_UNCHECKED_GAP_MS }
+}
+
+fn read_record(snapshot: &Snapshot, cluster_id: &str) -> BTreeMap<String, u64> {
+    let own = RECORD.read_or_log(snapshot).filter(|record| record.cluster_id == cluster_id);
+    own.map(|record| record.since_unix_ms.clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_findings::{Check, ObjectRef, Severity};
+
+    use super::*;
+
+    /// Runs rounds at the given seconds. A round has the finding if it has the start that the check
+    /// gives. Returns the finding's start in the last round, in seconds.
+    fn start_after(rounds: &[(u64, Option<u64>)], unchecked: &[&str]) -> u64 {
+        let mut starts = Starts::default();
+        let mut report = Report::default();
+        let finding = Finding::new(Check::NODES, ObjectRef::node("a"), Severity::Error, "", "", "");
+        for (now_s, given_s) in rounds {
+            let findings = Vec::from_iter(given_s.map(|it| finding.clone().with_since(it * 1000)));
+            report = Report { checked_unix_ms: now_s * 1000, findings, ..Report::default() };
+            report.add_check(Check::NODES, "").extend(unchecked.iter().map(|it| it.to_string()));
+            starts.update(&mut report);
+        }
+        report.findings[0].since_unix_ms / 1000
+    }
+
+    #[test]
+    fn start_is_the_earliest_known_time_and_never_in_the_future() {
+        assert_eq!(start_after(&[(100, Some(0)), (110, Some(0))], &[]), 100);
+        assert_eq!(start_after(&[(100, Some(90)), (110, Some(105))], &[]), 90);
+        assert_eq!(start_after(&[(100, Some(0)), (110, Some(50))], &[]), 50);
+        assert_eq!(start_after(&[(100, Some(999))], &[]), 100);
+    }
+
+    #[test]
+    fn hold_begins_anew_when_a_finding_outlasts_its_cause() {
+        let mut starts = Starts::default();
+        let replica = ObjectRef::replica("a");
+        let own = Finding::new(Check::REPLICAS, replica, Severity::Error, "", "", "");
+        let effect = Finding { caused_by: Some(ObjectRef::node("a")), ..own.clone() };
+        let rounds = [(100, &effect), (400, &effect), (410, &own), (420, &own)];
+        let due_s = rounds.map(|(now_s, finding)| {
+            let findings = vec![finding.clone().with_hold(Duration::from_secs(60))];
+            let mut report =
+                Report { checked_unix_ms: now_s * 1000, findings, ..Report::default() };
+            starts.update(&mut report);
+            report.findings[0].since_unix_ms / 1000 + report.findings[0].hold_seconds
+        });
+        assert_eq!(due_s, [160, 160, 460, 460]);
+    }
+
+    #[test]
+    fn start_survives_short_gaps_only() {
+        for (absent_at, unchecked, expected) in [
+            (&[200, 300][..], &[][..], 100),
+            (&[101, 102, 103, 104], &[], 100),
+            (&[110, 120, 130], &[], 1000),
+            (&[110, 120, 130], &["a node does not answer"], 100),
+            (&[110, 120, 900], &["a node does not answer"], 1000),
+        ] {
+            let mut rounds = vec![(100, Some(0))];
+            rounds.extend(absent_at.iter().map(|now_s| (*now_s, None)));
+            rounds.push((1000, Some(0)));
+            assert_eq!(start_after(&rounds, unchecked), expected, "{absent_at:?}");
+        }
+    }
+}

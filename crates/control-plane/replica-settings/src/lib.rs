@@ -1,0 +1,31 @@
+//! A replica's side of the cluster settings, which `kontiki-settings` declares.
+//!
+//! Replicas apply the settings of backups, notifications, OIDC and a few others themselves. A value
+//! takes this way from `kontiki config set` to `kontiki config list`:
+//!
+//! ```text
+//! write ─▶ admission ─▶ ConfigMap, Secrets and approval ─▶ stored ─▶ live ─▶ describe ─▶ report
+//! ```
+//!
+//! `recorder` also keeps the cluster-wide keys of the replicas' config files in the store, so that a
+//! restore can bring them back.
+
+mod admission;
+mod approval;
+mod assumed;
+mod describe;
+mod live;
+mod notify;
+mod oidc;
+mod recorder;
+mod report;
+mod scheduling;
+mod stored;
+mod values;
+
+pub use self::approval::resume_backups_command;
+pub use self::live::LiveSettings;
+pub use self::oidc::OidcSources;
+pub use self::recorder::{Recorder, from_snapshot, inherit};
+pub use self::stored::stored_destination;
+pub use self::values::Parsed;

@@ -1,0 +1,27 @@
+//! Everything that the background work of a replica needs from consensus, behind one handle.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+
+use crate::{CallError, CallStream, Peers, ReplicaId, ReplicatedStore};
+
+pub type SharedReplica = Arc<dyn Replica>;
+
+/// A running replica: its copy of the store, its view of the other replicas, and its disk.
+pub trait Replica: ReplicatedStore + Peers {
+    /// The full ID of the cluster. It changes with each restore and recovery.
+    fn cluster_id(&self) -> &str;
+
+    /// The free space on the disk of a member, or `None` if the member does not report it.
+    fn free_bytes(&self, id: ReplicaId) -> BoxFuture<'_, Option<u64>>;
+
+    /// Streams a snapshot file of the current state. `key_files` maps the names of the cluster's
+    /// key files to their contents, which the snapshot includes.
+    fn save_snapshot(
+        &self,
+        now_unix_ms: u64,
+        key_files: BTreeMap<String, String>,
+    ) -> BoxFuture<'_, Result<CallStream, CallError>>;
+}
