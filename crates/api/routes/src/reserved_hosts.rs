@@ -6,8 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_apimachinery::cluster_settings;
-
 use crate::{Host, HostMap, Listener, Problem, ProblemKind, Routes, Rule};
 
 /// The namespaces that may use each host. The most specific pattern decides.
@@ -73,7 +71,7 @@ impl ReservedHosts {
     /// Checks whether a namespace may take over a port or an address at which all hosts are served.
     /// Returns the reason if it may not. The namespace that holds the cluster settings always may.
     pub fn refuses_takeover(&self, namespace: &str) -> Option<String> {
-        if namespace == cluster_settings::NAMESPACE {
+        if namespace == kontiki_apimachinery::meta::SYSTEM_NAMESPACE {
             return None;
         }
         let mut reserved = self.setting.iter();

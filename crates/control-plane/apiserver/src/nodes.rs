@@ -5,6 +5,7 @@
 //! - resource metrics and their history
 //! - the logs of deleted pods
 
+mod client;
 pub(crate) mod heartbeats;
 pub(crate) mod kept_logs;
 pub(crate) mod kubelets;

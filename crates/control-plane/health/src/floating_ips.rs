@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_apimachinery::cluster_settings::FLOATING_IP_CONDITION;
 use kontiki_base::resources::NODES;
 use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity, reasons};
 use kontiki_queries::{POOL_ADDRESSES_FIELD, cluster_settings, pool_addresses_key};
+use kontiki_settings::FLOATING_IP_CONDITION;
 use kontiki_state::Object;
 use serde::Deserialize;
 

@@ -36,7 +36,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::cluster::{Cluster, Event};
 
 /// The namespace of the issuer's own objects.
-const SYSTEM_NAMESPACE: &str = kontiki_apimachinery::cluster_settings::NAMESPACE;
+const SYSTEM_NAMESPACE: &str = kontiki_settings::NAMESPACE;
 
 /// Runs the issuer until the future is dropped. If `local_by_default` is set and the cluster
 /// settings name no issuer, the local CA signs stand-in certificates for missing Secrets.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use http::Method;
 use kontiki_base::resources::{EVENTS, NAMESPACES, NODES, PODS};
 use kontiki_base::status::{Reason, Status};
 use kontiki_kept_logs::{ANY_POD, Filter, KeptLogList, NODE_PATH};
@@ -103,9 +104,9 @@ impl ApiServer {
     /// or an older agent.
     async fn kept_on_node(&self, node: &str, filter: &Filter) -> Option<KeptLogList> {
         let path = format!("{NODE_PATH}?{}", filter.to_query());
-        let request = self.get_from_node(node, &path, RESPONSE_BYTES);
-        let response = tokio::time::timeout(NODE_TIMEOUT, request).await.ok()?.ok()?;
-        let mut list: KeptLogList = serde_json::from_value(response).ok()?;
+        let client = self.node_client();
+        let call = client.request(node, Method::GET, &path).timeout(NODE_TIMEOUT);
+        let mut list: KeptLogList = call.receive(RESPONSE_BYTES).await.ok()?;
         list.items.retain(|pod| filter.matches(pod));
         // The node may have been renamed since it wrote the pod's file.
         list.items.iter_mut().for_each(|pod| node.clone_into(&mut pod.node));

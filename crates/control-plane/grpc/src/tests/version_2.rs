@@ -116,7 +116,14 @@ impl FindingsSource for FullReport {
     fn report(&self, _: Freshness) -> BoxFuture<'_, Result<Arc<Report>, Status>> {
         let object = ObjectRef::node(&"n".repeat(253));
         let text = "x".repeat(2048);
-        let finding = kontiki_findings::testing::finding(Check::NODES, object, Severity::Error, "Down", &text, &text);
+        let finding = kontiki_findings::testing::finding(
+            Check::NODES,
+            object,
+            Severity::Error,
+            "Down",
+            &text,
+            &text,
+        );
         let report = Report { findings: vec![finding; 1000], ..Report::default() };
         async { Ok(Arc::new(report)) }.boxed()
     }

@@ -1,9 +1,9 @@
 //! The check `settings`. It verifies that all replicas use the same settings, and that the stored
 //! settings are in effect.
 
-use kontiki_apimachinery::cluster_settings::is_replica_key;
 use kontiki_client::settings::{ReplicaState, Row, Settings, Source, disagree};
 use kontiki_findings::{Check, Finding, ObjectRef, Reason, Report, reasons};
+use kontiki_settings::is_replica_key;
 
 use crate::facts::Facts;
 use crate::facts::machines::{LONG_HOLD, Machines, summarize_unchecked};

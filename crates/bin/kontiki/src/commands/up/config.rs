@@ -11,7 +11,6 @@ use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
 use kontiki_local::settings::Settings;
 
-
 pub struct CheckedConfig {
     file: ConfigFile,
     configs: Configs,

@@ -14,7 +14,6 @@ use kontiki_local::layout::Layout;
 use kontiki_local::settings::{ContainerSettings, Folder, Settings};
 use kontiki_local_engine::{docker, location};
 
-
 #[derive(Debug, Default, clap::Args)]
 pub struct ContainerArgs {
     /// Run the nodes in containers. This is automatic for users other than root, and for a Docker
