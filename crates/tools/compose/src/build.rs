@@ -335,7 +335,7 @@ mod tests {
         );
         assert_eq!(
             warnings.into_vec(),
-            ["services.web.build.sbom is ignored: the image is built without it"]
+            ["services.web.build.sbom is ignored: the image is built without this option"]
         );
     }
 
