@@ -1,7 +1,7 @@
-# services.db.volumes: the node that runs the service mounts its own /srv/shop/init
-# services.api.tmpfs: its files stay when the container restarts, until it is replaced
+# services.db.volumes: these paths are mounted from the node that runs the service: /srv/shop/init
+# services.api.tmpfs: the files in a tmpfs stay when the container restarts. They are only removed when the container is replaced.
 # services.web.logging is ignored: output goes to the node's rotated log, which `kontiki compose logs` shows
-# services.web.deploy.update_config: an update stops a container before it starts the next, because both need the same ports of their node
+# services.web.deploy.update_config: an update stops the old container before it starts the new one, because both need the same ports of their node
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

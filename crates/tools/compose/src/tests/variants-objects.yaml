@@ -4,11 +4,11 @@
 # services.confined.ulimits: memlock adds the capability IPC_LOCK, which the Pod Security levels baseline and restricted forbid
 # services.confined.sysctls: the service only starts on nodes that have net.core.somaxconn in `allowed-unsafe-sysctls`
 # services.confined.ports: ports on 192.0.2.1 are only open if the node that runs the service has that address
-# services.privileged.volumes: the node that runs the service mounts its own /srv/a, /nonexistent, /srv/c
-# services.stateful.tmpfs: its files stay when the container restarts, until it is replaced
-# services.stateful.configs.uid: /etc/text belongs to root instead, and all users of the container can read it
-# services.guest.network_mode: it is a container in the pod of stateful, so it starts without waiting for that service, and is scaled and replaced with it
-# services.surging.deploy.resources.reservations: only as much cpu as the limit is reserved
+# services.privileged.volumes: these paths are mounted from the node that runs the service: /srv/a, /nonexistent, /srv/c
+# services.stateful.tmpfs: the files in a tmpfs stay when the container restarts. They are only removed when the container is replaced.
+# services.stateful.configs.uid: this key is ignored: /etc/text belongs to root, and all users of the container can read it
+# services.guest.network_mode: this service runs as a container in the pod of stateful. It starts without waiting for stateful, and is scaled and replaced with it.
+# services.surging.deploy.resources.reservations: the reservation of cpu is higher than the limit, so only the limit is reserved
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
