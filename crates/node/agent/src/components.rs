@@ -417,8 +417,6 @@ impl Components {
         let watcher = NeighbourWatcher {
             network: Arc::clone(&self.network),
             api_client: Arc::clone(&self.api_client),
-            // `linux_network` configures CNI on every real node.
-            has_plugins: true,
             report,
             traffic: Arc::clone(&self.traffic),
             on_endpoints_changed: Box::new(move || network_changed.notify_one()),

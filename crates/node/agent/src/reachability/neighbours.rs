@@ -53,9 +53,6 @@ const TCP_PORT: u16 = 10250;
 pub struct NeighbourWatcher {
     pub network: Arc<NetworkManager>,
     pub api_client: Arc<ApiClient>,
-    /// Whether CNI plugins provide the pod network. If so, the bridges of other nodes are not
-    /// pinged.
-    pub has_plugins: bool,
     pub report: watch::Sender<NeighbourReport>,
     pub traffic: Arc<Traffic>,
     /// Called after endpoints in the cache have changed.
@@ -109,11 +106,18 @@ impl NeighbourWatcher {
         }
     }
 
+    /// Whether CNI plugins provide the pod network. If so, the bridges of other nodes are not
+    /// pinged. This can change while the agent runs.
+    fn has_plugins(&self) -> bool {
+        !self.network.pod_network.is_built_in()
+    }
+
     /// Chooses the neighbours again. Returns the number of nodes in the cluster.
     fn select(&self, neighbours: &mut Neighbours) -> usize {
         let NetworkManager { node, cache, pod_network, .. } = &*self.network;
+        let has_plugins = self.has_plugins();
         let (mut chosen, n_nodes) = successors(cache, &node.name, |object, neighbour| {
-            if self.has_plugins {
+            if has_plugins {
                 return neighbour.ip != node.ip() && !neighbour.ip.is_loopback();
             }
             // Hollow nodes announce no pod network.
@@ -142,7 +146,7 @@ impl NeighbourWatcher {
         }
         let own = self.network.cache.get(resources::NODES, "", &self.network.node.name);
         let pod_cidr =
-            if self.has_plugins { None } else { own.and_then(member).map(|it| it.pod_cidr) };
+            if self.has_plugins() { None } else { own.and_then(member).map(|it| it.pod_cidr) };
         if pingers.bridge.as_ref().map(|(pods, _)| *pods) != pod_cidr {
             pingers.bridge = pod_cidr.and_then(|pods| Some((pods, open(bridge_address(pods))?)));
         }
@@ -161,7 +165,7 @@ impl NeighbourWatcher {
         let mut attempts = Vec::new();
         for (name, neighbour) in neighbours {
             if neighbour.is_ready && neighbour.liveness.is_silent() && self.has_session() {
-                let ip = if self.has_plugins {
+                let ip = if self.has_plugins() {
                     neighbour.ip
                 } else {
                     probe::address(neighbour.pod_cidr)
