@@ -109,7 +109,7 @@ async fn plan_foresees_what_apply_accepts_and_rejects() {
     let (code, unchanged) = plan(&cluster, &["-f", file]);
     assert_eq!((code, actions(&unchanged)), (Some(0), vec!["none"]));
     for (text, expected) in [
-        (last.replace("ConfigMap", "Configmap"), "did you mean ConfigMap in v1?"),
+        (last.replace("ConfigMap", "Configmap"), "Did you mean ConfigMap in v1?"),
         (last.replace("}}", "}, dat: {}}"), "unknown field \"dat\" (did you mean \"data\"?)"),
         (last.replace("}}", "}, data: {a: 1}}"), "data: expected a string, found a number"),
     ] {

@@ -54,8 +54,7 @@ pub async fn run(world: Arc<World>, id: Id) {
             local_certificates: false,
             only: Some(CONTROLLERS),
         };
-        let leadership = local.consensus().leadership();
-        let running = kontiki_controller_manager::run(local.clone(), leadership, options);
+        let running = kontiki_controller_manager::run(local.clone(), options);
         tokio::select! {
             biased;
             () = local.until_ended() => {}

@@ -1,7 +1,6 @@
 //! Tests of the parsers of the cluster-wide settings.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use super::*;
 

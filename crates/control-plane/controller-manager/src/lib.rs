@@ -98,12 +98,15 @@ pub(crate) enum Ended {
     Fenced,
 }
 
-/// Spawns the manager, which runs the loops whenever this replica is the leader. It stops when
-/// consensus shuts down.
+/// Spawns the manager. It stops when consensus shuts down.
 pub fn start(consensus: impl ReplicatedStore + Peers + Clone, options: Options) -> JoinHandle<()> {
+    spawn(TaskKind::Controller, run(consensus, options))
+}
+
+/// Runs the loops whenever this replica is the leader, until consensus shuts down.
+pub async fn run(consensus: impl ReplicatedStore + Peers + Clone, options: Options) {
     let leadership = consensus.leadership();
-    let leading = while_leader(consensus, leadership, move |store| lead(store, options.clone()));
-    spawn(TaskKind::Controller, leading)
+    while_leader(consensus, leadership, |store| lead(store, options.clone())).await;
 }
 
 /// Runs the loops until one of them is fenced. They are separate tasks, so that a long scheduling

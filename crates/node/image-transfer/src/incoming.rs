@@ -93,7 +93,7 @@ impl Incoming {
                 return Err(Error::UnknownLayer(diff_id));
             }
             n_bytes = n_bytes.saturating_add(size);
-            n_entries = n_entries + 1;
+            n_entries += 1;
             if n_entries > self.description.layers.len() {
                 return Err(Error::Invalid(
                     "the transfer has more layers than the config lists".into(),

@@ -60,7 +60,7 @@ async fn key_rotation_completes_under_writes_and_on_a_restarted_replica() {
     let away = cluster.follower().await;
     cluster.stop(away).await;
     let leader = cluster.leader().await;
-    assert_eq!(cluster.get(leader).rotate_keys().await, Ok(1));
+    assert_eq!(cluster.get(leader).rotate_keys().await.unwrap(), 1);
     fill(&cluster, leader, 50..120).await;
     for replica in cluster.running() {
         let status = wait_migrated(replica, 1).await;
