@@ -1,4 +1,4 @@
-//! The macro that declares settings, and what a declaration tells about its key.
+//! The `settings!` macro, which declares settings, and the types that describe a declared key.
 
 /// One key, as `kontiki config` and the manual describe it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

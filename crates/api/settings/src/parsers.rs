@@ -10,10 +10,11 @@ use crate::error::{Error, invalid};
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const LETS_ENCRYPT_STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
-/// A shorter grace period would be within the time that an agent needs to change its replica.
+/// The shortest grace period. An agent must have time to switch to another replica before its node
+/// counts as lost.
 const MIN_GRACE_PERIOD: Duration = Duration::from_secs(15);
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(3600);
-/// The most lines of one key.
+/// The maximum number of lines in one value.
 const MAX_LINES: usize = 10_000;
 const MAX_STUB_SERVERS: usize = 8;
 
@@ -37,9 +38,9 @@ pub struct Disabled {
 pub enum Issuer {
     /// The URL of an ACME server's directory.
     Acme(String),
-    /// An authority of the cluster's own.
+    /// The cluster's own CA.
     Local,
-    /// Nobody, not even in a local cluster.
+    /// No certificates are issued, not even in a local cluster.
     Disabled,
 }
 
@@ -57,7 +58,7 @@ pub(crate) fn items(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty())
 }
 
-/// The first item of each line, and the others, of which there is at least one.
+/// Splits each line into its first item and the remaining items. Fails if a line has only one item.
 pub(crate) fn table<'a>(
     text: &'a str,
     expected: &'static str,
@@ -126,7 +127,8 @@ pub(crate) fn https_url(text: &str) -> Result<String, Error> {
     Ok(text.to_owned())
 }
 
-/// OpenID discovery appends a path to the issuer.
+/// Parses the URL of a token issuer. It may have no query or fragment, because OpenID discovery
+/// appends a path to it.
 pub(crate) fn issuer_url(text: &str) -> Result<String, Error> {
     if text.contains(['?', '#']) {
         return Err(invalid(text, "an https:// URL without a query or a fragment"));
@@ -159,7 +161,7 @@ pub(crate) fn email(text: &str) -> Result<String, Error> {
 }
 
 pub(crate) fn ca_bundle(text: &str) -> Result<String, Error> {
-    // The value is not quoted, because it may be a key that was pasted by mistake.
+    // The error does not quote the value, which may be a private key that was pasted by mistake.
     if !text.contains("-----BEGIN CERTIFICATE-----") || text.contains("PRIVATE KEY-----") {
         return Err(invalid("...", "certificates in PEM format, without a key"));
     }
@@ -187,7 +189,7 @@ pub(crate) fn disabled(text: &str) -> Result<Disabled, Error> {
 /// A DNS name in lower case, without its final dot.
 pub(crate) fn domain(text: &str) -> Result<String, Error> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
-    // Host files and private zones have names with underscores, which Kubernetes' names lack.
+    // Allow underscores. Kubernetes' names have none, but names in host files and private zones do.
     if !names::dns1123_subdomain(&name.replace('_', "x")).is_empty() {
         return Err(invalid(text, "a DNS name"));
     }

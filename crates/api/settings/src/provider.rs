@@ -34,9 +34,11 @@ pub(super) fn balancers(text: &str) -> Result<Vec<IpNet>, Error> {
         let address = |_| item.parse::<IpAddr>().map(|it| IpNet::from(it.to_canonical()));
         match item.parse::<IpNet>().or_else(address) {
             Err(_) => Err(invalid(item, "an address or a CIDR")),
-            Ok(network) if network.prefix_len() == 0 => {
-                Err(invalid(item, "only load balancers, or any client could choose its address"))
-            }
+            Ok(network) if network.prefix_len() == 0 => Err(invalid(
+                item,
+                "only the addresses of load balancers. With this range, any client could \
+                     forge its address.",
+            )),
             Ok(network) => Ok(network),
         }
     };

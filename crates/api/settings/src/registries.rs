@@ -16,7 +16,7 @@ pub const CREDENTIALS_SECRET: &str = "kontiki-registry-credentials";
 
 const MAX_HOSTS: usize = 256;
 const MAX_MIRRORS: usize = 8;
-/// A host becomes the name of a directory.
+/// The length limit of a host, which is used as the name of a directory.
 const MAX_HOST_BYTES: usize = 255;
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -45,7 +45,7 @@ fn host(text: &str) -> Result<String, Error> {
 
 fn url(text: &str) -> Result<RegistryUrl, Error> {
     if text.contains('@') {
-        // The value is not quoted, because it has a password.
+        // The error does not quote the value, which contains a password.
         return Err(invalid("...", "a URL without credentials, which belong in a Secret"));
     }
     let expected = "https://HOST or http://HOST";
@@ -55,7 +55,7 @@ fn url(text: &str) -> Result<RegistryUrl, Error> {
     }
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     host(authority)?;
-    // Other tools want the API's `/v2` in a mirror's URL.
+    // Ignore a leading `/v2`, which other tools require in a mirror's URL.
     let path = path.trim_end_matches('/');
     let path = path.strip_prefix("v2/").unwrap_or(if path == "v2" { "" } else { path });
     let image = format!("{authority}/{path}");
@@ -103,7 +103,7 @@ pub(super) fn insecure(text: &str) -> Result<BTreeMap<String, RegistryUrl>, Erro
 
 /// Lines of hosts, each followed by the certificates that these hosts are verified with.
 pub(super) fn ca_bundles(text: &str) -> Result<BTreeMap<String, String>, Error> {
-    // The value is not quoted, because it may be a key that was pasted by mistake.
+    // The error does not quote the value, which may be a private key that was pasted by mistake.
     let malformed =
         || invalid("...", "a line of hosts, then certificates in PEM format, and no key");
     let mut bundles = BTreeMap::<String, String>::new();
@@ -144,6 +144,6 @@ fn certificate<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<String> 
         }
     }
     let der = BASE64_STANDARD.decode(body.concat()).ok()?;
-    // A certificate is a sequence of ASN.1.
+    // A certificate in DER begins with the tag of an ASN.1 sequence.
     (der.first() == Some(&0x30)).then(|| format!("{BEGIN}\n{}\n{END}\n", body.join("\n")))
 }

@@ -1,9 +1,9 @@
-//! Keeps this replica's endpoints in the membership up to date, after a change of its config or of
-//! the machine's address.
+//! Keeps this replica's endpoints in the membership up to date when the config or the machine's
+//! address changes.
 //!
-//! An endpoint that the config states replaces the recorded one. An endpoint that was only detected
-//! does so when the recorded one has stopped working: a machine may have several addresses, or be
-//! known to the others by a name or through NAT.
+//! An endpoint that is set in the config always replaces the recorded endpoint. A detected endpoint
+//! replaces it only if the recorded endpoint has stopped working. The reason is that a machine may
+//! have several addresses, and the other replicas may know it by a name or through NAT.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How often the machine's address is compared with the membership.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Pause after the recorded endpoints turned out to work, although they are not the detected ones.
+/// The pause after finding that the recorded endpoints differ from the detected ones but still
+/// work.
 const WORKING_PAUSE: Duration = Duration::from_secs(4);
 /// A lasting problem is logged this often.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
@@ -27,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 struct Advertised {
     at_start: String,
     listen: SocketAddr,
-    /// Whether it was derived from `listen` rather than chosen by the operator.
+    /// Whether the endpoint was derived from `listen` rather than chosen by the operator.
     is_derived: bool,
 }
 
@@ -55,8 +56,8 @@ impl Advertised {
         desired
     }
 
-    /// Whether the recorded endpoint stays as long as it works. `initial` is this replica's entry
-    /// in `initial-members`.
+    /// Whether the recorded endpoint should be kept instead of `desired`, as long as it works.
+    /// `initial` is this replica's entry in `initial-members`.
     fn yields_to(&self, recorded: &str, desired: &str, initial: Option<&str>) -> bool {
         let leaves_loopback = is_loopback(recorded) && !is_loopback(desired);
         initial == Some(recorded) || (self.is_derived && !leaves_loopback)
@@ -81,8 +82,8 @@ struct Tracker {
     consensus: Consensus,
     peer: Advertised,
     api: Advertised,
-    /// Whether the leader has confirmed this replica's endpoints since the start. Its own
-    /// membership may be out of date.
+    /// Whether the leader has confirmed this replica's endpoints since the replica started. Until
+    /// then, the local copy of the membership may be out of date.
     is_confirmed: bool,
     last_warning: Option<Instant>,
 }
@@ -104,8 +105,9 @@ pub async fn run(config: ServerConfig, consensus: Consensus) {
             Ok(pause) => sleep(pause).await,
             Err(reason) => {
                 tracing::error!(
-                    "this replica runs on a copy of a data directory and takes no part in the cluster: {reason}. Stop it; to move \
-                     a replica, stop the original before you copy its data directory"
+                    "this replica runs on a copy of a data directory and takes no part in the \
+                     cluster: {reason}. Stop this replica. To move a replica, stop the original \
+                     before you copy its data directory."
                 );
                 return;
             }
@@ -132,8 +134,9 @@ impl Tracker {
                 pause = WORKING_PAUSE;
             } else if peer == *old_peer {
                 self.warn(&format!(
-                    "this replica is not reachable at {old_peer}. If the machine's address has changed, correct advertise and \
-                     advertise-peer in the config, or remove them, and run `systemctl restart kontiki@server`"
+                    "this replica is not reachable at {old_peer}. If the machine's address has \
+                     changed, correct advertise and advertise-peer in the config, or remove them, \
+                     and run `systemctl restart kontiki@server`."
                 ));
             }
         }
@@ -161,7 +164,8 @@ impl Tracker {
         Ok(pause)
     }
 
-    /// Called if the recorded peer endpoint still reaches this replica.
+    /// Resets `peer` and `api` to the recorded endpoints where those should be kept. Called only if
+    /// the recorded peer endpoint still reaches this replica.
     async fn keep_what_works(&self, recorded: &Member, peer: &mut String, api: &mut String) {
         let initial = self.config.initial_members.iter().find(|member| member.id == recorded.id);
         let old_peer = &recorded.peer_endpoint;
@@ -185,8 +189,8 @@ impl Tracker {
         tracing::info!(%old_peer, %old_api, %peer, %api, "the cluster has recorded this replica's new address");
         if api != self.config.advertise && api != old_api {
             tracing::warn!(
-                "unless the cluster has a shared address, this replica's kubeconfig still points to {}; run `systemctl \
-                 restart kontiki@server` to update it to {api}",
+                "unless the cluster has a shared address, this replica's kubeconfig still points \
+                 to {}. Run `systemctl restart kontiki@server` to update the kubeconfig to {api}.",
                 self.config.advertise
             );
         }

@@ -1,5 +1,5 @@
-//! The audit log as a file: parses the policy, and writes the records of the API server in the
-//! background.
+//! Writes the audit log to a file. It parses the audit policy, and writes the API server's audit
+//! events in a background task.
 
 mod file;
 

@@ -18,7 +18,7 @@ use kontiki_replica_settings::OidcSources;
 
 /// Time between two reads of a file.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-/// The same with `relaxed-timing`, as long as no file has changed.
+/// Replaces `POLL_PERIOD` with `relaxed-timing`, as long as no file has changed.
 const RELAXED_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 /// The accepted bearer tokens and OIDC issuers, and the files that they come from.
@@ -30,7 +30,7 @@ pub struct Authentication {
 }
 
 impl Authentication {
-    /// Loads both files. At the start, an unusable one is an error.
+    /// Loads both files at startup. Fails if either file is unusable.
     pub fn load(config: &ServerConfig) -> Result<Self> {
         let tokens = Arc::<Tokens>::default();
         let oidc = Arc::<OidcSources>::default();
@@ -90,7 +90,7 @@ fn read(path: &Path) -> Content {
 type Apply = Box<dyn Fn(&str) -> Result<()> + Send>;
 
 struct WatchedFile {
-    /// The config key that names it.
+    /// The config key that names the file.
     key: &'static str,
     path: PathBuf,
     apply: Apply,
@@ -127,7 +127,9 @@ impl WatchedFile {
             self.is_broken = applied.is_err();
             match applied {
                 Ok(()) => tracing::info!(file = %self.path.display(), "reloaded {}", self.key),
-                Err(error) => tracing::error!("{error:#}; its previous content stays in force"),
+                Err(error) => {
+                    tracing::error!("{error:#}. The previous content of the file stays in force.")
+                }
             }
         }
     }

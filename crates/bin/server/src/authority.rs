@@ -1,5 +1,5 @@
-//! A replica's view of the cluster's certificate authorities, and the certificates that it issues
-//! to itself.
+//! A replica's view of the cluster's certificate authorities (CAs), and the certificates that it
+//! issues to itself.
 
 mod facts;
 mod joins;
@@ -30,7 +30,7 @@ pub(crate) use signer::RevisionSigner;
 
 use super::directory::Addresses;
 
-/// The authorities of the cluster.
+/// The CAs of the cluster.
 pub struct Authorities {
     /// Verifies client certificates, including those that a gateway forwards.
     pub clients: ClientCerts,
@@ -40,13 +40,13 @@ pub struct Authorities {
     current: Mutex<Arc<Signers>>,
     /// The revision of the last rotation step that was adopted.
     followed: Mutex<Revision>,
-    /// See `digest_in_use`.
+    /// The value of [`Self::digest_in_use`].
     in_use: Mutex<String>,
-    /// See `follow_token_keys`.
+    /// The subscription of [`Self::follow_token_keys`].
     token_keys: OnceLock<Subscription>,
 }
 
-/// The current authorities. A rotation replaces them.
+/// The current CAs and the token key. A rotation replaces them.
 pub struct Signers {
     /// Signs the certificates of API servers, gateways, users and nodes.
     pub api: Arc<Authority>,
@@ -63,7 +63,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Authorities {
-    /// Reads them from the data directory. At a cluster's first start, generates them and an
+    /// Reads the CAs from the data directory. When a cluster first starts, generates the CAs and an
     /// administrator's kubeconfig.
     pub fn load(config: &ServerConfig) -> Result<Self> {
         let dir = config.data_dir.join(PKI);
@@ -78,7 +78,8 @@ impl Authorities {
             followed: Mutex::default(),
             token_keys: OnceLock::new(),
         };
-        // An existing kubeconfig lists the members, which are unknown until the state is loaded.
+        // Do not overwrite an existing kubeconfig yet. It lists the members, which are unknown
+        // until the store is loaded.
         if !authorities.kubeconfig.exists() {
             authorities.write_kubeconfig()?;
         }
@@ -100,13 +101,14 @@ impl Authorities {
         lock(&self.in_use).clone()
     }
 
-    /// Records that the listeners now present certificates that are valid under these authorities.
+    /// Records that the listeners now present certificates that are valid under these CAs.
     pub fn mark_in_use(&self, signers: &Signers) {
         *lock(&self.in_use) = kontiki_pki::bundle_digest(signers.api.cert_pem());
     }
 
-    /// Updates the key directory to the latest step of a rotation, and applies it. This is cheap if
-    /// nothing has changed, so callers that need the authorities for a given state call it first.
+    /// Writes the keys of the latest rotation step to the key directory, and starts using them. A
+    /// caller that needs the CAs as of `snapshot` calls this first. The call is cheap if nothing
+    /// has changed.
     pub fn follow(&self, snapshot: &Snapshot) -> Result<()> {
         let revision = rotation::revision(snapshot);
         let mut followed = lock(&self.followed);
@@ -119,8 +121,8 @@ impl Authorities {
         Ok(())
     }
 
-    /// Keeps the keys of ServiceAccount tokens in line with the rotation. They change while the
-    /// step is applied, because nodes request new tokens as soon as they hear of it.
+    /// Updates the keys of ServiceAccount tokens at each rotation step. The update runs while the
+    /// store applies the step, because nodes request new tokens as soon as they learn of the step.
     pub fn follow_token_keys(&self, store: &Store, issuer: Arc<TokenIssuer>) {
         let followed_store = store.clone();
         let followed = Mutex::new(0);
@@ -158,7 +160,7 @@ impl Authorities {
             self.clients.renew(signers.api.cert_pem())?;
             *lock(&self.current) = Arc::new(signers);
             let step = rotation.step.as_str();
-            tracing::info!(step, "the cluster's authorities have changed");
+            tracing::info!(step, "the cluster's certificate authorities have changed");
         }
         Ok(())
     }
@@ -193,8 +195,9 @@ impl Authorities {
         named.map(|(name, content)| (name.to_owned(), content.clone())).collect()
     }
 
-    /// The API's server certificate, renewed if necessary. During a rotation, the old one is used
-    /// until its authority is removed, because pods and kubeconfigs don't trust the new one yet.
+    /// The API's server certificate, renewed if necessary. During a rotation, the old certificate
+    /// is served until the old CA is removed, because pods and kubeconfigs do not trust the new CA
+    /// yet.
     pub fn server_pair(&self, config: &ServerConfig) -> Result<CertKeyPair> {
         let shared = lock(&self.addresses).hosts.clone();
         let hosts = [config.certificate_hosts(), shared].concat();
@@ -202,8 +205,8 @@ impl Authorities {
         self.current().api.ensure_served(&self.dir, "gateway", &subject)
     }
 
-    /// The digest of the authority that signed this replica's server certificate, which a joining
-    /// machine has to pin.
+    /// The digest of the CA that signed this replica's server certificate, which a joining machine
+    /// has to pin.
     pub fn pinned_digest(&self) -> Result<String> {
         let server_cert = files::read(&self.dir.join("gateway.crt"))?;
         let server_cert = kontiki_pki::first_der(&server_cert)?;
@@ -211,7 +214,7 @@ impl Authorities {
         let mut all = kontiki_pki::each_pem(current.api.cert_pem());
         let signer = all.find(|ca| kontiki_pki::is_signed_by(&server_cert, ca).unwrap_or(false));
         kontiki_pki::digest_of_pem(
-            signer.context("gateway.crt is not signed by an authority of this cluster")?,
+            signer.context("gateway.crt is not signed by a CA of this cluster")?,
         )
     }
 

@@ -1,5 +1,5 @@
-//! The directory of replicas: which of them serve, at which addresses, and which one holds the
-//! virtual IP.
+//! The directory of replicas. It lists which replicas serve, at which addresses, and which replica
+//! holds the virtual IP.
 //!
 //! ```text
 //! every replica ──report──▶ leader ──writes──▶ directory ─┬─▶ endpoints of the Service `kubernetes`
@@ -8,7 +8,9 @@
 //!                                                         ├─▶ the store's quota (`quota`)
 //!                                                         └─▶ the holder renews the virtual IP (`virtual_ip`)
 //! ```
-//! It is an internal record in the store, and only written when something changes.
+//!
+//! The directory is an internal record in the store. The leader writes it only when something
+//! changes.
 
 mod clients;
 mod coordinator;
@@ -47,8 +49,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Directory {
-    /// The full id. A restored copy must not take the addresses of its original, so it ignores the
-    /// directory in its snapshot.
+    /// The full ID of the cluster. A restored cluster has another ID and ignores the directory in
+    /// its snapshot, because it must not take over the addresses of the original cluster.
     cluster_id: String,
     replicas: Vec<Entry>,
     shared: SharedAddress,
@@ -57,15 +59,16 @@ struct Directory {
     virtual_ip_holder: Option<ReplicaId>,
 }
 
-/// One member.
+/// The directory's entry for one member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Entry {
     id: ReplicaId,
-    /// As advertised. It is stored so that a change of it wakes everybody who watches the
-    /// directory.
+    /// The API endpoint that the replica advertises. It is stored here so that a new endpoint wakes
+    /// every task that watches the directory.
     endpoint: String,
-    /// Where pods reach it; none if it only listens on loopback.
+    /// The address at which pods reach the replica, or `None` if the replica only listens on
+    /// loopback.
     address: Option<SocketAddrV4>,
     serving: bool,
     /// The store quota that the replica's memory or config allows; `None` if its version has no
@@ -73,7 +76,7 @@ struct Entry {
     quota_bytes: Option<usize>,
 }
 
-/// The addresses that stand for all replicas.
+/// The addresses through which clients reach whichever replica is serving.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct SharedAddress {
@@ -145,13 +148,13 @@ pub struct Addresses {
     pub endpoint: String,
     /// Name and `host:port` of each member.
     pub replicas: Vec<(String, String)>,
-    /// Hosts for the certificate that the config may lack: the shared ones, and the one that the
-    /// membership has for this replica.
+    /// Hosts for the server certificate that the config may lack: the shared addresses, and this
+    /// replica's host in the membership.
     pub hosts: Vec<String>,
 }
 
 impl Addresses {
-    /// The addresses by the config alone, for the time before the state is loaded.
+    /// The addresses according to the config alone. They are used until the store is loaded.
     pub fn configured(config: &ServerConfig) -> Self {
         Self::new(config, &SharedAddress::configured(config), Vec::new())
     }
@@ -187,14 +190,15 @@ fn host_of(endpoint: String) -> Option<String> {
 /// The background tasks that maintain the directory on one replica.
 pub struct Tasks {
     reporter: Arc<Reporter>,
-    /// The list for clients.
+    /// The list of replicas that agents, gateways and commands follow.
     pub list: watch::Receiver<WatchReplicasResponse>,
     virtual_ip: (oneshot::Sender<()>, JoinHandle<()>),
     others: [JoinHandle<()>; 4],
 }
 
 impl Tasks {
-    /// The replica reports that it is not serving until `set_listening(true)`.
+    /// Starts the tasks. The replica reports that it is not serving until `set_listening(true)` is
+    /// called.
     pub fn start(
         config: &ServerConfig,
         consensus: &Consensus,
@@ -207,7 +211,8 @@ impl Tasks {
         let quota = quota::Updater::new(config, consensus, reporter.clone(), settings)?;
         let (sender, list) = watch::channel(client_list(consensus));
         let kind = TaskKind::Housekeeping;
-        // Whether a replica serves changes no more often than it checks its contact.
+        // The leader need not poll more often than the replicas check their contact with it,
+        // because only that check changes whether a replica serves.
         let settled_period = contact_check;
         let holder = Holder::new(consensus, reporter.clone(), config.listen, connections);
         let (stop, stopped) = oneshot::channel();

@@ -22,8 +22,9 @@ use tokio::sync::watch;
 use crate::listen::Port;
 use crate::process::connection_limits;
 
-/// How often the replicas are polled for the trusted authorities. Gateways get no notification and
-/// a rotation waits for them, so this is short; there are few gateways.
+/// How often the gateway polls the replicas for the trusted CAs. The period is short, because
+/// gateways are not notified and a rotation waits for them. The load is small, because a cluster
+/// has few gateways.
 const RENEW_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs until SIGTERM or SIGINT.
@@ -88,7 +89,8 @@ async fn run_gateway(config: GatewayConfig) -> Result<()> {
 fn identity(cert_files: &CertificateFiles) -> Result<Identity> {
     let Some(credentials) = cert_files.load()? else {
         bail!(
-            "this gateway has no certificate in {}; join with --join and --token-file (see `kontiki token create --role gateway`)",
+            "this gateway has no certificate in {}. Create a token with `kontiki token create \
+             --role gateway`, and join with --join and --token-file.",
             cert_files.dir.display()
         );
     };
@@ -134,8 +136,8 @@ fn export_expiry(cert_pem: &str) -> Result<()> {
     Ok(())
 }
 
-/// Renews the certificate in time, and follows the rotation of the cluster's authorities, until it
-/// is aborted.
+/// Renews the certificate in time, and follows the rotation of the cluster's CAs, until it is
+/// aborted.
 async fn renew(
     cert_files: CertificateFiles,
     remote: Arc<RemoteReplicas>,
@@ -145,8 +147,9 @@ async fn renew(
     mut repair: GatewayRepair,
     mut unavailable: watch::Receiver<bool>,
 ) {
-    // Wait until a replica is picked, or none can be reached. A replica that is polled only once
-    // would go on listing this gateway as behind, and delay the next step of a rotation.
+    // Wait until a replica is picked, or until none can be reached. Otherwise the gateway might
+    // poll another replica just once. That replica would keep listing the gateway as behind, and
+    // delay the next step of a rotation.
     let _ = unavailable.changed().await;
     loop {
         repair.run(&cert_files, &RemoteSigner(remote.clone())).await;

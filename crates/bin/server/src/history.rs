@@ -23,11 +23,12 @@ async fn lead(store: Fenced<Consensus>) {
     loop {
         let earlier_ms = clock.unix_ms();
         sleep(PERIOD).await;
-        // The earlier of two readings counts, so that a clock that is ahead for a moment removes
+        // Use the earlier of two clock readings, so that a clock that briefly jumps ahead removes
         // nothing.
         let now_ms = earlier_ms.min(clock.unix_ms());
         let before_unix_ms = now_ms.saturating_sub(RETENTION.as_millis() as u64);
-        // A cluster that has changes also has the format that this operation needs.
+        // `Op::Expire` needs a newer data format. Only a cluster with that format records changes,
+        // so no separate check is needed.
         let is_due = store.store().snapshot().changes().any(|it| it.unix_ms < before_unix_ms);
         if is_due {
             let proposal = Proposal::batch(vec![Op::Expire { before_unix_ms }]);

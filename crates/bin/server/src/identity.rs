@@ -18,12 +18,12 @@ use crate::promotion;
 /// First id of a cluster that grows by joins.
 const FIRST_ID: u64 = 1;
 
-/// A marker that is created when the store is first opened. It is a separate file, because the
-/// identity rejects unknown keys.
+/// The name of a marker file that is created when the store is first opened. It is not a key of the
+/// identity file, because that file must have no unknown keys.
 const HAD_STORE: &str = "had-store";
-/// A marker that holds the address of a replica that expected this machine to be a member of its
-/// cluster. Without it, a service manager's next restart would found a cluster as soon as the calls
-/// stop, for example after `member remove`.
+/// The name of a marker file. It holds the address of a replica that has called this machine as a
+/// member of an existing cluster. Without the marker, the next restart by a service manager would
+/// found a new cluster as soon as the calls stop, for example after `member remove`.
 const OTHER_CLUSTER: &str = "other-cluster";
 /// How long a replica listens for calls from an existing cluster before it founds a new one. A
 /// leader calls each member several times a second, and replicas without a leader do so once per
@@ -72,7 +72,7 @@ fn check(identity: &Identity, config: &ServerConfig) -> Result<()> {
     let other_replica = config.replica_id != 0 && config.replica_id != identity.replica_id;
     if other_cluster || other_replica {
         bail!(
-            "{} belongs to replica {} of cluster {}; choose another data-dir",
+            "{} belongs to replica {} of cluster {}. Choose another data-dir.",
             config.data_dir.display(),
             identity.replica_id,
             identity.cluster_id
@@ -81,7 +81,8 @@ fn check(identity: &Identity, config: &ServerConfig) -> Result<()> {
     Ok(())
 }
 
-/// A replica that has lost its log and vote must not take part in Raft under the same id again.
+/// Fails if the store has been deleted. A replica that has lost its log and vote must not take part
+/// in Raft under the same ID again.
 fn check_store(identity: &Identity, data_dir: &Path) -> Result<()> {
     let store = data_dir.join(STORE);
     let is_empty = std::fs::read_dir(&store).map_or(true, |mut files| files.next().is_none());
@@ -89,8 +90,9 @@ fn check_store(identity: &Identity, data_dir: &Path) -> Result<()> {
         let id = identity.replica_id;
         let store = store.display();
         bail!(
-            "{store} is missing, so replica {id} has lost its log and vote. Remove it (`kontiki member remove {id}`) and \
-             join this machine as a new replica with an empty data directory, or restore a snapshot"
+            "{store} is missing, so replica {id} has lost its log and vote. Remove the replica \
+             (`kontiki member remove {id}`) and join this machine as a new replica with an empty \
+             data directory, or restore a snapshot."
         );
     }
     Ok(())
@@ -140,10 +142,11 @@ async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
         files::write_private(&marker, caller.to_string().as_bytes())?;
     }
     bail!(
-        "refusing to found a new cluster: {data_dir} has no data, but a replica at {caller} has called this machine as a member \
-         of an existing cluster. To rejoin, run `kontiki member remove {id}` and `kontiki token create --role server` on another \
-         replica's machine, and start this one with [join] in place of replica-id. To found a new cluster anyway, stop the old \
-         one and delete {marker}",
+        "refusing to found a new cluster: {data_dir} has no data, but a replica at {caller} has \
+         called this machine as a member of an existing cluster. To rejoin, run `kontiki member \
+         remove {id}` and `kontiki token create --role server` on another replica's machine, and \
+         start this replica with [join] in place of replica-id. To found a new cluster anyway, \
+         stop the old cluster and delete {marker}.",
         data_dir = config.data_dir.display(),
         caller = files::read(&marker)?.trim(),
         id = config.replica_id.max(FIRST_ID),
@@ -151,11 +154,11 @@ async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
     )
 }
 
-/// The id for a cluster that is restored or recovered from another. Nodes accept it as the same
-/// lineage; old replicas do not.
+/// Creates the ID of a cluster that is restored or recovered from the cluster `cluster_id`. The new
+/// ID has the same lineage, so nodes accept it. Replicas of the old cluster do not.
 ///
-/// Its generation is the time, because a restored snapshot cannot know how many recoveries came
-/// after it.
+/// The generation in the ID is the current time, because a snapshot does not show how many
+/// recoveries have happened since it was taken.
 pub fn next_cluster_id(cluster_id: &str) -> String {
     let now_unix_s = SystemClock::shared().unix_ms() / 1000;
     let generation = now_unix_s.max(generation(cluster_id).saturating_add(1));

@@ -1,4 +1,5 @@
-//! Parses and authorizes the requests of [`kontiki_cluster_images::api`].
+//! Serves the HTTP API of the cluster's images, which [`kontiki_cluster_images::api`] describes. It
+//! parses and authorizes each request, and passes it to the image store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use kontiki_rest::AuthorizingHandler;
 use serde_json::json;
 use tokio::time::timeout;
 
-/// Three times the size of an offer with the most layers.
+/// The size limit of an offer. It is three times the size of an offer with the maximum number of
+/// layers.
 const MAX_OFFER_BYTES: usize = 64 << 10;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -57,8 +59,8 @@ async fn serve(
     Ok(response.to_string())
 }
 
-/// Returns what the request asks for, if the user may do it. Whoever can run a pod in a namespace
-/// can read its images anyway, so they need no rights of their own.
+/// Parses a request, and checks that the user may make it. Images have no RBAC resource of their
+/// own, because whoever can run a pod in a namespace can read that namespace's images anyway.
 async fn authorize(
     api: &ApiServer,
     context: &Context,
@@ -84,13 +86,13 @@ async fn authorize(
                 api.authorize_request(context, &pods).await?;
             }
         }
-        // The store checks the node's pods.
+        // The image store checks that a pod on the node uses the image.
         Operation::Pull { .. } => {}
     }
     Ok(operation)
 }
 
-/// `node` is the node that has sent the request, if any.
+/// Determines the operation of a request. `node` is set if a node has sent the request.
 fn parse(method: &Method, uri: &Uri, node: Option<&str>) -> Result<Operation, Status> {
     let forbidden = |message| Err(Status::new(Reason::Forbidden, message));
     let unsupported = || Err(Status::new(Reason::MethodNotAllowed, "the method is not supported"));
@@ -107,7 +109,8 @@ fn parse(method: &Method, uri: &Uri, node: Option<&str>) -> Result<Operation, St
     match (method, verb, node) {
         (&Method::POST, PULL, Some(node)) => Ok(Operation::Pull { image, node: node.to_owned() }),
         (&Method::POST, PULL, None) => forbidden("only nodes may pull the cluster's images"),
-        // A node's right to create pods is meant for mirror pods.
+        // Nodes may create pods, which would also authorize an upload. That right is only meant for
+        // mirror pods.
         (_, _, Some(_)) => forbidden("nodes may not upload images"),
         (&Method::POST, OFFER, None) => Ok(Operation::Offer(image)),
         (&Method::PUT, "", None) => {
@@ -123,7 +126,7 @@ fn parse(method: &Method, uri: &Uri, node: Option<&str>) -> Result<Operation, St
 async fn read_offer(body: Body) -> Result<Offer, Status> {
     let invalid = |cause: String| Status::bad_request(format!("invalid offer: {cause}"));
     let json = timeout(OFFER_TIMEOUT, to_bytes(body, MAX_OFFER_BYTES)).await;
-    let json = json.map_err(|_| invalid("timed out reading it".into()))?;
+    let json = json.map_err(|_| invalid("timed out reading the request".into()))?;
     let json = json.map_err(|error| invalid(error.to_string()))?;
     serde_json::from_slice(&json).map_err(|error| invalid(error.to_string()))
 }

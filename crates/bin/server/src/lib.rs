@@ -79,7 +79,7 @@ async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
     files::create_private_dir(&config.data_dir)?;
     let identity = identity::find(&config).await?;
     if identity.joined {
-        // A join that has just happened may have brought the cluster's settings.
+        // If the replica has just joined, the join may have saved settings of the cluster.
         InheritedSettings::load(&config.data_dir)?.apply(&mut config)?;
     }
     let authorities = Arc::new(Authorities::load(&config)?);
@@ -96,7 +96,8 @@ async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
         return Err(error);
     }
     identity::bootstrap(&identity, &config, &consensus).await?;
-    // On Raft's threads, so that busy request handlers do not look like a lost leader.
+    // Monitor the contact on Raft's threads, so that busy request handlers are not mistaken for a
+    // lost leader.
     let contact = raft.run(|| consensus.monitor_contact());
     let listeners = ports.into_iter().map(listen::Port::listen).collect::<Result<_>>()?;
     let replica = Replica::start(
@@ -274,12 +275,12 @@ impl Replica {
         })
     }
 
-    /// Finishes in-flight requests first, so that the audit log records them all.
+    /// Stops the replica. In-flight requests finish first, so that the audit log records them all.
     async fn shutdown(self) {
         self.directory.set_listening(false);
         self.manager.abort();
         self.dispatcher.shutdown();
-        // While the other replicas can still reach this one.
+        // Flush while the other replicas can still reach this one.
         self.dispatcher.flush_events().await;
         self.stop.send_replace(true);
         for served in self.serving {

@@ -1,9 +1,10 @@
-//! Listening sockets: one port of the replica's own, and one that all replicas of this machine
+//! The listening sockets of a replica: its own port, and a port that all replicas on this machine
 //! share.
 //!
-//! A port is bound at the start, so that a conflict is found at once, but it takes connections only
-//! when they can be served. A replica needs seconds to load a large state. Meanwhile, its clients
-//! should be refused and go elsewhere, and it should get no share of the common port.
+//! A port is bound at startup, so that a conflict is found at once. It accepts connections only
+//! when the replica can serve them, because loading a large store takes seconds. Until then,
+//! clients are refused and go to another replica, and the replica gets no connections of the shared
+//! port.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -49,7 +50,8 @@ impl Port {
         let socket = open().map_err(|error| {
             let advice = match error.kind() {
                 ErrorKind::AddrNotAvailable => format!(
-                    "cannot listen on {address}, which is not an address of this machine; correct `listen` in the config"
+                    "cannot listen on {address}, which is not an address of this machine. Correct \
+                     `listen` in the config"
                 ),
                 _ => taken(address),
             };
@@ -66,7 +68,7 @@ impl Port {
 }
 
 fn taken(address: SocketAddr) -> String {
-    format!("cannot listen on {address}; stop the process that uses it, or choose another address")
+    format!("cannot listen on {address}. Stop the process that uses it, or choose another address")
 }
 
 #[cfg(test)]

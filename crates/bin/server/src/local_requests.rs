@@ -1,6 +1,7 @@
-//! Sends the requests of controllers to this replica's own REST API, with the identity of the
-//! service account that upstream's controller has, or as the server itself for requests to a node's
-//! agent and for migrations.
+//! Sends the requests of controllers to this replica's own REST API.
+//!
+//! A request normally uses the service account of the corresponding upstream controller. Requests
+//! to a node's agent and requests for migrations use the server's own identity.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
-//! Applies the files in the folder `manifests` of a replica's data directory, as k3s does with
+//! Applies the files in the directory `manifests` of a replica's data directory, as k3s does with
 //! `server/manifests`.
 //!
-//! Each replica applies its own folder, whether or not it is the leader. Otherwise a file would
+//! Each replica applies its own directory, whether or not it is the leader. Otherwise a file would
 //! wait until its replica is elected, and an unplanned election could bring back an older copy from
-//! another folder. This way, the cluster only changes when somebody writes a file or starts a
-//! replica. If two folders contain the same object, the last one applied wins, so the documentation
-//! recommends using only one replica's folder.
+//! another directory. This way, the cluster only changes when somebody writes a file or starts a
+//! replica. If two directorys contain the same object, the last one applied wins, so the
+//! documentation recommends using only one replica's directory.
 //!
 //! Objects go through the API by server-side apply, so they are validated and audited. Deleting a
 //! file deletes no objects: they may be in use, and the file may only have moved.
@@ -27,9 +27,9 @@ use kontiki_replication::Leadership;
 use serde_json::json;
 use tokio::sync::watch;
 
-/// The folder below the data directory.
+/// The name of the subdirectory of the data directory.
 const FOLDER: &str = "manifests";
-/// How often the folder is scanned, and failed files are retried.
+/// How often the directory is scanned, and failed files are retried.
 const PERIOD: Duration = Duration::from_secs(5);
 /// Field manager of the objects, and reporter of events.
 const MANAGER: &str = "kontiki-manifests";
@@ -62,7 +62,11 @@ pub async fn run(data_dir: PathBuf, mut leadership: watch::Receiver<Leadership>)
                 continue;
             };
             let file = path.display();
-            tracing::warn!(%file, error = reason, "failed to apply a manifest; retrying");
+            tracing::warn!(
+                %file,
+                error = reason,
+                "failed to apply a manifest. It will be tried again."
+            );
             if let Err(error) = report(&kubeconfig, &path, &reason).await {
                 tracing::debug!("failed to create an event: {error:#}");
             }
@@ -74,7 +78,7 @@ pub async fn run(data_dir: PathBuf, mut leadership: watch::Receiver<Leadership>)
 impl Attempts {
     /// The files that are new, have changed, or could not be applied.
     fn due(&mut self, folder: &Path) -> Vec<(PathBuf, Stamp)> {
-        // If somebody has removed the folder, there are no manifests.
+        // If somebody has removed the directory, there are no manifests.
         let paths = manifests::list_folder(folder).unwrap_or_default();
         self.0.retain(|path, _| paths.contains(path));
         let stamped = paths.into_iter().map(|path| {
@@ -90,7 +94,8 @@ impl Attempts {
 
     /// Records an attempt. Returns its error, unless the previous attempt had the same one.
     fn record(&mut self, path: &Path, stamp: Stamp, applied: Result<()>) -> Option<String> {
-        // Further lines of a parser's error quote the file, which may contain a Secret.
+        // Keep only the first line. The later lines of a parser's error quote the file, which may
+        // contain a Secret.
         let last_error = applied.err().map(|error| {
             let text = format!("{error:#}");
             text.lines().next().unwrap_or_default().to_owned()

@@ -1,8 +1,8 @@
 //! Tracks when this replica was last unable to receive heartbeats, because it had no quorum or was
 //! paused.
 //!
-//! A leader can keep its term through such an outage. Without this, it would then take all nodes
-//! for lost, and their pods out of the traffic.
+//! A leader can keep its term through such an outage. Without this record, the leader would then
+//! consider all nodes lost, and stop sending traffic to their pods.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +15,11 @@ use kontiki_consensus::Contact;
 use tokio::sync::watch;
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// A longer time without a check counts as a pause. It is a third of the shortest grace period.
+/// A longer gap between two checks means that the process was paused. This is a third of the
+/// shortest grace period of nodes.
 const PAUSE_MS: u64 = 5_000;
 
-/// Times are milliseconds of the monotonic clock.
+/// Tracks the last outage. All times are milliseconds of the monotonic clock.
 pub(crate) struct Outages {
     clock: SharedClock,
     contact: watch::Receiver<Contact>,

@@ -1,9 +1,9 @@
 //! Asks the cluster to add a replica that has joined: first as a learner and, once it is up to
 //! date, as a voter.
 //!
-//! The replica checks each step itself before it requests the next. So its own log says what is
-//! wrong, and a cluster that would promote it unchecked does not lose its quorum to an unreachable
-//! voter.
+//! The replica checks each step itself before it requests the next. Its own log therefore says what
+//! is wrong. The checks also protect a cluster that promotes without checking, which could lose its
+//! quorum to an unreachable voter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +62,8 @@ pub async fn run(config: ServerConfig, identity: Identity, consensus: Consensus)
     tracing::info!(replica = identity.replica_id, "this replica is now a voter");
 }
 
-/// A founder is a voter from the start, and a former voter that was removed must stay out.
+/// Whether this replica still has to become a voter. A founder is a voter from the start, and a
+/// former voter that was removed must stay out.
 fn needs_vote(config: &ServerConfig, identity: &Identity) -> bool {
     identity.joined && !config.data_dir.join(HAD_VOTE).exists()
 }
@@ -95,8 +96,8 @@ async fn become_voter(
     // until the log is applied.
     if consensus.read_barrier().await.is_err() {
         bail!(
-            "it has not caught up with the leader. If this lasts, check that the other replicas reach it at {} \
-             (advertise-peer), and that firewalls allow this port",
+            "the replica has not caught up with the leader. If this lasts, check that the other \
+             replicas reach it at {} (advertise-peer), and that firewalls allow this port.",
             this_replica.endpoint
         );
     }

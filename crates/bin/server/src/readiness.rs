@@ -52,7 +52,8 @@ pub fn unavailable(mut contact: watch::Receiver<Contact>) -> watch::Receiver<boo
     receiver
 }
 
-/// Concurrent requests share one read barrier, because anyone can call `/readyz`.
+/// The check that a quorum is reachable. Concurrent requests share one read barrier, because anyone
+/// can call `/readyz`.
 fn quorum(consensus: Consensus, contact: watch::Receiver<Contact>) -> CheckFn {
     let last = Arc::new(Mutex::new((Instant::now(), Ok(()))));
     Arc::new(move || {

@@ -1,4 +1,4 @@
-//! Renews certificates and follows the rotation of the cluster's authorities, without a restart.
+//! Renews certificates and follows the rotation of the cluster's CAs, without a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub async fn run(
             }
         }
     };
-    // In one task, because both write the kubeconfig.
+    // Both run in one task, because both write the kubeconfig.
     tokio::select! {
         () = renewing => {}
         () = authorities.maintain(&consensus) => {}

@@ -18,28 +18,37 @@ const FEW_CORES: usize = 2;
 const STORE_ARENA: u32 = 0;
 const THREAD_ARENA: &[u8] = b"thread.arena\0";
 
-/// With two threads, Raft replicates on one while the other applies a large entry. But they also
-/// wake each other several times for each write, which only pays if there are cores to spare.
+/// The number of Raft's threads. With two, Raft replicates on one while the other applies a large
+/// entry. The threads also wake each other several times per write, so the second one only helps if
+/// there are cores to spare.
 fn raft_threads() -> usize {
     let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
     if n_cores <= FEW_CORES { 1 } else { 2 }
 }
 
-/// Raft's threads allocate the stored objects, and their tasks move to a new thread when one waits
-/// for the disk. If the new thread used another arena, it could not reuse the free space in the
-/// previous arena, and memory would grow with each move.
+/// Makes the calling thread allocate from `STORE_ARENA`. Raft's threads allocate the stored
+/// objects, and their tasks move to a new thread when a thread waits for the disk. With another
+/// arena, the new thread could not reuse the free space of the previous one, and memory would grow
+/// with each move.
 fn use_store_arena() {
     if let Err(error) = THREAD_ARENA.name().write(STORE_ARENA) {
-        tracing::warn!(%error, "failed to select the allocator's arena; the replica may use more memory");
+        tracing::warn!(
+            %error,
+            "failed to select the allocator's arena. The replica may use more memory."
+        );
     }
 }
 
-/// Without a thread for it, an arena only returns freed memory to the kernel while it is in use, so
-/// a replica would keep what it needed for its last busy moment.
+/// Starts the allocator's background thread, which returns freed memory to the kernel. Without that
+/// thread, an idle arena returns nothing, so a replica would keep the memory of its last busy
+/// period.
 pub fn purge_memory_in_background() {
     let started = max_background_threads::write(1).and_then(|()| background_thread::write(true));
     if let Err(error) = started {
-        tracing::warn!(%error, "failed to start the allocator's thread; the replica may use more memory");
+        tracing::warn!(
+            %error,
+            "failed to start the allocator's thread. The replica may use more memory."
+        );
     }
 }
 
@@ -57,7 +66,8 @@ impl DedicatedRuntime {
         Self::start("kontiki-control", CONTROL_THREADS, || {})
     }
 
-    /// Starts the thread of the health checks. There is only one, so that its CPU time is theirs.
+    /// Starts the thread of the health checks. They get a single thread, so that the CPU time of
+    /// that thread measures their cost.
     pub fn health() -> Result<Self> {
         Self::start("kontiki-health", 1, || {})
     }

@@ -1,5 +1,5 @@
-//! Runs a coordinator for each volume of the class `standby` while this replica leads, and connects
-//! it to the store, the API and the nodes.
+//! Runs a coordinator for each volume of the class `standby` while this replica is the leader. This
+//! module gives the coordinators access to the store, the API and the nodes.
 
 mod nodes;
 
@@ -22,7 +22,7 @@ use kontiki_kinds::core::{persistent_volume, pod};
 use kontiki_pki::random_hex;
 use kontiki_replication::{Changes, while_leader};
 use kontiki_standby_coordinator::situation::{PodRef, Situation, VolumeView};
-use kontiki_standby_coordinator::{Cluster, TransferError, coordinate};
+use kontiki_standby_coordinator::{Cluster, EventReason, TransferError, coordinate};
 use kontiki_state::Snapshot as StoreSnapshot;
 use kontiki_volume_copies::standby::protocol::{Order, Report, Snapshot};
 use kontiki_volume_copies::standby::{RECORD, Record, ReplacedCopy};
@@ -34,7 +34,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::nodes::Nodes;
 
-/// How often the volumes are listed at most, and how often a coordinator looks for changes.
+/// The shortest time between two listings of the volumes. A coordinator also looks for changes this
+/// often.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 /// Runs until it is aborted.
@@ -72,7 +73,8 @@ async fn lead(api: ApiServer, consensus: &Consensus) {
     }
 }
 
-/// The revisions of a volume and its node, and the number of active pods there if it is cordoned.
+/// A cheap summary of what a coordinator depends on: the revision of the volume, the revision of
+/// the volume's node, and the number of active pods on that node if it is cordoned.
 type Fingerprint = Option<(u64, u64, usize)>;
 
 struct Volume {
@@ -80,7 +82,7 @@ struct Volume {
     api: ApiServer,
     consensus: Consensus,
     nodes: Arc<Nodes>,
-    /// The fingerprint of the last situation.
+    /// The fingerprint at the time when the coordinator last read the volume's state.
     seen: Mutex<Fingerprint>,
 }
 
@@ -113,8 +115,10 @@ impl Volume {
         old: Location,
         new: &Location,
     ) -> Result<()> {
-        let node =
-            self.snapshot().find(NODES, "", &new.node).context("the standby's Node is gone")?;
+        let node = self
+            .snapshot()
+            .find(NODES, "", &new.node)
+            .context("the Node of the standby copy has been deleted")?;
         relocate(volume, &*node.typed::<Node>()?, &new.name)?;
         let claim = claim_of(volume).context("the volume has no claim")?;
         let known = Choice::of(volume)?;
@@ -182,10 +186,13 @@ impl Cluster for Volume {
         deleted.map(drop).map_err(|status| anyhow!(status.message))
     }
 
-    async fn event(&self, is_warning: bool, reason: &str, message: &str) {
+    async fn record_event(&self, reason: EventReason, message: &str) {
         if let Some(claim) = self.object().ok().and_then(|it| it.spec.as_ref()?.claim_ref.clone()) {
             let source = json!({"component": "standby-volumes"});
-            let event_type = if is_warning { EventType::Warning } else { EventType::Normal };
+            let (event_type, reason) = match reason {
+                EventReason::StandbyPromoted => (EventType::Warning, "StandbyPromoted"),
+                EventReason::VolumeMoved => (EventType::Normal, "VolumeMoved"),
+            };
             self.api.record_own_event(&claim, source, event_type, reason, message).await;
         }
     }

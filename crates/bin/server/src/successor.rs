@@ -1,7 +1,7 @@
 //! Keeps a replica from serving once its cluster has been restored or recovered without it.
 //!
-//! The old replicas have the same keys as the new ones. Two of three would have a quorum, accept
-//! writes, and take the virtual IP.
+//! The old replicas have the same keys as the new ones. Without this check, two of three old
+//! replicas would form a quorum, accept writes, and take the virtual IP.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use kontiki_config::ServerConfig;
 use kontiki_consensus::Consensus;
 use kontiki_join::successor::{SUPERSEDED, Successor, generation_at, recorded};
 
-/// The longest that a member whose machine is down delays the start of another one.
+/// How long a starting replica waits for an answer from another member, whose machine may be down.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails if a later generation of the cluster serves at the address of another member, or at the
@@ -32,9 +32,10 @@ pub(crate) async fn check(config: &ServerConfig, consensus: &Consensus) -> Resul
         }
     };
     bail!(
-        "{} is from before a restore or recovery: the replica at {} has replaced its cluster {cluster_id}. To join the new \
-         cluster, move this directory away and use `kontiki token create --role server`. To go back to the old one, stop the \
-         new one and delete {}",
+        "{} is from before a restore or recovery: the replica at {} has replaced its cluster \
+         {cluster_id}. To join the new cluster, move this directory away and use `kontiki token \
+         create --role server`. To go back to the old cluster, stop the new cluster and delete \
+         {}.",
         dir.display(),
         successor.endpoint,
         marker.display()

@@ -6,7 +6,8 @@ use kontiki_consensus::Consensus;
 use kontiki_grpc::upgrades::OwnHandler;
 use kontiki_upgrade::Upgrader;
 
-/// The handler of requests to this replica, unless it runs within another program.
+/// Returns the handler of upgrade requests for this replica, or `None` if the replica is embedded
+/// in another program.
 pub fn own_handler(consensus: Consensus) -> Option<OwnHandler> {
     let upgrader = Upgrader::current()?;
     Some(Box::new(move |request, is_ready| {

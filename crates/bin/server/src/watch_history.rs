@@ -1,5 +1,5 @@
-//! Lets the recent events for watches expire. The state machine has no clock, so each replica trims
-//! its own.
+//! Removes old events from the history that watches resume from. The state machine has no clock, so
+//! each replica trims its own history.
 
 use kontiki_apiserver::ApiServer;
 use kontiki_base::ticks;

@@ -1,7 +1,8 @@
-//! The snapshots that the destination should have, and the checks of those that it has.
+//! The catalog lists the snapshots that the backup destination should have. This module also checks
+//! the destination against it.
 //!
-//! Replicas cannot decrypt a snapshot, so the cluster records the checksum of each one. The same
-//! list tells a destination that has lost its files from a new one.
+//! Replicas cannot decrypt a snapshot, so the catalog records the checksum of each one. The catalog
+//! also distinguishes a destination that has lost its files from a new, empty destination.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::store::{Checksum, Store};
 
 /// The catalog has its own record, because the schedule's record changes with every heartbeat.
 pub(crate) const RECORD: &str = "backup-catalog";
-/// Older snapshots than this many are no longer checked.
+/// The catalog keeps this many snapshots. Older snapshots are no longer checked.
 const MAX_ENTRIES: usize = 1000;
 const MISSING: &str = "is missing";
 
@@ -26,8 +27,8 @@ const MISSING: &str = "is missing";
 pub(crate) struct Catalog {
     /// From the oldest to the newest.
     entries: Vec<Entry>,
-    /// The folder in which a replica has seen another one's snapshot. Any other folder may be on
-    /// each replica's own disk.
+    /// The directory that is known to be shared, because one replica has seen another replica's
+    /// snapshot in it. Any other directory may be on each replica's local disk.
     shared_folder: Option<String>,
 }
 
@@ -40,15 +41,16 @@ struct Entry {
     checksum: Option<Checksum>,
     /// The number of the backup after which the file was last read.
     read_at: u64,
-    /// The schedule reports a damaged file only once.
+    /// Set once damage is found, so that the schedule reports a damaged file only once.
     is_damaged: bool,
 }
 
 /// The message for a destination or a repository that has lost all its backups.
 pub(crate) fn emptied(location: &str) -> String {
     format!(
-        "the earlier backups in {location} are gone, so no new ones are written there; mount its \
-         file system or bring the files back, or run `kontiki backup reset` to start anew"
+        "the earlier backups in {location} are gone, so no new ones are written there. Mount the \
+         destination's file system or bring the files back. To start anew, run `kontiki backup \
+         reset`."
     )
 }
 
@@ -109,7 +111,7 @@ impl Checker<'_> {
         Ok(sizes)
     }
 
-    /// Records that the folder is shared, if this replica sees another one's snapshot in it.
+    /// Records that the directory is shared, if this replica sees another replica's snapshot in it.
     pub(crate) async fn detect_sharing(&self) -> Result<()> {
         let catalog = self.catalog()?;
         if !self.is_shared(&catalog)
@@ -122,7 +124,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Fails if the destination has lost all snapshots, as a folder does whose file system is not
+    /// Fails if the destination has lost all snapshots, for example because a file system is not
     /// mounted.
     pub(crate) async fn ensure_not_emptied(&self) -> Result<()> {
         let n_expected = self.expected()?.len();
@@ -130,11 +132,13 @@ impl Checker<'_> {
             return Ok(());
         }
         let is_empty = match self.stored().await {
-            // Credentials that can only write still get their backup. Its check reports them.
+            // With write-only credentials, the backup is still taken. The check after the backup
+            // reports the missing permission.
             Err(error) if is_forbidden(&error) => false,
             stored => stored?.is_empty(),
         };
-        // The loss of a single file must not stop the backups beside it.
+        // If only one snapshot is expected and the volume backups are still there, a single file
+        // was lost. That must not stop the backups.
         if is_empty && (n_expected > 1 || !self.store.has_volumes().await?) {
             bail!(emptied(&self.store.root()));
         }
@@ -157,7 +161,7 @@ impl Checker<'_> {
         .await
     }
 
-    /// Stops expecting snapshots. This precedes their deletion.
+    /// Removes snapshots from the catalog. Call this before deleting their files.
     pub(crate) async fn forget(&self, names: &[BackupName]) -> Result<()> {
         let is_kept =
             |it: &Entry| self.store.name_at(&it.location).is_none_or(|it| !names.contains(&it));
@@ -180,8 +184,9 @@ impl Checker<'_> {
         Ok(expected.into_iter().map(with_size).collect())
     }
 
-    /// Checks the sizes of the earlier snapshots, and reads the one that has waited longest for it.
-    /// Returns a sentence about each that has been lost or damaged since the last check.
+    /// Checks the sizes of all earlier snapshots, and verifies the checksum of the snapshot that
+    /// was read least recently. Returns a description of each snapshot that has been lost or
+    /// damaged since the last check.
     pub(crate) async fn check_earlier(&self, newest: &BackupName) -> Result<Vec<String>> {
         let mut earlier = self.compare().await?;
         earlier.retain(|(name, ..)| name != newest);
@@ -230,7 +235,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Reads all snapshots. If the newest is damaged, the next one becomes due at once.
+    /// Verifies all snapshots. If the newest one is damaged, the next backup becomes due at once.
     pub(crate) async fn verify(&self) -> Result<SnapshotVerification> {
         self.detect_sharing().await?;
         let mut result = SnapshotVerification::default();

@@ -83,7 +83,9 @@ pub(crate) fn decrypt(
     let identities = identities.iter().map(|it| &**it as &dyn age::Identity);
     let mut plain = Decryptor::new_buffered(input)
         .and_then(|decryptor| decryptor.decrypt(identities))
-        .with_context(|| format!("failed to decrypt it with {}", identity_file.display()))?;
+        .with_context(|| {
+            format!("failed to decrypt the backup with {}", identity_file.display())
+        })?;
     io::copy(&mut plain, output).context("decryption failed partway")?;
     Ok(())
 }

@@ -19,7 +19,7 @@ use crate::store::Store;
 /// The arguments that select a snapshot.
 #[derive(Debug, Default, clap::Args)]
 pub struct Source {
-    /// A file or s3://BUCKET/KEY; or a folder or s3://BUCKET/PREFIX, for the newest scheduled
+    /// A file or s3://BUCKET/KEY. A directory or s3://BUCKET/PREFIX selects the newest scheduled
     /// backup in it
     #[arg(value_name = "FILE")]
     pub location: PathBuf,
@@ -35,15 +35,16 @@ pub struct LocalSnapshot {
     /// The original path or URL.
     pub location: String,
     path: PathBuf,
-    /// The end of an error message, which names the previous backup if there is one.
+    /// A suffix for error messages that names the previous backup. It is empty if there is none.
     alternative: String,
-    /// A downloaded or decrypted copy. It has no name, so that it disappears with the process, even
-    /// one that is killed.
+    /// A downloaded or decrypted copy. The file has no name, so it disappears when the process
+    /// ends, even if the process is killed.
     _copy: Option<File>,
 }
 
 impl LocalSnapshot {
-    /// Calls a function with the file's path. Its errors name the snapshot's location instead.
+    /// Calls `read` with the path of the local file. In an error, that path is replaced by the
+    /// snapshot's original location.
     pub fn read<T>(&self, read: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         let path = self.path.display().to_string();
         read(&self.path).map_err(|error| {
@@ -61,7 +62,7 @@ impl Source {
     pub async fn fetch(&self, scratch_dir: &Path) -> Result<LocalSnapshot> {
         let (path, previous) = self.resolve().await?;
         let alternative =
-            previous.map_or_else(String::new, |it| format!("; the backup before it is {it}"));
+            previous.map_or_else(String::new, |it| format!(". The previous backup is {it}"));
         let location = path.display().to_string();
         let copy = self.copy(&path, scratch_dir).await;
         let copy =
@@ -75,7 +76,8 @@ impl Source {
         })
     }
 
-    /// Replaces a folder or prefix by the newest backup in it, and also returns the one before.
+    /// Returns the snapshot to read. For a directory or a prefix, that is the newest backup in it,
+    /// and the location of the previous backup is returned too.
     async fn resolve(&self) -> Result<(PathBuf, Option<String>)> {
         let location = &self.location;
         let is_single = match s3_url(location) {
@@ -92,10 +94,11 @@ impl Source {
         let newest: Vec<String> = newest.values().map(|name| store.location(name)).collect();
         let location = location.display();
         match newest.as_slice() {
-            [] => bail!("{location} has no scheduled backups; specify a snapshot file"),
+            [] => bail!("{location} has no scheduled backups. Specify a snapshot file."),
             [only] => Ok((only.into(), names.iter().nth_back(1).map(|it| store.location(it)))),
             several => bail!(
-                "{location} has backups of several clusters; specify one. The newest of each: {}",
+                "{location} has backups of several clusters. Specify one file. The newest backup \
+                 of each cluster is: {}",
                 several.join(", ")
             ),
         }
@@ -114,7 +117,7 @@ impl Source {
             }),
             None => Box::new(File::open(path)?),
         };
-        // A pipe can only be read once.
+        // A pipe needs a copy too, because it can only be read once.
         let is_local = url.is_none() && path.is_file();
         let identity = self.identity.clone();
         let scratch_dir = scratch_dir.to_owned();
@@ -126,7 +129,8 @@ impl Source {
             let mut copy = tempfile::tempfile_in(&scratch_dir)
                 .with_context(|| format!("cannot create a file in {}", scratch_dir.display()))?;
             if is_encrypted {
-                let identity = identity.context("it is encrypted; pass the key with --identity")?;
+                let identity = identity
+                    .context("the backup is encrypted. Pass the private key with --identity")?;
                 encryption::decrypt(input, &identity, &mut copy)?;
             } else {
                 io::copy(&mut input, &mut copy)?;
@@ -137,8 +141,8 @@ impl Source {
     }
 }
 
-/// The locations of the scheduled backups in a folder or below a prefix, each cluster's from the
-/// oldest to the newest.
+/// The locations of the scheduled backups in a directory or below a prefix. They are sorted by
+/// cluster, and then from the oldest to the newest.
 pub async fn list(location: &Path, s3: &S3Config) -> Result<Vec<String>> {
     let store = Store::open(location, s3)?;
     let names = store.list().await?;

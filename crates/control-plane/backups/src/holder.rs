@@ -1,4 +1,5 @@
-//! A replica's hold on a record while it takes a backup.
+//! A replica holds a backup record while it takes a backup, so that no other replica starts the
+//! same backup. It sends heartbeats, and releases the record when the backup ends.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -31,8 +32,8 @@ impl Holder {
         (record.holder.as_ref() == Some(&self.id)).then_some(record)
     }
 
-    /// Sends heartbeats. If they do not get through, the only harm is that another replica takes a
-    /// second backup.
+    /// Sends heartbeats until it is dropped. If they fail, the only harm is that another replica
+    /// takes a second backup.
     pub(crate) async fn keep(&self) -> Infallible {
         loop {
             sleep(HEARTBEAT_PERIOD).await;

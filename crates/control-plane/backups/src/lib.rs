@@ -1,12 +1,12 @@
-//! Scheduled backups: snapshots that the cluster takes by itself and stores in a folder or in S3,
-//! and reading them back.
+//! Scheduled backups. The cluster takes snapshots of itself and stores them in a directory or in
+//! S3. This crate also reads them back.
 //!
 //! ```text
 //! schedule (claims the period in the replicated `record`) ─▶ snapshot ─▶ encryption ─▶ store ─▶ catalog ─▶ retention
 //! ```
 //!
-//! A backup is an ordinary snapshot file, or that file in the age format. It is streamed and never
-//! held in memory. `volumes` backs up local volumes to the same destination.
+//! A backup is an ordinary snapshot file, optionally encrypted in the age format. It is streamed
+//! and never held in memory. The module `volumes` backs up local volumes to the same destination.
 
 mod catalog;
 mod encryption;

@@ -2,7 +2,7 @@
 //! encrypted.
 //!
 //! The series is random and belongs to one cluster, so clusters can share a destination even if
-//! they have the same id. The number orders the backups of a series, whatever the clocks said.
+//! they have the same id. The number orders the backups of a series, even if a clock was wrong.
 
 use std::fmt;
 
@@ -37,8 +37,8 @@ impl BackupName {
         (name.to_string() == text).then_some(name)
     }
 
-    /// The backups that retention removes once this one is stored: all earlier ones of its series
-    /// but the newest `keep - 1`.
+    /// The backups to delete once this backup is stored. Of the earlier backups in the same series,
+    /// the newest `keep - 1` are kept. If `keep` is 0, all are kept.
     pub(crate) fn superseded(&self, mut stored: Vec<Self>, keep: usize) -> Vec<Self> {
         let Some(n_earlier_kept) = keep.checked_sub(1) else {
             return Vec::new();

@@ -21,7 +21,8 @@ pub struct Policy {
     pub(crate) keep: usize,
     pub(crate) recipients: Recipients,
     pub(crate) volumes: Option<Arc<VolumePolicy>>,
-    /// Whether it comes from the store, so that all replicas have the same.
+    /// Whether the policy comes from the cluster settings, so that all replicas have the same
+    /// policy.
     pub(crate) is_cluster_wide: bool,
 }
 
@@ -45,11 +46,11 @@ impl Policy {
         let is_s3 = s3_url(Path::new(&config.to)).is_some();
         ensure!(
             is_s3 || Path::new(&config.to).is_absolute(),
-            "backup.to: expected the absolute path of a folder, or s3://BUCKET/PREFIX"
+            "backup.to: expected the absolute path of a directory, or s3://BUCKET/PREFIX"
         );
         ensure!(
             is_s3 || config.s3.is_none(),
-            "backup.s3: has no effect, because backup.to is a folder"
+            "backup.s3: has no effect, because backup.to is a directory"
         );
         let s3 = config.s3.clone().unwrap_or_default();
         let mut policy = Self {
@@ -63,7 +64,8 @@ impl Policy {
         if let Some((table, interval)) = config.volumes.as_ref().zip(config.volume_interval()) {
             ensure!(
                 !policy.recipients.is_empty(),
-                "backup.volumes: needs backup.recipients, because the key of the volumes' backups is stored beside them"
+                "backup.volumes: needs backup.recipients, because the key of the volume backups \
+                 is stored at the destination and must be encrypted"
             );
             policy.volumes = Some(Arc::new(VolumePolicy {
                 store: policy.store.files.clone(),
@@ -80,15 +82,16 @@ impl Policy {
         Ok(Self { is_cluster_wide: true, ..Self::new(config)? })
     }
 
-    /// Whether the cluster's destination has changed since the last backup. The files of replicas
-    /// may name different destinations all the time, so those do not count.
+    /// Whether the destination has changed since the last backup. This only applies to the cluster
+    /// settings, because the config files of two replicas may permanently name different
+    /// destinations.
     pub(crate) fn has_moved(&self, record: &Record) -> bool {
         let is_elsewhere = |last: &Completed| self.store.name_at(&last.location).is_none();
         self.is_cluster_wide && record.last.as_ref().is_some_and(is_elsewhere)
     }
 
-    /// Whether the destination is a folder in which this replica sees neither the cluster's last
-    /// backup nor a later one, as if the folder were on each replica's own disk.
+    /// Whether the destination is a directory in which this replica sees neither the cluster's last
+    /// backup nor a later one. That suggests that the directory is on each replica's local disk.
     pub async fn misses_last_backup(&self, consensus: &SharedReplica) -> bool {
         if self.store.is_bucket {
             return false;

@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 
-/// The name of the record of snapshots. Each claim with a local volume has one too.
+/// The name of the record for snapshots. Each claim with a local volume has a separate record of
+/// the same type.
 pub(crate) const NAME: &str = "backup";
 const MAX_ANCESTORS: usize = 16;
 
@@ -29,8 +30,8 @@ pub(crate) struct Record {
     /// The revision at which this record was read, if one is stored.
     #[serde(skip)]
     pub(crate) revision: Option<Revision>,
-    /// A restored cluster has another id, and does not take over the record that it finds in the
-    /// snapshot.
+    /// The cluster that owns the record. A restored cluster has another ID, so it does not take
+    /// over the record that it finds in the snapshot.
     pub(crate) cluster_id: String,
     /// The clusters that this one was restored from, the latest first.
     pub(crate) ancestors: Vec<String>,
@@ -45,7 +46,7 @@ pub(crate) struct Record {
     pub(crate) heartbeat: u64,
     pub(crate) last: Option<Completed>,
     pub(crate) failure: Option<Failure>,
-    /// The last backup is lost or damaged, so the next attempt does not wait for its turn.
+    /// Makes the next backup due at once, for example because the last backup is lost or damaged.
     pub(crate) is_due_now: bool,
     /// In a claim's record, the ids of the backups that the last check found to be damaged.
     pub(crate) damaged: Vec<String>,
@@ -102,14 +103,16 @@ impl Record {
         })
     }
 
-    /// What a stored record, or the lack of one, means for this cluster.
+    /// The record that applies to this cluster, given the stored record. It is empty if none is
+    /// stored.
     fn own(stored: Option<Self>, consensus: &SharedReplica) -> Self {
         let cluster_id = consensus.cluster_id();
         let record = stored.map(|record| record.for_cluster(cluster_id)).unwrap_or_default();
         Self { cluster_id: cluster_id.to_owned(), ..record }
     }
 
-    /// Of the record in its snapshot, a restored cluster keeps only where it came from.
+    /// Resets a record that belongs to another cluster. A restored cluster keeps only the IDs of
+    /// the clusters that it descends from.
     fn for_cluster(self, cluster_id: &str) -> Self {
         if self.cluster_id == cluster_id {
             return self;
@@ -166,7 +169,8 @@ impl Record {
 fn with_remedy(error: Undecodable) -> anyhow::Error {
     let cause = anyhow::Error::from(error);
     anyhow::anyhow!(
-        "{cause:#}. Run the later release again, or start a new record with `kontiki backup reset`."
+        "{cause:#}. Run the later release again, or start a new record with `kontiki backup \
+         reset`."
     )
 }
 

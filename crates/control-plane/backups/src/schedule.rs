@@ -1,6 +1,6 @@
-//! Takes the scheduled backups. Every replica with a policy runs this loop. When a backup
-//! is due, they race to claim it by a conditional write of the record, so the cluster takes one per
-//! period, whichever replica leads.
+//! Takes the scheduled backups. Every replica with a policy runs this loop. When a backup is due,
+//! the replicas race to claim it with a conditional write of the backup record. The cluster
+//! therefore takes one backup per period, whichever replica is the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ pub async fn run(
     consensus: SharedReplica,
     keys: impl Fn() -> BTreeMap<String, String>,
 ) {
-    // The timer would take an entry that is replayed after a restart for a backup that has just
-    // been made, and the settings might be outdated.
+    // Catch up with the cluster first. Otherwise the timer would mistake a log entry that is
+    // replayed after a restart for a new backup, and the settings might be outdated.
     while consensus.read_barrier().await.is_err() {
         read_and_export(&consensus);
         sleep(WRITE_RETRY_DELAY).await;
@@ -69,13 +69,14 @@ struct Schedule {
     /// Identifies this process in the record.
     holder: String,
     clock: SharedClock,
-    /// The number of the last attempt with the previous policy, if there was one.
+    /// The number of the last backup attempt before the policy changed. `None` if the policy has
+    /// not changed since the replica started.
     earlier_attempt: Option<u64>,
 }
 
 impl Schedule {
-    /// The record, in which a backup is also due if the settings have a new destination, or may
-    /// have corrected the cause of the last failure.
+    /// Reads the record. Marks a backup as due if the destination has changed, or if the settings
+    /// have changed since the last failure and may have fixed it.
     fn read_record(&self, consensus: &SharedReplica) -> Record {
         let mut record = read_and_export(consensus);
         record.is_due_now |= match record.failure {
@@ -95,7 +96,7 @@ impl Schedule {
         let mut last_seen = None;
         loop {
             let record = self.read_record(consensus);
-            // The policy is read second, so that it is not older than the record.
+            // Read the policy after the record, so that the policy is not older than the record.
             if !self.settings.backup_policy().is_some_and(|it| Arc::ptr_eq(&it, &self.policy)) {
                 return;
             }
@@ -108,7 +109,7 @@ impl Schedule {
                 };
                 if let Err(error) = outcome {
                     tracing::debug!(
-                        "cannot tell whether the folder of backups is shared: {error:#}"
+                        "cannot tell whether the directory of backups is shared: {error:#}"
                     );
                 }
             }
@@ -182,7 +183,8 @@ impl Schedule {
             self.prune(name, &checker).await?;
             ensure!(
                 is_read_back,
-                "the backup was saved, but cannot be checked; allow s3:GetObject and s3:ListBucket"
+                "the backup was saved, but cannot be checked. Allow s3:GetObject and \
+                 s3:ListBucket for the backup credentials."
             );
             let problems = checker.check_earlier(name).await?;
             ensure!(problems.is_empty(), "the new backup is intact, but {}", problems.join(", "));
@@ -219,7 +221,8 @@ impl Schedule {
         Ok((Completed { unix_ms, replica: self.replica.clone(), location, size_bytes }, checksum))
     }
 
-    /// Fails unless the destination returns what was written. Returns false if it forbids reading.
+    /// Reads a new backup back, and fails unless it matches what was written. Returns false if the
+    /// destination forbids reading.
     async fn read_back(&self, name: &BackupName, written: &Checksum) -> Result<bool> {
         let store = &self.policy.store;
         let location = self.policy.store.location(name);
@@ -230,7 +233,7 @@ impl Schedule {
                 Err(error.context(format!("cannot read {location} back")))
             }
             _ => {
-                // A restore would choose this file, because it is the newest.
+                // Delete the bad file. A restore would choose it, because it is the newest.
                 let lost =
                     format!("the destination accepted {location}, but did not store it intact");
                 store.delete(name).await.context(lost.clone())?;

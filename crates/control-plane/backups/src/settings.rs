@@ -42,7 +42,7 @@ impl dyn Settings {
             (None, None) => false,
             _ => true,
         };
-        // This fails only if the sender is dropped, which `self` owns.
+        // This fails only if the sender is dropped, which cannot happen while `self` exists.
         let _ = policies.wait_for(is_other).await;
     }
 }

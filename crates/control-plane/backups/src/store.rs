@@ -46,8 +46,8 @@ impl Store {
         self.files.location(&name.to_string())
     }
 
-    /// Stores a backup completely or not at all, and returns its checksum. It first removes the
-    /// incomplete files of this cluster's replicas that were killed during a backup.
+    /// Stores a backup atomically, and returns its checksum. First removes the incomplete files
+    /// that this cluster's replicas have left behind when they were killed during a backup.
     pub(crate) async fn put(&self, name: &BackupName, content: Content) -> Result<Checksum> {
         let is_earlier = |file: &str| {
             BackupName::parse(file)

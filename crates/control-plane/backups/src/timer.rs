@@ -1,9 +1,9 @@
 //! Decides when a replica may start a backup.
 //!
-//! Waiting times run on the replica's own monotonic clock, from the moment at which it saw the
-//! record change. If replicas compared their wall clocks instead, one wrong clock would make them
-//! take backups without pause, or none. Only a replica that has just started needs its wall clock,
-//! for the age of the last backup.
+//! Each replica measures waiting times on its own monotonic clock, from the moment when it saw the
+//! backup record change. If replicas compared their wall clocks instead, one wrong clock could
+//! cause continuous backups, or none at all. Only a replica that has just started uses its wall
+//! clock, to find the age of the last backup.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::record::Record;
 pub(crate) const HOLDER_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time until the next attempt after a failure, unless the interval is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// The replica that failed waits this much longer, so that the next attempt is another replica's.
+/// A replica whose attempt has failed waits this much longer, so that another replica makes the
+/// next attempt.
 const FAILED_REPLICA_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Timer {
@@ -39,7 +40,8 @@ impl Timer {
         record: Record,
         clock: &dyn Clock,
     ) -> Self {
-        let taken_ms = record.last.as_ref().filter(|_| !record.is_due_now).map(|last| last.unix_ms);
+        let taken_ms =
+            if record.is_due_now { None } else { record.last.as_ref().map(|last| last.unix_ms) };
         // A backup dated far in the future is treated like an old one.
         let distance = taken_ms.map(|it| Duration::from_millis(it.abs_diff(clock.unix_ms())));
         let left = distance.map_or(Duration::ZERO, |it| interval.saturating_sub(it));
@@ -67,7 +69,8 @@ impl Timer {
             if record.is_due_now {
                 self.period_ends_at = now;
             }
-            (self.seen, self.changed_at) = (record.clone(), now);
+            self.seen.clone_from(record);
+            self.changed_at = now;
         }
     }
 
@@ -77,8 +80,8 @@ impl Timer {
         let now = clock.monotonic();
         let retry_delay = RETRY_DELAY.min(self.interval);
         let delay = match (&record.holder, &record.failure) {
-            // No backup runs in this process during this call, so its own claim is left from a
-            // write with an unknown outcome.
+            // This process runs no backup during this call. If the record still names it as the
+            // holder, an earlier write with an unknown outcome was committed.
             (Some(holder), _) if *holder == self.holder => Duration::ZERO,
             (Some(_), _) => HOLDER_TIMEOUT,
             (None, _) if record.is_due_now => Duration::ZERO,
@@ -147,10 +150,12 @@ mod tests {
         let mut timer = Timer::new(HOUR, "me".into(), "mine".into(), taken_at(0), &*clock);
         clock.advance(HOUR);
         let mut record = taken_at(0);
-        (record.number, record.holder) = (1, Some("other".into()));
+        record.number = 1;
+        record.holder = Some("other".into());
         assert!(!timer.is_due(&record, &*clock));
         clock.advance(HOUR / 2);
-        (record.last, record.holder) = (taken_at(NOW_MS).last, None);
+        record.last = taken_at(NOW_MS).last;
+        record.holder = None;
         assert!(!timer.is_due(&record, &*clock));
         clock.advance(HOUR / 2);
         assert!(timer.is_due(&record, &*clock));

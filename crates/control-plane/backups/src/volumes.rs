@@ -1,13 +1,15 @@
-//! The replica's side of the backups of local volumes.
+//! The replica's part in the backups of local volumes. The node's agent reads the volume, and the
+//! replica writes the data to the destination.
 //!
 //! ```text
 //! schedule ─┐
 //!           ├─▶ holds the claim's record ─▶ job ─tunnel─▶ agent
-//! endpoint ─┘                                └─▶ folder or S3
+//! endpoint ─┘                                └─▶ directory or S3
 //! ```
+//!
 //! Each claim has a replicated record, as scheduled snapshots do. The record ensures that only one
-//! replica backs up the claim at a time, and lets every replica report whether the claim's backups
-//! succeed.
+//! replica backs up the claim at a time. It also lets every replica report whether the claim's
+//! backups succeed.
 
 mod claims;
 mod endpoint;
@@ -56,12 +58,13 @@ impl VolumeBackups {
         })
     }
 
-    /// Fails if this replica backs up no volumes. It can still report the claims' status then.
+    /// The policy for volume backups. Fails if this replica does not back up volumes. Such a
+    /// replica can still report the status of claims.
     fn policy(&self) -> Result<Arc<VolumePolicy>> {
         self.settings.backup_policy().and_then(|it| it.volumes.clone()).with_context(|| {
             format!(
                 "the setting backup.volumes is not in effect, and the replica {} has no \
-                 [backup.volumes] table (docs/operate/volume-backups.md)",
+                 [backup.volumes] table. See `kontiki help operate/volume-backups`.",
                 self.replica
             )
         })
@@ -70,8 +73,8 @@ impl VolumeBackups {
     fn snapshot_policy(&self) -> Result<Arc<Policy>> {
         self.settings.backup_policy().with_context(|| {
             format!(
-                "the setting backup.to is not in effect, and the replica {} has no [backup] table \
-                 (docs/operate/backups.md)",
+                "the setting backup.to is not in effect, and the replica {} has no [backup] \
+                 table. See `kontiki help operate/backups`.",
                 self.replica
             )
         })

@@ -1,7 +1,8 @@
-//! Gets the leader's report for `GET /findings`, on any replica.
+//! Serves `GET /findings` on any replica, by fetching the leader's report.
 //!
-//! A replica has one call to the leader under way at a time, which all waiting requests share. The
-//! call names the report that the replica has, and the leader does not send that one again.
+//! A replica makes one call to the leader at a time, and all waiting requests share the result. The
+//! call includes the ID of the report that the replica already has, so that the leader does not
+//! send the same report again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use crate::{Health, metrics};
 /// Fetches the leader's report. The first response is the ID of that report. The report's JSON
 /// follows in pieces, unless the caller has it already.
 const FETCH: PeerMethod<Query, Bytes> = PeerMethod::new("findings", QUERY, Codec::RAW);
-/// The ID of the caller's report, after the prefix `CACHED` if the last round will do.
+/// A query is encoded as the ID of the caller's report. The prefix `CACHED` means that the caller
+/// accepts the leader's last report instead of a new one.
 const QUERY: Codec<Query> = Codec {
     encode: |query| match query.freshness {
         Freshness::Cached => [CACHED, &query.known_id].concat().into(),
@@ -64,9 +66,9 @@ struct Fetched {
 enum Error {
     #[error("the cluster has no leader")]
     NoLeader,
-    #[error("the leader has changed; try again")]
+    #[error("the leader has changed. Try again.")]
     LeaderChanged,
-    #[error("the leader runs an earlier release, which keeps no findings; finish the upgrade")]
+    #[error("the leader runs an earlier release, which keeps no findings. Finish the upgrade.")]
     OutdatedLeader,
     #[error("the leader has not answered within {} s", TIMEOUT.as_secs())]
     Timeout,
@@ -156,7 +158,7 @@ impl FindingsSource for Endpoint {
 /// Serves `FETCH`.
 async fn respond(health: Arc<Health>, query: Query) -> Result<Vec<Bytes>, CallError> {
     let Some(round) = health.recent_round(query.freshness).await else {
-        return Err(CallError::Refused("it has not completed its first checks".to_owned()));
+        return Err(CallError::Refused("the leader has not completed its first checks".to_owned()));
     };
     let json = round.outcome.map_err(|error| CallError::Refused(format!("{error:#}")))?;
     let mut messages = vec![round.id.clone()];

@@ -32,12 +32,12 @@ use tokio::time::timeout;
 
 use self::poller::{Poller, Trends};
 
-/// The limit of each request to a replica. It is shorter than the wait of a round, so that the
-/// first round after a replica's death reports it.
+/// The time limit of each request to a replica. It is shorter than the time for which a round
+/// waits, so that the first round after a replica fails already reports the failure.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(4);
-/// Enough for about 20,000 directories.
+/// The size limit of a node's listing of volumes. It is enough for about 20,000 directories.
 const MAX_LISTING_BYTES: usize = 4 << 20;
-/// An agent reports three disks.
+/// The most disks that are accepted from a node. An agent reports three.
 const MAX_DISKS: usize = 8;
 
 /// What the checks need to know about the cluster's own certificates.
@@ -136,7 +136,7 @@ impl FactSource {
         let mut answers = self.replicas.poll(members.keys().copied().collect(), ask).await;
         let newest = members.values().filter_map(|it| it.matched_index).max().unwrap_or(0);
         let describe = |member: Member| Replica {
-            // Without an answer or a failure yet, all about the replica counts as unchecked.
+            // A replica that has neither answered nor failed yet counts as unchecked.
             answer: answers.remove(&member.id).unwrap_or_else(|| Ok(Arc::default())),
             id: member.id,
             name: member.name,
@@ -147,7 +147,8 @@ impl FactSource {
         members.into_values().map(describe).collect()
     }
 
-    /// Also returns how long it takes to ask all nodes.
+    /// Polls the nodes for their storage. Also returns how long it takes until every node has been
+    /// polled.
     async fn nodes(&self) -> (BTreeMap<Arc<str>, Answer<NodeStorage>>, Duration) {
         let (names, revision) = {
             let snapshot = self.consensus.store().snapshot();
@@ -161,7 +162,8 @@ impl FactSource {
     }
 }
 
-/// Fails if the replica answers none of the requests.
+/// Asks a replica for its free space, certificates and settings. Fails only if the replica answers
+/// none of these requests.
 async fn ask_replica(
     consensus: SharedReplica,
     settings: Arc<LiveSettings>,

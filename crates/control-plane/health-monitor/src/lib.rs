@@ -1,4 +1,6 @@
-//! Checks the cluster's health on the leader, and sends notifications of what it finds.
+//! Checks the cluster's health on the leader, and sends notifications about the findings.
+//!
+//! The checks run in rounds. Each round gathers facts, runs all checks, and publishes a report:
 //!
 //! ```text
 //! a tick or a request ─▶ pacer ─▶ read barrier ─▶ facts ─▶ checks ─▶ limit ─▶ starts ─▶ a round
@@ -55,7 +57,7 @@ pub struct Health {
     notifications: Notifications,
     /// The latest report, or `None` on a follower and after a round that has failed.
     reports: watch::Sender<Option<Arc<Report>>>,
-    /// The latest round of this replica's current term as the leader.
+    /// The latest round, if this replica has completed one in its current term as the leader.
     rounds: watch::Sender<Option<Round>>,
     /// Wakes the checks when a request waits for a round.
     is_requested: Notify,
@@ -64,7 +66,8 @@ pub struct Health {
 
 #[derive(Clone)]
 struct Round {
-    /// Random, so that it differs from the ids of other leaders.
+    /// Identifies the round. It is random, so that it differs from the IDs of other leaders'
+    /// rounds.
     id: Bytes,
     started: Instant,
     /// The report in JSON, or why there is none.
@@ -91,17 +94,19 @@ impl Health {
         })
     }
 
-    /// Also registers the handler through which the other replicas ask this one.
+    /// Creates the source of findings for this replica's API. Also registers the handler through
+    /// which other replicas fetch the report.
     pub fn findings_source(self: &Arc<Self>) -> Arc<dyn FindingsSource> {
         Arc::new(endpoint::Endpoint::new(self))
     }
 
-    /// Runs until it is aborted.
+    /// Sends notifications while this replica is the leader. Runs until it is aborted.
     pub async fn run_notifications(self: Arc<Self>) {
         self.notifications.run(self.reports.subscribe()).await;
     }
 
-    /// Runs until it is aborted. It needs a runtime with a single thread, whose CPU time it counts.
+    /// Runs the checks while this replica is the leader, until the task is aborted. The task needs
+    /// a runtime with a single thread, because the pacer measures the CPU time of that thread.
     pub async fn run_checks(self: Arc<Self>) {
         let leadership = self.consensus.leadership();
         while_leader(self.consensus.clone(), leadership, |store| self.lead(store)).await;
@@ -122,12 +127,13 @@ impl Health {
             let _ = self.is_requested.notified().now_or_never();
             let started = Instant::now();
             let is_first = starts.is_none();
-            // An object that makes a check panic would otherwise end each leader in turn.
+            // Catch panics. Otherwise an object that makes a check panic would crash each new
+            // leader in turn.
             let outcome = AssertUnwindSafe(self.check(&store, &mut starts)).catch_unwind().await;
             let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("a check has panicked")));
             self.publish(started, outcome);
-            // The first round decodes every object. Paying for that would leave a large cluster
-            // unchecked for minutes, just after it has lost its leader.
+            // The pacer does not count the first round, which decodes every object. Otherwise a
+            // large cluster would go unchecked for minutes, just after it has lost its leader.
             let is_free = is_first && starts.is_some();
             self.pacer.lock().record_round(Instant::now(), thread_cpu_time(), is_free);
         }
@@ -170,8 +176,9 @@ impl Health {
         self.rounds.send_replace(Some(Round { id: random_hex(16).into(), started, outcome }));
     }
 
-    /// A round that has started after this call, if one is wanted and can be had soon, and
-    /// otherwise the last.
+    /// Returns the round that answers a request. If the request wants new results and the pacer
+    /// allows a round soon, this waits for a round that starts after the call. Otherwise it returns
+    /// the last round.
     async fn recent_round(&self, freshness: Freshness) -> Option<Round> {
         let asked = Instant::now();
         let mut rounds = self.rounds.subscribe();

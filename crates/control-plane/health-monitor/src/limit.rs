@@ -1,5 +1,6 @@
-//! Keeps a report within its limits. The namespaces take turns in filling the list, so that one
-//! with thousands of broken pods does not hide the findings of another.
+//! Limits the size of a health report. If there are too many findings, the namespaces take turns in
+//! filling the list. A namespace with thousands of broken pods then cannot hide the findings of
+//! another.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -7,13 +8,15 @@ use std::collections::{BTreeMap, HashMap};
 use kontiki_findings::{Finding, Omission, Report};
 
 pub(crate) const MAX_FINDINGS: usize = 1000;
-/// The limit of a text, which may quote a message of any length from an object's status.
+/// The length limit of a text in a finding. Such a text may quote a message of any length from an
+/// object's status.
 const MAX_TEXT_BYTES: usize = 2048;
-/// How many things one check may name that it could not check.
+/// How many unchecked items the report lists for each check.
 const MAX_UNCHECKED: usize = 20;
 
-/// `is_known` tells whether a finding was in an earlier report. Such a finding is kept in
-/// preference to a new one, because it would seem to be over if it were left out.
+/// Cuts a report down to the limits. `is_known` says whether a finding was in an earlier report.
+/// Known findings are kept in preference to new ones, because an omitted finding would appear to be
+/// resolved.
 pub(crate) fn apply(report: &mut Report, is_known: impl Fn(&Finding) -> bool) {
     if report.findings.len() > MAX_FINDINGS {
         omit_findings(report, is_known);

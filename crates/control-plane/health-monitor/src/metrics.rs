@@ -1,5 +1,5 @@
-//! The leader's metrics of the findings. They are computed for each scrape, so that the series of a
-//! finding ends with it.
+//! Exports the findings as Prometheus metrics on the leader. The metrics are computed for each
+//! scrape, so a finding's time series ends when the finding is resolved.
 
 use std::time::Duration;
 

@@ -58,7 +58,8 @@ impl Notifications {
         *checks.lock() = report.checks.iter().map(|it| it.check.as_str().to_owned()).collect();
     }
 
-    /// Runs until it is aborted. A report is `None` while this replica is not the leader.
+    /// Runs the notifier in each term as the leader, until the task is aborted. `reports` holds
+    /// `None` while this replica is not the leader.
     pub(crate) async fn run(&self, reports: Reports) {
         let consensus = &self.0.consensus;
         let lead = |store| self.lead(store, reports.clone());
@@ -68,8 +69,8 @@ impl Notifications {
     /// Returns only if the replica stops.
     async fn lead(&self, store: Fenced<SharedReplica>, mut reports: Reports) {
         let Shared { consensus, api, settings, .. } = &*self.0;
-        // A leader has applied all entries of earlier terms, so this is its predecessor's last
-        // record.
+        // A leader has applied all entries of earlier terms, so this is the last record that the
+        // previous leader wrote.
         let record = records::sent(&consensus.store().snapshot());
         let now_ms = SystemClock::shared().unix_ms();
         let notifier = Arc::new(Notifier::new(record, consensus.cluster_id(), now_ms));

@@ -1,5 +1,8 @@
-//! Spaces the rounds of checks so that they use a fixed share of one core, however large the
-//! cluster is and however often clients ask.
+//! Limits how often the health checks run, so that they use a fixed share of one core. The share
+//! does not depend on the size of the cluster or on how often clients ask.
+//!
+//! Each round adds a debt of waiting time in proportion to its CPU time. The next round is delayed
+//! while the debt exceeds `MAX_DEBT`.
 
 use std::time::Duration;
 
@@ -7,11 +10,13 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 use tokio::time::Instant;
 
-/// Each second of CPU time is paid for with this many seconds, so the checks get 1.7% of a core.
+/// Each second of CPU time adds this many seconds of debt, so the checks get 1.7% of a core.
 const COST_FACTOR: u32 = 60;
-/// The debt up to which rounds need no pause. It is worth one second of CPU time.
+/// Rounds are not delayed while the debt is below this limit. It corresponds to one second of CPU
+/// time.
 const MAX_DEBT: Duration = Duration::from_secs(60);
-/// The least that a round costs, because it also makes other threads and replicas work.
+/// The minimum CPU time that is counted for a round, because a round also causes work on other
+/// threads and replicas.
 const MIN_COST: Duration = Duration::from_millis(2);
 
 pub(crate) struct Pacer {
@@ -31,7 +36,8 @@ impl Pacer {
         now + self.paid_at.saturating_duration_since(now).saturating_sub(MAX_DEBT)
     }
 
-    /// `cpu_time` is the total of the checks' thread.
+    /// Adds the cost of a round to the debt, unless the round `is_free`. `cpu_time` is the total
+    /// CPU time that the thread of the checks has used so far.
     pub(crate) fn record_round(&mut self, now: Instant, cpu_time: Duration, is_free: bool) {
         let cost = cpu_time.saturating_sub(self.cpu_time).max(MIN_COST);
         self.cpu_time = cpu_time;

@@ -1,5 +1,5 @@
-//! Remembers when each finding began: from round to round, and in a replicated record for the next
-//! leader.
+//! Remembers when each finding began. The start times are kept in memory between rounds, and in a
+//! replicated record for the next leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,18 +13,21 @@ use tokio::time::timeout;
 
 use crate::limit::MAX_FINDINGS;
 
-/// Without this record, findings only seem to have begun later than they did.
+/// Losing this record does little harm: findings only seem to have begun later than they did.
 const RECORD: kontiki_replication::Record<Record> =
     kontiki_replication::Record::new("finding-starts", IfUndecodable::SetAside);
-/// A finding that comes back keeps its start if it was absent for at most this many rounds, or at
-/// most for `MAX_GAP_MS`. Requests add rounds and the pacer delays them, so both are needed.
+/// A finding that reappears keeps its start time if it was absent for at most this many rounds, or
+/// for at most `MAX_GAP_MS`. Both limits are needed, because requests cause extra rounds and the
+/// pacer delays rounds.
 const MAX_GAP_ROUNDS: u32 = 2;
 const MAX_GAP_MS: u64 = 25_000;
-/// The same time while the finding's check is incomplete, so that its absence means little.
+/// Replaces `MAX_GAP_MS` while the finding's check is incomplete. The finding may then be absent
+/// only because it was not checked.
 const MAX_UNCHECKED_GAP_MS: u64 = 600_000;
-/// Beyond this number, absent findings are forgotten at once.
+/// With more entries than this, absent findings are forgotten at once.
 const MAX_ENTRIES: usize = 2 * MAX_FINDINGS;
-/// A round does not wait longer for the record, so that it also ends if the disks are full.
+/// How long a round waits for the record to be written. The limit lets a round end even if the
+/// disks are full.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -32,7 +35,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 struct Record {
     /// A restored cluster has another id, and ignores the record in its snapshot.
     cluster_id: String,
-    /// By the id of the finding.
+    /// The start time of each finding, by the finding's ID.
     since_unix_ms: BTreeMap<String, u64>,
 }
 
@@ -40,7 +43,7 @@ struct Entry {
     since_unix_ms: u64,
     seen_unix_ms: u64,
     n_missed_rounds: u32,
-    /// When the finding was last the effect of another; 0 if it never was.
+    /// When the finding was last reported as caused by another finding, or 0 if it never was.
     effect_unix_ms: u64,
 }
 
@@ -50,12 +53,13 @@ impl Entry {
     }
 }
 
-/// The entries by the id of their finding.
+/// The known findings, by their IDs.
 #[derive(Default)]
 pub(crate) struct Starts(BTreeMap<String, Entry>);
 
 impl Starts {
-    /// Continues where the last leader has stopped. This replica must be up to date.
+    /// Loads the start times that the previous leader has recorded. This replica must be up to
+    /// date.
     pub(crate) fn load(consensus: &SharedReplica, now_ms: u64) -> Self {
         let entry = |(id, since_unix_ms)| (id, Entry::new(since_unix_ms, now_ms));
         let recorded = read_record(&consensus.store().snapshot(), consensus.cluster_id());
@@ -66,8 +70,10 @@ impl Starts {
         self.0.contains_key(&finding.id())
     }
 
-    /// Gives each finding the earliest start that is known of it. If a finding outlasts its cause,
-    /// its hold begins anew, so that it is not sent while things recover.
+    /// Sets each finding's start to the earliest known time.
+    ///
+    /// If a finding outlasts the finding that caused it, its hold time begins again. This avoids a
+    /// notification while the cluster is still recovering.
     pub(crate) fn update(&mut self, report: &mut Report) {
         let now_ms = report.checked_unix_ms;
         for entry in self.0.values_mut() {
@@ -75,7 +81,8 @@ impl Starts {
         }
         for finding in &mut report.findings {
             let entry = self.0.entry(finding.id()).or_insert(Entry::new(now_ms, now_ms));
-            (entry.seen_unix_ms, entry.n_missed_rounds) = (now_ms, 0);
+            entry.seen_unix_ms = now_ms;
+            entry.n_missed_rounds = 0;
             if finding.since_unix_ms != 0 {
                 entry.since_unix_ms = entry.since_unix_ms.min(finding.since_unix_ms);
             }
@@ -126,8 +133,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs rounds at the given seconds. A round has the finding if it has the start that the check
-    /// gives. Returns the finding's start in the last round, in seconds.
+    /// Runs one round for each pair of a time in seconds and a start. The round reports the finding
+    /// only if the start is `Some`. Returns the finding's start in the last round, in seconds.
     fn start_after(rounds: &[(u64, Option<u64>)], unchecked: &[&str]) -> u64 {
         let mut starts = Starts::default();
         let mut report = Report::default();

@@ -23,7 +23,7 @@ const UNPACK_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The time limit of a listing and of a removal.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TRANSFER_BYTES: u64 = 128 << 30;
-/// Enough for a listing of about 10,000 images.
+/// The size limit of a response. It is enough for a listing of about 10,000 images.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 const MAX_PLATFORM_BYTES: usize = 32;
 
@@ -35,7 +35,8 @@ pub(crate) fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
     }
 }
 
-/// Checks a description from a user or a node, whose digests become the names of files.
+/// Validates an image description from a user or a node. This matters because its digests are used
+/// as file names.
 pub(crate) fn validate(description: &Description) -> Result<()> {
     let Description { os, architecture, layers, .. } = description;
     let is_word = |text: &str| {
@@ -52,7 +53,8 @@ pub(crate) fn validate(description: &Description) -> Result<()> {
     Ok(())
 }
 
-/// The bytes of a transfer, which fail if the sender stalls or sends too many.
+/// Streams the body of an image transfer. The stream fails if the sender stalls or exceeds the size
+/// limit.
 pub(crate) fn read_transfer(body: Body) -> Content {
     let chunks =
         stream::try_unfold((body.into_data_stream(), 0), |(mut body, n_bytes)| async move {
@@ -112,7 +114,8 @@ impl<'a> Agent<'a> {
             .receive::<HeldImage>(MAX_RESPONSE_BYTES);
         let stalling = async {
             while let Ok(changed) = timeout(STALL_TIMEOUT, sent_bytes.changed()).await {
-                // The channel closes with the body.
+                // The channel closes when the whole body has been sent. The node then unpacks the
+                // image.
                 if changed.is_err() {
                     return sleep(UNPACK_TIMEOUT).await;
                 }

@@ -1,7 +1,8 @@
-//! Keeps the wanted images at the destination of backups, and removes an expired one when the last
-//! snapshot that needs it is gone.
+//! Backs up the cluster's images. It uploads each image that has not expired to the backup
+//! destination. It deletes an expired image once the last snapshot that needs the image is gone.
 //!
-//! One replica does all of this in one task, so a removal cannot take a layer from an upload.
+//! One replica does all of this in a single task, so a deletion cannot remove a layer that an
+//! upload relies on.
 
 mod destination;
 mod encryption;
@@ -23,7 +24,8 @@ use crate::record::{self, BackupState, Record, hex_of};
 use crate::{ImageStore, PERIOD};
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// How often one image is read, in turn, to find damage within files.
+/// How often the backup of one image is read completely, to detect damaged files. The images take
+/// turns.
 pub(crate) const SCRUB_PERIOD: Duration = Duration::from_secs(6 * 3600);
 const MAX_ERROR_CHARS: usize = 500;
 
@@ -41,12 +43,14 @@ pub(crate) struct Uploader {
 pub struct Verification {
     pub intact: Vec<ClusterImage>,
     pub damaged: Vec<ClusterImage>,
-    /// Those that have not reached this destination yet, or are on another replica's disk.
+    /// The images that have not reached this destination yet, or whose backups are on another
+    /// replica's disk.
     pub pending: Vec<ClusterImage>,
 }
 
 impl ImageStore {
-    /// Runs on every replica.
+    /// Keeps the backups of images up to date. Every replica runs this task, but only the uploader
+    /// does any work.
     pub async fn keep_backups(&self) -> Infallible {
         let mut uploader = Uploader::default();
         loop {
@@ -58,21 +62,22 @@ impl ImageStore {
         }
     }
 
-    /// The transfer that a node with the image would export.
+    /// Reads an image from the backups, in the same format in which a node would export it.
     pub(crate) async fn read_backup(
         &self,
         image: &ClusterImage,
         export: &Export,
     ) -> Result<Content> {
         let destination = self.backups.destination().await?;
-        let destination = destination.context("they are off or paused")?;
+        let destination = destination.context("backups are off or paused")?;
         let config = export.has_config.then_some(image.id());
         let blobs = config.into_iter().chain(export.layers.iter().map(|it| hex_of(it)));
         let blobs: Vec<_> = blobs.map(str::to_owned).collect();
         destination.read(&self.backups.last_snapshot()?.series, image.namespace(), blobs).await
     }
 
-    /// One round. It only contacts the destination for a new image, and once after each snapshot.
+    /// Runs one round of uploads and maintenance. It contacts the destination only for a new image,
+    /// once after each snapshot, and once per `SCRUB_PERIOD`.
     pub(crate) async fn back_up(&self, uploader: &mut Uploader) -> Result<()> {
         let records = record::all(&self.snapshot());
         if records.is_empty() || !self.backups.is_uploader() {
@@ -123,7 +128,8 @@ impl ImageStore {
         }
         if now >= *uploader.scrub_at.get_or_insert(now + SCRUB_PERIOD) {
             uploader.scrub_at = Some(now + SCRUB_PERIOD);
-            // The turn follows the wall clock, so that it survives a change of the uploader.
+            // The wall clock selects the image, so that the rotation continues when another replica
+            // becomes the uploader.
             let turn = self.clock.unix_ms() / 1000 / SCRUB_PERIOD.as_secs();
             let wanted = Vec::from_iter(records.iter().filter(|it| it.is_wanted()).cloned());
             if let Some(index) = (turn as usize).checked_rem(wanted.len()) {
@@ -139,9 +145,9 @@ impl ImageStore {
         self.modify(image, |_, record| record.backup.error = Some(message.clone())).await
     }
 
-    /// Writes the blobs that the folder lacks. Returns false if no connected node has them.
+    /// Uploads the blobs that the directory lacks. Returns false if no connected node has them.
     async fn upload_image(&self, image: &ClusterImage, folder: &Folder) -> Result<bool> {
-        // Earlier uploads of this round may have taken long.
+        // Read the record again, because earlier uploads of this round may have taken a long time.
         let Some(record) = record::find(&self.snapshot(), image) else {
             return Ok(false);
         };
@@ -182,7 +188,7 @@ impl ImageStore {
         let has_config = blob == image.id();
         let layers = if has_config { Vec::new() } else { vec![format!("sha256:{blob}")] };
         let export = Export { has_config, layers };
-        let mut failure = anyhow!("no node has it");
+        let mut failure = anyhow!("no node has the image");
         for source in sources {
             let writing = async {
                 folder.write(blob, self.agent(source).export(image, &export).await?).await
@@ -195,7 +201,8 @@ impl ImageStore {
         Err(failure)
     }
 
-    /// Has a blob uploaded again, for whichever of the namespace's images comes first.
+    /// Marks a blob as damaged in each image of the namespace that contains it. The next upload of
+    /// any of these images repairs the blob.
     async fn record_damage(&self, namespace: &str, blob: &str) -> Result<()> {
         for record in record::in_namespace(&self.snapshot(), namespace) {
             if record.blobs().contains(blob) {
@@ -209,7 +216,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Has the images whose files are gone uploaded again.
+    /// Looks for images whose files are missing, and marks them for another upload.
     async fn check_files(&self, namespace: &str, folder: &Folder) -> Result<()> {
         let records = record::in_namespace(&self.snapshot(), namespace);
         let stored = folder.list().await?;
@@ -237,8 +244,9 @@ impl ImageStore {
         oldest: u64,
     ) -> Result<()> {
         let is_unneeded = |record: &Arc<Record>| {
-            let expired_at = record.expired_at.as_ref().filter(|_| record.holders.is_empty());
-            expired_at.is_some_and(|it| it.series == series && it.number < oldest)
+            let expired_at = record.expired_at.as_ref();
+            record.holders.is_empty()
+                && expired_at.is_some_and(|it| it.series == series && it.number < oldest)
         };
         if !record::in_namespace(&self.snapshot(), namespace).iter().any(is_unneeded) {
             return Ok(());

@@ -9,9 +9,9 @@ use crate::agent::{self, Agent};
 use crate::record::{self, Record};
 use crate::{ImageStore, placement};
 
-/// How many holders are tried before the backups.
+/// How many of the nodes that have the image are tried as a source, before the backups are used.
 const MAX_SOURCES: usize = 4;
-/// How many nodes are tried for one more copy.
+/// How many nodes are tried as the target of an additional copy.
 const MAX_TARGETS: usize = 3;
 
 impl ImageStore {
@@ -19,7 +19,8 @@ impl ImageStore {
         Agent { client: &self.agents, node }
     }
 
-    /// The holders to read from. They take turns, so that a rollout does not load only the first.
+    /// The nodes from which to read an image. Their order rotates, so that a rollout does not put
+    /// all load on one node.
     pub(crate) fn sources(&self, record: &Record, except: &str) -> Vec<String> {
         let snapshot = self.snapshot();
         let mut holders = placement::connected_holders(self.nodes(&snapshot), record);
@@ -30,7 +31,7 @@ impl ImageStore {
         holders.iter().take(MAX_SOURCES).map(|it| it.name.clone()).collect()
     }
 
-    /// Gives a node the image, and records that it has it.
+    /// Copies the image to a node, and records the node as a holder.
     pub(crate) async fn copy_to(&self, record: &Record, node: &str) -> Result<()> {
         let offer = Offer { description: record.description.clone(), engine_id: None };
         let missing = self.agent(node).offer(&record.image, &offer).await?;
@@ -69,7 +70,10 @@ impl ImageStore {
         }
         let restoring = async { target.put(image, self.read_backup(image, &export).await?).await };
         if let Err(error) = restoring.await {
-            bail!("{}; from the backups: {error:#}", failures.join("; "));
+            bail!(
+                "{}. Reading the image from the backups failed too: {error:#}",
+                failures.join("; ")
+            );
         }
         Ok(())
     }

@@ -10,7 +10,8 @@ use crate::Destination;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotId {
-    /// Random for each cluster, and empty until it has begun its first snapshot.
+    /// A random name of the cluster's backups. It is empty until the cluster has begun its first
+    /// snapshot.
     pub series: String,
     pub number: u64,
 }
@@ -26,7 +27,8 @@ pub trait Backups: Send + Sync {
     /// `None` if this replica has no destination, or if backups are paused.
     async fn destination(&self) -> Result<Option<Destination>>;
 
-    /// Fails if the destination has lost the cluster's snapshots, as an unmounted folder has.
+    /// Fails if the destination has lost the cluster's snapshots, for example because its file
+    /// system is not mounted.
     async fn ensure_writable(&self) -> Result<()>;
 
     /// The number of the cluster's oldest snapshot at the destination. `None` if there is none, or

@@ -1,14 +1,15 @@
-//! The replica's side of the images that a cluster keeps. Their blobs are in the nodes' runtimes
-//! and in the backups. A replica stores a small record of each image, and relays transfers without
-//! decoding them.
+//! Manages the images that a cluster stores. The blobs of an image are in the container runtimes of
+//! some nodes (its holders) and in the backups. A replica keeps only a small record of each image,
+//! and relays transfers without decoding them.
 //!
 //! ```text
 //! requests (any replica) ─┐
 //! upkeep (the leader) ────┼─▶ records, placement ─▶ copy ─▶ agents
-//! backup (one replica) ───┘                          └────▶ folder or S3
+//! backup (one replica) ───┘                          └────▶ directory or S3
 //! ```
-//! Not here: the authorization of users, and the schedule of backups, which the replica provides
-//! through [`Backups`].
+//!
+//! This crate does not authorize users. It does not schedule backups either: the replica provides
+//! them through [`Backups`].
 
 mod agent;
 mod backup;

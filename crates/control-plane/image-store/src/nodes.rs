@@ -7,21 +7,23 @@ use kontiki_base::resources::NODES;
 use kontiki_cluster_images::{Description, FEATURE, HOST};
 use kontiki_state::{Object, Snapshot};
 
-/// The projection of a Node.
+/// The fields of a Node that matter for placing images.
 #[derive(Debug, Default)]
 pub(crate) struct NodeView {
     pub(crate) name: String,
     pub(crate) os: String,
     pub(crate) architecture: String,
-    /// The boot id and the address. The machine id would not do, because clones of a disk share it.
+    /// Identifies the node's machine by its boot ID and address. The machine ID is unsuitable,
+    /// because clones of a disk share it.
     machine: String,
     pub(crate) is_capable: bool,
-    /// A node that is not ready still answers, unless its condition is `Unknown`.
+    /// Whether the agent is reachable, which means that the `Ready` condition is not `Unknown`. A
+    /// node that is not ready may still be connected.
     pub(crate) is_connected: bool,
     pub(crate) is_ready: bool,
     pub(crate) is_cordoned: bool,
     pub(crate) has_room: bool,
-    /// Whether its status lists an image that it may hold for the cluster.
+    /// Whether the node's status lists an image from the cluster's image store.
     pub(crate) lists_images: bool,
 }
 
@@ -29,7 +31,7 @@ impl NodeView {
     fn of(node: &Object) -> Arc<Self> {
         let decode =
             |it: &Object| kontiki_base::json::from_slice(&it.json_without_managed_fields());
-        // The health check of nodes reports one that cannot be decoded.
+        // A Node that cannot be decoded gets no images. The health checks report it.
         node.project(|it| decode(it).map(Self::new)).unwrap_or_default()
     }
 
@@ -86,7 +88,7 @@ impl<'a> Nodes<'a> {
         self.snapshot.list(NODES, None, None).map(|node| NodeView::of(&node))
     }
 
-    /// Equal for the nodes of one machine.
+    /// A value that is equal for all nodes on the same machine.
     pub(crate) fn machine_of(self, node: &NodeView) -> &str {
         if self.is_local { "" } else { &node.machine }
     }

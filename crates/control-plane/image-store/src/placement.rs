@@ -1,4 +1,5 @@
-//! Decides which nodes get a copy of an image, and which of them a record lists.
+//! Decides which nodes get a copy of an image, and which of those nodes the image's record lists as
+//! holders.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,17 +11,18 @@ use kontiki_cluster_images::{ClusterImage, Description};
 use crate::nodes::{NodeView, Nodes};
 use crate::record::Record;
 
-/// How many machines have each wanted image.
+/// How many machines should have a copy of each image that has not expired.
 const COPIES: usize = 2;
 /// The most nodes that a record lists, so that a DaemonSet does not cause a write for each node.
 pub(crate) const MAX_HOLDERS: usize = 32;
 
-/// The holders that answer.
+/// The nodes that have the image and are connected.
 pub(crate) fn connected_holders(nodes: Nodes<'_>, record: &Record) -> Vec<Arc<NodeView>> {
     record.holders.iter().filter_map(|name| nodes.get(name)).filter(|it| it.is_connected).collect()
 }
 
-/// A cordoned node still has its copy, but is likely to be switched off.
+/// Whether a copy on this node can be relied on. A cordoned node still has its copy, but is likely
+/// to be switched off.
 pub(crate) fn is_lasting(node: &NodeView) -> bool {
     node.is_ready && !node.is_cordoned
 }
@@ -41,7 +43,8 @@ pub(crate) fn useful_targets(nodes: Nodes<'_>, record: &Record) -> Vec<Arc<NodeV
     nodes.iter().filter(|it| it.accepts(&record.description) && is_useful(it)).collect()
 }
 
-/// Whether the image is on one machine, although a node of another one is up and could run it.
+/// Whether the image is on only one machine, although another machine has a connected node that
+/// could run it.
 pub(crate) fn lacks_second_copy(nodes: Nodes<'_>, record: &Record) -> bool {
     let holders = connected_holders(nodes, record);
     let machines: BTreeSet<_> = holders.iter().map(|it| nodes.machine_of(it)).collect();
@@ -54,8 +57,9 @@ pub(crate) fn lacks_second_copy(nodes: Nodes<'_>, record: &Record) -> bool {
     machines.len() == 1 && nodes.iter().any(is_elsewhere)
 }
 
-/// Orders nodes by how little they are expected to lack, judging by the namespace's `records`.
-/// Ties are broken by a hash, which keeps a namespace on the same nodes and spreads namespaces.
+/// Orders nodes by how much of the image they probably have already, judging by the namespace's
+/// `records`. A hash breaks ties. It keeps the images of one namespace on the same nodes, and
+/// spreads different namespaces over the cluster.
 pub(crate) fn rank(
     mut candidates: Vec<Arc<NodeView>>,
     image: &ClusterImage,
@@ -81,7 +85,8 @@ pub(crate) fn rank(
     candidates.iter().map(|node| node.name.clone()).collect()
 }
 
-/// Lists a node as a holder. A full list keeps the holders that count as copies.
+/// Adds a node to the holders of an image. If the list is full, this preferably drops a holder that
+/// is not a reliable copy on a machine of its own.
 pub(crate) fn add_holder(nodes: Nodes<'_>, record: &mut Record, node: &str) {
     if record.is_held_by(node) {
         return;

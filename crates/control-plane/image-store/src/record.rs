@@ -22,11 +22,12 @@ pub(crate) struct Record {
     #[serde(skip)]
     pub(crate) revision: Revision,
     pub(crate) image: ClusterImage,
-    /// A later namespace with the same name has another uid, and does not see the image.
+    /// The UID of the image's namespace. A later namespace with the same name has another UID, and
+    /// does not see the image.
     pub(crate) namespace_uid: String,
     pub(crate) description: Description,
     pub(crate) uploaded_unix_ms: u64,
-    /// Since when no object names the image; `None` while one does.
+    /// The time since which no object refers to the image, or `None` while it is in use.
     #[serde(default)]
     pub(crate) unused_since_unix_ms: Option<u64>,
     /// The nodes that are known to have the image.
@@ -34,8 +35,8 @@ pub(crate) struct Record {
     pub(crate) holders: Vec<String>,
     #[serde(default)]
     pub(crate) backup: BackupState,
-    /// Set once the image is no longer wanted, to the last snapshot that may need it. The record
-    /// stays until the image has left the nodes and the backups.
+    /// Set when the image expires. It names the last snapshot that may need the image. The record
+    /// stays until the image has been removed from the nodes and the backups.
     #[serde(default)]
     pub(crate) expired_at: Option<SnapshotId>,
 }
@@ -43,7 +44,7 @@ pub(crate) struct Record {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct BackupState {
-    /// The path or URL of the folder that has all blobs.
+    /// The path or URL of the directory that has all blobs.
     pub(crate) folder: Option<String>,
     /// The blobs whose files exist, but have to be written again.
     pub(crate) damaged: BTreeSet<String>,
@@ -79,7 +80,7 @@ impl Record {
         self.holders.iter().any(|holder| holder == node)
     }
 
-    /// Makes the image wanted, in the namespace with this uid.
+    /// Assigns the image to the namespace with this UID, and revives it if it has expired.
     pub(crate) fn claim(&mut self, namespace_uid: &str) {
         namespace_uid.clone_into(&mut self.namespace_uid);
         // The files of an expired image may be partly deleted.
@@ -107,7 +108,8 @@ fn name_of(image: &ClusterImage) -> String {
     format!("{PREFIX}{}.{}.{}", image.namespace(), image.name(), image.id())
 }
 
-/// A record that cannot be decoded is left alone, because it says which blobs must be kept.
+/// The stored record of an image. If it cannot be decoded, it is never overwritten, because it says
+/// which blobs must be kept.
 fn stored(image: &ClusterImage) -> kontiki_replication::Record<Record> {
     kontiki_replication::Record::named(name_of(image), IfUndecodable::Refuse)
 }
@@ -117,7 +119,11 @@ fn decode(object: &Object) -> Option<Arc<Record>> {
         let record = kontiki_replication::Record::<Record>::decode(it);
         record.map(|record| Record { revision: it.revision, ..record })
     });
-    decoded.inspect_err(|error| tracing::warn!(?error, "skipping the record of an image")).ok()
+    decoded
+        .inspect_err(|error| {
+            tracing::warn!(?error, "skipping the record of an image, because it cannot be decoded")
+        })
+        .ok()
 }
 
 /// Whether the image has a record, even one that cannot be decoded.
@@ -139,12 +145,12 @@ pub(crate) fn all(snapshot: &Snapshot) -> Vec<Arc<Record>> {
     with_prefix(snapshot, PREFIX)
 }
 
-/// The records of a namespace, and of earlier ones with its name.
+/// The records of a namespace, including those of deleted namespaces with the same name.
 pub(crate) fn in_namespace(snapshot: &Snapshot, namespace: &str) -> Vec<Arc<Record>> {
     with_prefix(snapshot, &format!("{PREFIX}{namespace}."))
 }
 
-/// The wanted images that the namespace's users may know about.
+/// The records that the users of a namespace may see: its own images that have not expired.
 pub(crate) fn owned_by(snapshot: &Snapshot, namespace: &str) -> Vec<Arc<Record>> {
     let mut records = in_namespace(snapshot, namespace);
     let uid = namespace_uid(snapshot, namespace);
@@ -152,7 +158,7 @@ pub(crate) fn owned_by(snapshot: &Snapshot, namespace: &str) -> Vec<Arc<Record>>
     records
 }
 
-/// Splits the result of [`all`].
+/// Groups the result of [`all`] by namespace.
 pub(crate) fn by_namespace(records: &[Arc<Record>]) -> Vec<&[Arc<Record>]> {
     records.chunk_by(|a, b| a.image.namespace() == b.image.namespace()).collect()
 }

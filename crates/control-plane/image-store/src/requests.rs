@@ -1,4 +1,5 @@
-//! The requests of [`kontiki_cluster_images::api`]. The caller has authorized the user.
+//! Handles the requests of [`kontiki_cluster_images::api`], which list, offer, upload and pull
+//! images. The caller has already authorized the user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::nodes::Nodes;
 use crate::record::{self, Record};
 use crate::{ImageStore, agent, placement, retention, usage};
 
-/// How many answers to an offer are compared, and how many nodes are asked at most to get them.
+/// An offer is sent to nodes until `COMPARED_NODES` of them have answered, but to at most
+/// `MAX_ASKED_NODES`.
 const COMPARED_NODES: usize = 3;
 const MAX_ASKED_NODES: usize = 6;
 
@@ -37,7 +39,8 @@ impl ImageStore {
         })
     }
 
-    /// Finds the node that lacks the least, or stores the image if a node has it already.
+    /// Answers a client's offer to upload an image, by finding the node that lacks the fewest
+    /// layers. If a node already has the whole image, the image is recorded and needs no upload.
     pub async fn offer(&self, image: &ClusterImage, offer: &Offer) -> Result<Need, Status> {
         let description = &offer.description;
         agent::validate(description).map_err(|error| Status::bad_request(error.to_string()))?;
@@ -70,7 +73,10 @@ impl ImageStore {
         }
         needs.into_iter().min_by_key(|it| it.layers.len()).ok_or_else(|| {
             let cause = failure.unwrap_or_else(|| {
-                anyhow!("it takes a ready node with free disk space and an agent of this release")
+                anyhow!(
+                    "the cluster needs a ready node with free disk space and an agent of this \
+                     release"
+                )
             });
             unavailable(cause.context(format!("no node can store the image {}", image.name())))
         })
@@ -87,7 +93,7 @@ impl ImageStore {
         let namespace_uid = {
             let snapshot = self.current().await?;
             if !self.nodes(&snapshot).get(node).is_some_and(|it| it.is_capable && it.has_room) {
-                let message = format!("node {node:?} cannot store images; offer the image again");
+                let message = format!("node {node:?} cannot store images. Offer the image again.");
                 return Err(Status::bad_request(message));
             }
             admit(&snapshot, image, 0)?
@@ -101,7 +107,7 @@ impl ImageStore {
         self.store(image, &namespace_uid, &description, node).await
     }
 
-    /// Gives a node an image that one of its pods names.
+    /// Copies an image to a node, if a pod on that node uses it.
     pub async fn pull(&self, image: &ClusterImage, node: &str) -> Result<StoredImage, Status> {
         if !usage::is_needed_on(&self.current().await?, node, image) {
             let namespace = image.namespace();
@@ -115,8 +121,8 @@ impl ImageStore {
             && !view.has_platform_of(&record.description)
         {
             return Err(Status::bad_request(format!(
-                "the image is for {os}/{architecture}, but node {node} runs {}/{}; give the pod \
-                 the node selector kubernetes.io/arch={architecture}",
+                "the image is for {os}/{architecture}, but node {node} runs {}/{}. Give the pod \
+                 the node selector kubernetes.io/arch={architecture}.",
                 view.os, view.architecture
             )));
         }
@@ -132,13 +138,14 @@ impl ImageStore {
     fn find(&self, image: &ClusterImage) -> Result<Arc<Record>, Status> {
         record::find(&self.snapshot(), image).ok_or_else(|| {
             let message = format!(
-                "the cluster does not have {image}; upload it with `kontiki compose up --build`"
+                "the cluster does not have {image}. Upload it with `kontiki compose up --build`."
             );
             Status::new(Reason::NotFound, message)
         })
     }
 
-    /// What the image's config says, as opposed to what an offer claims.
+    /// The description that comes from the image's own config. The description in an offer is only
+    /// the client's claim.
     async fn description_on(
         &self,
         node: &str,
@@ -148,7 +155,7 @@ impl ImageStore {
             return Ok(record.description.clone());
         }
         let held = self.agent(node).list().await?.into_iter().find(|it| it.image == *image);
-        Ok(held.with_context(|| format!("node {node} has lost {image}; try again"))?.description)
+        Ok(held.with_context(|| format!("node {node} has lost {image}. Try again."))?.description)
     }
 
     /// Records an image that a node has, and makes its second copy.
@@ -192,7 +199,8 @@ fn unavailable(error: anyhow::Error) -> Status {
     Status::new(Reason::ServiceUnavailable, format!("{error:#}"))
 }
 
-/// Returns the uid of the image's namespace, if that exists and has room.
+/// Checks that the image's namespace exists and has room for the image. Returns the namespace's
+/// UID.
 fn admit(snapshot: &Snapshot, image: &ClusterImage, size_bytes: u64) -> Result<Arc<str>, Status> {
     let name = image.namespace();
     let namespace = snapshot.find(NAMESPACES, "", name);
@@ -220,8 +228,9 @@ fn check_platform(
     };
     let Description { os, architecture, .. } = description;
     let message = format!(
-        "the image {} is for {os}/{architecture}, but the nodes run {}; set `platform: {first}` \
-         for the service in the Compose file, or build it with `docker build --platform {first}`",
+        "the image {} is for {os}/{architecture}, but the nodes run {}. Set `platform: {first}` \
+         for the service in the Compose file, or build the image with `docker build --platform \
+         {first}`.",
         image.name(),
         platforms.iter().map(String::as_str).collect::<Vec<_>>().join(" and ")
     );

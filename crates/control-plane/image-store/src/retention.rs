@@ -11,18 +11,22 @@ use crate::record::Record;
 
 const GIB: u64 = 1 << 30;
 const HOUR_MS: u64 = 3_600_000;
-/// Longer than the history from which `kontiki undo` brings objects back.
+/// How long an unused image is kept. This is longer than the history from which `kontiki undo`
+/// restores objects.
 pub(crate) const GRACE_PERIOD_MS: u64 = 8 * 24 * HOUR_MS;
-/// An image gets this time even beyond the limits of unused images, for its rollout to begin.
+/// An unused image is kept at least this long, even beyond the limits for unused images, so that
+/// its rollout has time to begin.
 const MIN_GRACE_PERIOD_MS: u64 = HOUR_MS;
-/// The limits of a namespace. A layer counts for each image that has it.
+/// The limits for all images of a namespace. A shared layer counts once for each image that
+/// contains it.
 const MAX_IMAGES: usize = 1000;
 const MAX_BYTES: u64 = 1024 * GIB;
 /// Beyond these limits, the namespace's oldest unused images expire early, so that frequent
 /// releases do not reach the limits above.
 const MAX_UNUSED_IMAGES: usize = 200;
 const MAX_UNUSED_BYTES: u64 = 100 * GIB;
-/// The most records of expired images in a namespace. The files of older ones stay in the backups.
+/// The most records of expired images in a namespace. Older records are dropped, and their files
+/// stay in the backups.
 const MAX_EXPIRED_IMAGES: usize = 1000;
 
 /// Fails if the namespace, which has `records`, has no room for the image.
@@ -36,8 +40,8 @@ pub(crate) fn admit(
         records.len() >= MAX_IMAGES || sizes.fold(size_bytes, u64::saturating_add) > MAX_BYTES;
     if is_full && !records.iter().any(|it| it.image == *image) {
         let message = format!(
-            "namespace {:?} would exceed its limit of {MAX_IMAGES} images or {} GiB; delete \
-             workloads or old revisions, and try again in an hour",
+            "namespace {:?} would exceed its limit of {MAX_IMAGES} images or {} GiB. Delete \
+             workloads or old revisions, and try again in an hour.",
             image.namespace(),
             MAX_BYTES / GIB
         );
@@ -46,8 +50,8 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// The images of one namespace that are no longer wanted. Nodes do not remove these images by
-/// themselves, so unused ones expire early if one of their holders `is_full`.
+/// The unused images of one namespace that expire now. An image expires early if `is_full` is true
+/// for one of its holders, because nodes do not remove these images by themselves.
 pub(crate) fn expiring(
     records: &[Arc<Record>],
     is_full: impl Fn(&str) -> bool,
@@ -72,8 +76,8 @@ pub(crate) fn expiring(
     expiring
 }
 
-/// The records of one namespace's expired images that have nothing left to remove: no node has the
-/// image, and this cluster, whose last snapshot is `last`, has no backup of it.
+/// The records of expired images in one namespace that can be deleted. That is the case if no node
+/// has the image and this cluster has no backup of it. `last` is the cluster's last snapshot.
 pub(crate) fn obsolete(records: &[Arc<Record>], last: &SnapshotId) -> Vec<Arc<Record>> {
     let mut expired: Vec<_> =
         records.iter().filter_map(|it| Some((it.expired_at.as_ref()?, it))).collect();
@@ -90,11 +94,13 @@ mod tests {
     use super::*;
     use crate::testing::{image, record};
 
-    /// Images that have been unused since the millisecond of their id.
+    /// Creates records of unused images. Each image's ID is also the time in milliseconds since
+    /// which it has been unused.
     fn unused(n_images: usize, size_bytes: u64) -> Vec<Arc<Record>> {
         let unused = |id: u64| {
             let mut record = record(id, &[1], &[]);
-            (record.unused_since_unix_ms, record.description.size_bytes) = (Some(id), size_bytes);
+            record.unused_since_unix_ms = Some(id);
+            record.description.size_bytes = size_bytes;
             Arc::new(record)
         };
         (0..n_images as u64).map(unused).collect()

@@ -1,4 +1,4 @@
-//! Limits the transfers that one replica relays for requests.
+//! Limits how many image transfers a replica relays at a time, in total and per namespace.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 const MAX_TRANSFERS: usize = 128;
 const MAX_TRANSFERS_PER_NAMESPACE: usize = 16;
-/// A request waits this long for its turn, because a refused node would back off.
+/// How long a request waits for a free slot. Waiting is better than refusing at once, because a
+/// node that is refused backs off.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Slots {
@@ -26,7 +27,7 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// The transfer counts until the result is dropped.
+    /// Waits for a free slot. The slot is occupied until the result is dropped.
     pub(crate) async fn acquire(
         &self,
         namespace: &str,
@@ -37,8 +38,8 @@ impl Slots {
             async { Some([own.acquire_owned().await.ok()?, all.acquire_owned().await.ok()?]) };
         timeout(QUEUE_TIMEOUT, acquiring).await.ok().flatten().ok_or_else(|| {
             let message = format!(
-                "a replica relays {MAX_TRANSFERS} images at a time, and \
-                 {MAX_TRANSFERS_PER_NAMESPACE} of one namespace; try again later"
+                "the replica is busy with other images. It relays at most {MAX_TRANSFERS} images \
+                 at a time, and {MAX_TRANSFERS_PER_NAMESPACE} of one namespace. Try again later."
             );
             Status::new(Reason::TooManyRequests, message).with_retry_after(5)
         })

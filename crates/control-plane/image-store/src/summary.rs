@@ -14,7 +14,7 @@ pub struct Summary {
     pub backup_failures: Vec<(ClusterImage, String)>,
 }
 
-/// An image that an object names, and that no connected node has.
+/// An image that is in use, but that no connected node has.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unavailable {
     pub image: ClusterImage,
@@ -32,7 +32,7 @@ impl ImageStore {
             let image = record.image.clone();
             summary.n_images += 1;
             if placement::connected_holders(nodes, record).is_empty() {
-                // Nobody can do anything about the loss of an unused image, and nobody needs to.
+                // The loss of an unused image is not reported, because it needs no action.
                 if record.unused_since_unix_ms.is_none() {
                     let holders = record.holders.clone();
                     let is_backed_up = record.backup.folder.is_some();

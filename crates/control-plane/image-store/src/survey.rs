@@ -17,9 +17,10 @@ use crate::{ImageStore, placement};
 
 const NODES_PER_ROUND: usize = 16;
 const HOLDER_PERIOD: Duration = Duration::from_secs(60);
-/// The period for a node that has images, but that no record lists.
+/// How often a node is asked if it has images, but no record lists it as a holder.
 const OTHER_PERIOD: Duration = Duration::from_secs(600);
-/// An image without a record may be in the middle of its upload, or newer than a restored snapshot.
+/// How long an image without a record stays on a node. Its upload may still be running, or it may
+/// be newer than a restored snapshot.
 pub(crate) const UNRECORDED_GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 const REMOVALS_PER_VISIT: usize = 16;
 
@@ -41,7 +42,7 @@ impl Survey {
         records: &[Arc<Record>],
         now: Duration,
     ) -> Vec<Arc<NodeView>> {
-        // A node that returns is asked at once.
+        // Forget disconnected nodes, so that they are asked as soon as they reconnect.
         self.0.retain(|name, _| nodes.get(name).is_some_and(|it| it.is_connected));
         let holders: BTreeSet<_> = records.iter().flat_map(|it| &it.holders).collect();
         let mut due = Vec::new();
@@ -85,7 +86,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// `records` are from before the listing, which says nothing about a copy that was made later.
+    /// Corrects the holders in the records to match a node's listing. `records` must have been read
+    /// before the listing, because the listing says nothing about copies that were made later.
     async fn correct_holders(
         &self,
         node: &str,
@@ -108,7 +110,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Removes expired and unrecorded images from a node, but records one that an object names.
+    /// Removes expired and unrecorded images from a node. An unrecorded image that is in use gets a
+    /// record instead.
     async fn handle_unwanted(
         &self,
         node: &str,

@@ -1,4 +1,4 @@
-//! A cluster in memory, with fake agents and a folder for its backups.
+//! A cluster in memory, with fake agents and a directory for its backups.
 //!
 //! A fake transfer has one line for each entry: the description as JSON, or a layer's digest.
 

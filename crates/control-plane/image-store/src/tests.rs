@@ -32,7 +32,7 @@ impl Fixture {
         Self { store: fake.image_store(), fake, upkeep: Upkeep::default() }
     }
 
-    /// Does what a command does.
+    /// Pushes an image as the command line does.
     async fn push(&self, id: u64, layers: &[u64]) -> Result<StoredImage, Status> {
         let offer = Offer { description: description(layers), engine_id: None };
         let need = self.store.offer(&image(id), &offer).await?;
@@ -50,7 +50,7 @@ impl Fixture {
             self.fake.clock.advance(Duration::from_secs(60));
             self.store.review(&mut self.upkeep).await.unwrap();
             for record in self.store.needing_copies() {
-                // Tests look at where the copies are.
+                // Ignore the error. Tests check where the copies are.
                 let _ = self.store.replicate(&record).await;
             }
         }

@@ -1,5 +1,5 @@
-//! The leader's work: it notes which images are in use, lets unused ones expire, and replaces lost
-//! copies.
+//! The leader's periodic work on images. It records which images are in use, lets unused images
+//! expire, and replaces lost copies.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,7 +24,8 @@ use crate::{ImageStore, PERIOD, placement, retention};
 const IDLE_PERIOD: Duration = Duration::from_secs(600);
 const MAX_CONCURRENT_COPIES: usize = 4;
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The request that has uploaded an image gets this time to make the second copy itself.
+/// How long the leader waits before it copies a new image. The request that uploaded the image
+/// makes the second copy itself.
 const UPLOAD_HEAD_START_MS: u64 = 60_000;
 
 /// What the leader remembers between rounds.
@@ -32,7 +33,7 @@ const UPLOAD_HEAD_START_MS: u64 = 60_000;
 pub(crate) struct Upkeep {
     usage: Usage,
     survey: Survey,
-    /// Without records, no round does anything before this monotonic time.
+    /// While there are no records, rounds are skipped until this monotonic time.
     idle_until: Duration,
 }
 
@@ -67,7 +68,7 @@ impl ImageStore {
         self.store.read_barrier().await?;
         let snapshot = self.snapshot();
         let mut usage = std::mem::take(&mut upkeep.usage);
-        // The first update reads every pod.
+        // Use a blocking thread, because the first update reads every pod.
         let updating = tokio::task::spawn_blocking(move || {
             usage.update(&snapshot);
             usage
@@ -97,7 +98,7 @@ impl ImageStore {
         }
         let is_idle = now < upkeep.idle_until;
         if is_idle {
-            // The usage would keep old revisions of all pods in memory.
+            // Drop the usage, which would keep old revisions of all pods in memory.
             upkeep.usage = Usage::default();
         }
         is_idle
@@ -110,8 +111,8 @@ impl ImageStore {
         used_in: Option<Scope>,
         now_unix_ms: u64,
     ) {
-        // Only an object in a new namespace of the same name that has the whole reference passes an
-        // image on to that namespace. That is so after `kontiki undo`.
+        // A new namespace with the same name inherits the image only if one of its own objects has
+        // the image's full reference, as happens after `kontiki undo`.
         let keeps_image = |uid: &Arc<str>| match used_in {
             Some(Scope::Namespace) => true,
             Some(Scope::Cluster) => **uid == *record.namespace_uid,
@@ -170,7 +171,8 @@ impl ImageStore {
 
     async fn keep_copies(&self) -> Infallible {
         let mut copies = FuturesUnordered::new();
-        // The monotonic time until which an image is left alone; the maximum during its copy.
+        // The monotonic time until which each image is skipped. It is `Duration::MAX` while the
+        // image is being copied.
         let mut busy_until = BTreeMap::<ClusterImage, Duration>::new();
         loop {
             let now = self.clock.monotonic();
@@ -185,7 +187,8 @@ impl ImageStore {
                 Some(ended) = copies.next() => ended,
                 () = ticks::next(PERIOD) => continue,
             };
-            // The pause after a success keeps a record that does not change from causing a spin.
+            // Pause even after a success. Otherwise the loop would spin if the record has not
+            // changed.
             let mut delay = Duration::from_secs(1);
             if let Err(error) = outcome {
                 tracing::warn!(image = %record.image, "failed to copy an image: {error:#}");

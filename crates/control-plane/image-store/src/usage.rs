@@ -1,4 +1,5 @@
-//! Which images the pods, pod templates, kept revisions and custom resources name.
+//! Tracks which of the cluster's images are in use. An image is in use if a pod, a pod template, a
+//! kept revision or a custom resource refers to it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +31,8 @@ const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 static START: LazyLock<Finder<'static>> =
     LazyLock::new(|| Finder::new(&format!("\"{HOST}/")).into_owned());
 
-/// The strings in compact JSON that are references. Searching the bytes covers every kind and
-/// field, and is much faster than decoding objects that mostly have none.
+/// Finds the image references in compact JSON. Searching the bytes covers every kind and field. It
+/// is also much faster than decoding the objects, most of which have no such reference.
 fn references(json: &[u8]) -> impl Iterator<Item = ClusterImage> {
     START.find_iter(json).filter_map(|quote| {
         let rest = &json[quote + 1..];
@@ -39,21 +40,21 @@ fn references(json: &[u8]) -> impl Iterator<Item = ClusterImage> {
     })
 }
 
-/// The images that an object names. One with a namespace can only keep the images of that
-/// namespace.
+/// The images that an object refers to. For a namespaced object, only the images of its own
+/// namespace count.
 fn named_by(object: &Object) -> Vec<ClusterImage> {
     let namespace = &*object.key.namespace;
     let bytes = object.bytes();
     references(&bytes).filter(|it| namespace.is_empty() || it.namespace() == namespace).collect()
 }
 
-/// Whether the status of any node lists an image that it may hold for the cluster.
+/// Whether the status of any node lists an image from the cluster's image store.
 pub(crate) fn any_node_lists_images(snapshot: &Snapshot) -> bool {
     snapshot.list(NODES, None, None).any(|node| START.find(&node.bytes()).is_some())
 }
 
-/// Whether a pod of the image's namespace on this node names it. A node can write its pods' status
-/// and create mirror pods, so neither counts.
+/// Whether a pod on this node, in the image's namespace, refers to the image. The status of pods
+/// and mirror pods do not count, because the node itself can write them.
 pub(crate) fn is_needed_on(snapshot: &Snapshot, node: &str, image: &ClusterImage) -> bool {
     let pods = snapshot.by_field(PODS, "spec.nodeName", node);
     pods.iter().filter(|pod| named_by(pod).contains(image)).any(|pod| {
@@ -63,12 +64,12 @@ pub(crate) fn is_needed_on(snapshot: &Snapshot, node: &str, image: &ClusterImage
     })
 }
 
-/// Where the objects that name an image are.
+/// Where the objects that refer to an image are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
     /// In the image's namespace.
     Namespace,
-    /// In no namespace, as CloudNativePG's ClusterImageCatalogs.
+    /// In a cluster-scoped object, such as a ClusterImageCatalog of CloudNativePG.
     Cluster,
 }
 
@@ -81,7 +82,7 @@ pub(crate) struct Usage {
 
 impl Usage {
     pub(crate) fn update(&mut self, snapshot: &Snapshot) {
-        // The name of a definition is the id of its resource.
+        // The name of a CustomResourceDefinition is also the ID of its resource.
         let definitions = snapshot.list(CUSTOM_RESOURCE_DEFINITIONS, None, None);
         let mut resources: BTreeSet<ResourceId> =
             definitions.map(|it| ResourceId::new(&it.key.name)).collect();

@@ -4,8 +4,8 @@
 //! error for an agent that is too old to know the request. The API server provides the
 //! [`Transport`], which opens a tunnel through the node's session.
 //!
-//! Not here: the paths and messages, which belong to the crate of each feature. Errors do not name
-//! the node, because callers usually report them under the node's name.
+//! The paths and messages belong to the crate of each feature. Errors do not name the node, because
+//! callers usually report them under the node's name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub enum Error {
     /// The agent has answered with an error.
     #[error("{message}")]
     Refused { status: StatusCode, message: String },
-    #[error("the node's agent does not respond within {0:?}")]
+    #[error("the node's agent did not respond within {0:?}")]
     Timeout(Duration),
     #[error(transparent)]
     Transport(TransportError),

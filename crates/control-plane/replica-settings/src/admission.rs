@@ -1,5 +1,5 @@
-//! Admits an administrator's change of the replicas' keys: validates the values, makes sure that no
-//! replica would ignore them, and records their approval.
+//! Admits an administrator's change to the settings that replicas apply. It validates the values,
+//! makes sure that no replica would ignore them, and records that they are approved.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -42,7 +42,8 @@ impl ReplicaSettings for LiveSettings {
 impl LiveSettings {
     async fn admit_credentials(&self, key: &str, text: &str) -> Result<AdmittedSettings> {
         if key == BACKUP_CREDENTIALS {
-            // The access key only goes to the endpoint, which needs an approval itself.
+            // The access key needs no approval. It is only sent to the S3 endpoint, and that
+            // setting is approved separately.
             AccessKey::parse(text)?;
             return Ok(AdmittedSettings::default());
         }
@@ -62,7 +63,7 @@ impl LiveSettings {
                 Parsed::default().add(group, &values)?;
             }
         }
-        let new_value = |key: &str| new.get(key).filter(|_| changed.contains(key));
+        let new_value = |key: &str| if changed.contains(key) { new.get(key) } else { None };
         for key in [BACKUP_CLUSTER_ID, NOTIFY_CLUSTER_ID] {
             ensure!(
                 new_value(key).is_none_or(|id| id == cluster_id),
@@ -83,8 +84,8 @@ impl LiveSettings {
             && let Some(to) = new.get(BACKUP_TO)
         {
             warnings.push(format!(
-                "backups are not encrypted, so whoever can read {to} gets the cluster's private keys \
-                 and all Secrets; set {BACKUP_RECIPIENTS}"
+                "backups are not encrypted, so whoever can read {to} gets the cluster's private \
+                 keys and all Secrets. Set {BACKUP_RECIPIENTS} to encrypt the backups."
             ));
         }
         let mut approval = Approval::read(&snapshot);
@@ -100,11 +101,13 @@ fn check_support(replicas: &[Replica], keys: &[&str]) -> Result<Vec<String>> {
     for Replica { name, state, cluster, .. } in replicas {
         if *state == ReplicaState::Unreachable {
             warnings.push(format!(
-                "the replica {name} does not answer; run `kontiki doctor` when it is back, to check that it uses the setting"
+                "the replica {name} does not answer. When it is back, run `kontiki doctor` to \
+                 check that it uses the setting."
             ));
         } else if let Some(key) = keys.iter().find(|key| cluster.iter().all(|it| it.key != **key)) {
             bail!(
-                "{key}: the replica {name} runs an earlier release, which would ignore this setting; upgrade it first"
+                "{key}: the replica {name} runs an earlier release, which would ignore this \
+                 setting. Upgrade the replica first."
             );
         }
     }

@@ -1,8 +1,9 @@
-//! The internal record of the values that admission has accepted from an administrator.
+//! The internal record of the setting values that an administrator has approved.
 //!
 //! Release 0.2.0 lets anybody who can edit ConfigMaps in `kube-system` write any key, before an
-//! upgrade or during it. So a replica only uses values that this record confirms. The record is
-//! written in the same transaction as the ConfigMap or Secret, and the API does not expose it.
+//! upgrade or during it. A replica therefore only uses values that this record confirms. Admission
+//! writes the record in the same transaction as the ConfigMap or Secret, and the API does not
+//! expose it.
 
 use anyhow::{Result, bail, ensure};
 use kontiki_pki::digest_of_der;
@@ -22,8 +23,8 @@ pub(crate) const RECORD: Record<Approval> =
 pub(crate) struct Approval {
     /// The SHA-256 of each key's value.
     digests: Values,
-    /// The full id of the cluster that may use the destination of backups. A cluster that is
-    /// restored from one of its snapshots has the same settings, but another id.
+    /// The full ID of the cluster that may use the backup destination. A cluster that is restored
+    /// from a snapshot has the same settings, but another ID.
     backup_cluster_id: String,
     /// The full id of the cluster in which the heartbeat URL was set.
     heartbeat_cluster_id: String,
@@ -43,7 +44,8 @@ impl Approval {
     /// Confirms the values that an administrator has changed, and no others.
     pub(crate) fn approve(&mut self, old: &Values, new: &Values, cluster_id: &str) {
         let is_changed = |key: &str| old.get(key) != new.get(key);
-        // With a new destination, the group also forgets keys that were removed without admission.
+        // When the backup destination changes, also forget the other backup keys that are no longer
+        // set. They may have been removed without admission.
         let is_reset =
             |key: &str| is_changed(BACKUP_TO) && group_of(key) == BACKUP && !new.contains_key(key);
         self.digests.retain(|key, _| !is_changed(key) && !is_reset(key));
@@ -65,20 +67,21 @@ impl Approval {
     /// Fails unless this cluster may use `values`, which are all keys of one group.
     pub(crate) fn check(&self, group: &str, values: &Values, cluster_id: &str) -> Result<()> {
         let approved = self.digests.keys().filter(|key| group_of(key) == group);
-        // The deletion of a Secret leaves its digest behind.
+        // An approved key must still be set, unless it is stored in a Secret. Deleting a Secret
+        // does not remove its digest.
         let required = approved.filter(|key| is_replica_key(key) && secret_key(key).is_none());
         let mut keys = values.keys().chain(required);
         let digest = |key: &str| values.get(key).map(|text| digest_of_der(text.as_bytes()));
         if let Some(key) = keys.find(|key| digest(key).as_ref() != self.digests.get(*key)) {
             bail!(
-                "{key} was changed through a replica of an earlier release, which does not check who \
-                 does so; run `kontiki config unset {group}`, and set it again"
+                "{key} was changed through a replica of an earlier release, which does not check \
+                 who makes the change. Run `kontiki config unset {group}`, and set it again"
             );
         }
         ensure!(
             group != BACKUP || self.backup_cluster_id == cluster_id,
-            "backups are paused, because this cluster is restored or recovered from the one that they \
-             were set for; change {BACKUP_TO}, or keep the destination with `{}`",
+            "backups are paused, because this cluster is restored or recovered from the one that \
+             they were set for. Change {BACKUP_TO}, or keep the destination with `{}`",
             resume_backups_command(cluster_id)
         );
         Ok(())

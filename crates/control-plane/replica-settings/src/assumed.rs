@@ -1,5 +1,5 @@
-//! Derives the networks from the objects of a snapshot that has no cluster settings. Snapshots of
-//! versions up to 0.2.0 have none.
+//! Derives the pod and Service networks from the objects in a snapshot. This is needed for
+//! snapshots of releases up to 0.2.0, which do not record the replicas' config.
 
 use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::core::v1::{Node, Service};

@@ -1,4 +1,5 @@
-//! Lists the value in effect and the source of each of a replica's settings.
+//! Lists a replica's settings for `kontiki config list`: the value that is in effect for each key,
+//! and where that value comes from.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,8 @@ impl<'a> Config<'a> {
         ];
         let mut values = config.backup.as_ref().map(backup_values).unwrap_or_default();
         values.extend(plain.into_iter().filter_map(|(key, text)| Some((key.to_owned(), text?))));
-        // The replica has read this file when it started. Here it only names a source.
+        // The replica has already read this file at startup. Here it only serves to report the
+        // source of a value, so an error can be ignored.
         let inherited = InheritedSettings::load(&config.data_dir).unwrap_or_default();
         Self { config, inherited, values }
     }
@@ -109,7 +111,7 @@ impl<'a> Config<'a> {
     /// The other keys of the config, except for `[join]`, which may hold a token.
     pub(crate) fn machine_keys(&self) -> Vec<Setting> {
         let ServerConfig { listen, peer_listen, .. } = *self.config;
-        // Completed, so that a detected name or address counts as a default.
+        // Complete the default config, so that a detected name or address counts as a default.
         let detected = ServerConfig { listen, peer_listen, ..ServerConfig::default() }.complete();
         let ServerConfig { listen, peer_listen, .. } = ServerConfig::default();
         let defaults =

@@ -1,14 +1,14 @@
-//! A replica's side of the cluster settings, which `kontiki-settings` declares.
+//! The replica's part in the cluster settings, which `kontiki-settings` declares.
 //!
-//! Replicas apply the settings of backups, notifications, OIDC and a few others themselves. A value
-//! takes this way from `kontiki config set` to `kontiki config list`:
+//! Replicas apply the settings for backups, notifications, OIDC and a few others. A value passes
+//! through these modules on its way from `kontiki config set` to `kontiki config list`:
 //!
 //! ```text
 //! write ─▶ admission ─▶ ConfigMap, Secrets and approval ─▶ stored ─▶ live ─▶ describe ─▶ report
 //! ```
 //!
-//! `recorder` also keeps the cluster-wide keys of the replicas' config files in the store, so that a
-//! restore can bring them back.
+//! `recorder` has a separate job. It copies the cluster-wide keys of the replicas' config files to
+//! the store, so that a restore can bring them back.
 
 mod admission;
 mod approval;

@@ -1,7 +1,7 @@
-//! Applies the replicas' keys of the cluster settings while the replica runs.
+//! Applies changes of the cluster settings while the replica runs.
 //!
-//! A value in the store takes precedence over the replica's file. If the store has none, or one
-//! that cannot be used, the file applies, and after it the default.
+//! A value in the store takes precedence over the replica's config file. If the store has no usable
+//! value, the config file applies. If neither has a value, the default applies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use crate::stored::{self, Stored};
 use crate::values::{BACKUP_INTERVAL, BACKUP_TO, EVENT_TTL, Parsed};
 use crate::{OidcSources, from_snapshot, resume_backups_command};
 
-/// The settings of one replica. Each getter first adopts the replica's current state, so a caller
-/// that has waited for a read barrier gets the cluster's latest value.
+/// The settings that are in effect on one replica. Each getter first reads any changes from the
+/// local store, so a caller that has waited for a read barrier gets the cluster's latest value.
 pub struct LiveSettings {
     pub(crate) config: ServerConfig,
     pub(crate) consensus: SharedReplica,
@@ -68,11 +68,12 @@ impl LiveSettings {
         let changes = Changes::of_keys(self.consensus.store(), stored::sources());
         loop {
             self.current();
-            // The lock keeps a newer interval from being overwritten.
+            // Hold the lock during the export, so that an older interval cannot overwrite a newer
+            // one.
             self.export_backup_interval(&self.stored.lock());
             tokio::select! {
                 () = changes.next() => {}
-                // The members may have changed.
+                // The interval also depends on the membership, which sends no notification.
                 () = ticks::next(CHECK_PERIOD) => {}
             }
         }
@@ -99,14 +100,15 @@ impl LiveSettings {
         let policy = stored.parsed.backup.as_ref().or(self.file.backup.as_ref());
         self.backup.send_replace(policy.cloned());
         self.export_backup_interval(stored);
-        // A new config interrupts the deliveries.
+        // Send the config only if it has changed, because a new config interrupts the deliveries.
         if **self.notify.borrow() != stored.parsed.notify {
             self.notify.send_replace(Arc::new(stored.parsed.notify.clone()));
         }
     }
 
-    /// Backups that have ended by accident keep their interval, so that the alert for overdue
-    /// backups fires.
+    /// Exports the backup interval as a metric. If backups have stopped without anybody turning
+    /// them off, the metric keeps the intended interval, so that the alert for overdue backups
+    /// fires.
     fn export_backup_interval(&self, stored: &Stored) {
         let own = self.backup.borrow().as_ref().map(|policy| policy.interval);
         let interval = own

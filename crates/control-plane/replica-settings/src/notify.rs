@@ -10,7 +10,8 @@ use crate::values::{NOTIFY_CLUSTER_ID, Values, parse};
 
 const MAX_NAME_CHARS: usize = 63;
 
-/// Parses the group. The cluster's name still needs [`cluster_label`].
+/// Parses the `notify.*` keys. The caller must still pass the cluster's name through
+/// [`cluster_label`].
 pub(crate) fn config(values: &Values, declared: &ReplicaSettings) -> Result<Config> {
     Ok(Config {
         cluster: parse(values, "notify.cluster-name", cluster_name)?.unwrap_or_default(),
@@ -27,8 +28,8 @@ pub(crate) fn is_successor(values: &Values, cluster_id: &str) -> bool {
     values.get(NOTIFY_CLUSTER_ID).is_some_and(|id| id == cluster_id)
 }
 
-/// What messages call the cluster. A restored copy has the settings of the original, so it adds the
-/// part of its id that differs.
+/// The name of the cluster in notifications. A restored cluster has the same settings as the
+/// original, so its name also includes the part of its ID that differs.
 pub(crate) fn cluster_label(name: &str, values: &Values, cluster_id: &str) -> String {
     let name = if name.is_empty() { lineage(cluster_id) } else { name };
     match cluster_id.split_once('+') {
@@ -48,7 +49,7 @@ fn cluster_name(text: &str) -> Result<String> {
 }
 
 fn ca_bundle(text: &str) -> Result<String> {
-    // Many users can read a ConfigMap.
+    // Refuse a private key, because many users can read the ConfigMap.
     ensure!(
         !text.contains("PRIVATE KEY-----"),
         "expected certificates in PEM format, without a key"

@@ -15,7 +15,7 @@ pub struct OidcSources {
     configurations: Mutex<Configurations>,
 }
 
-/// Both are valid.
+/// The two configurations. Both have been validated.
 #[derive(Default)]
 struct Configurations {
     stored: Option<Value>,

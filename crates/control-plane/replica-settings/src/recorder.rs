@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use crate::{assumed, stored_destination};
 
-/// Each replica writes the record anew from its config when it starts.
+/// This record can be rebuilt, because each replica writes it from its config at startup.
 const RECORD: kontiki_replication::Record<Record> =
     kontiki_replication::Record::new("config", IfUndecodable::SetAside);
 /// How often a replica checks whether the recorded backup schedule still belongs to a member.
@@ -47,21 +47,24 @@ struct RecordedSchedule {
 
 impl Record {
     fn read(snapshot: &Snapshot) -> Result<Option<Self>> {
-        let record = RECORD.read(snapshot).context("invalid cluster settings")?;
+        let record =
+            RECORD.read(snapshot).context("cannot read the recorded config of the cluster")?;
         Ok(record.map(Arc::unwrap_or_clone))
     }
 
-    /// The schedule of a replica that has been removed. It stays recorded until backups are set
-    /// again, because nobody has asked for them to end.
+    /// The recorded backup schedule, if its replica has been removed. Such a schedule stays in the
+    /// record until backups are configured again, because nobody has asked to turn them off.
     fn abandoned_schedule(&self, consensus: &SharedReplica) -> Option<&RecordedSchedule> {
-        let schedule =
-            self.backup.as_ref().filter(|_| self.cluster_id == consensus.cluster_id())?;
+        if self.cluster_id != consensus.cluster_id() {
+            return None;
+        }
+        let schedule = self.backup.as_ref()?;
         consensus.members().iter().all(|it| it.id != schedule.replica).then_some(schedule)
     }
 }
 
-/// Records one replica's config. If configs differ, the replica that has started last wins, since
-/// a change of config takes a restart.
+/// Records one replica's config. If the configs of replicas differ, the replica that started last
+/// wins. That config is probably the newest, because changing a config requires a restart.
 pub struct Recorder {
     id: ReplicaId,
     own: Record,
@@ -81,13 +84,13 @@ impl Recorder {
 
     async fn record(&self, consensus: &SharedReplica) {
         while let Err(error) = self.update(consensus, true).await {
-            tracing::debug!("failed to record the cluster's settings: {error:#}");
+            tracing::debug!("failed to record the cluster-wide keys of the config: {error:#}");
             sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Records the settings before `backups` starts, so that even the first backup contains them.
-    /// Runs until it is aborted.
+    /// Records the config, and then runs `backups` until it is aborted. The order ensures that even
+    /// the first backup contains the record.
     pub async fn run(self, consensus: SharedReplica, backups: impl Future<Output = ()>) {
         self.record(&consensus).await;
         tokio::join!(self.keep_schedule_current(&consensus), backups);
@@ -135,20 +138,23 @@ impl Recorder {
     }
 }
 
-/// The interval of the backups that have ended with the removal of the replica that took them.
+/// The interval of the backup schedule, if backups have stopped because the replica that took them
+/// was removed.
 pub(crate) fn abandoned_interval(consensus: &SharedReplica) -> Option<Duration> {
     let record = Record::read(&consensus.store().snapshot()).ok()??;
     let table = record.abandoned_schedule(consensus)?.table.clone();
     parse_duration(&serde_json::from_value::<BackupConfig>(table).ok()?.interval).ok()
 }
 
-/// The cluster settings in a snapshot, and warnings about those that are unusable.
+/// The cluster-wide config that a snapshot has recorded, and warnings about the parts that are
+/// unusable.
 pub fn from_snapshot(snapshot: &Snapshot) -> Result<(InheritedSettings, Vec<String>)> {
     let Some(record) = Record::read(snapshot)? else {
         return Ok((assumed::from_objects(snapshot), Vec::new()));
     };
-    // A table that the store overrides must not come back into effect after a restore.
-    let schedule = record.backup.filter(|_| stored_destination(snapshot).is_none());
+    // Ignore a schedule that the cluster settings override. It must not come back into effect after
+    // a restore.
+    let schedule = if stored_destination(snapshot).is_none() { record.backup } else { None };
     let table = schedule.map(|it| serde_json::from_value(it.table));
     let (backup, warnings) = match table.transpose() {
         Ok(backup) => (backup, Vec::new()),
@@ -161,7 +167,8 @@ pub fn from_snapshot(snapshot: &Snapshot) -> Result<(InheritedSettings, Vec<Stri
     Ok((settings, warnings))
 }
 
-/// Completes a config with the settings in its data directory, and returns warnings to log.
+/// Completes a config with the inherited values in its data directory. Returns warnings for the
+/// caller to log.
 pub fn inherit(config: &mut ServerConfig) -> Result<Vec<String>> {
     let inherited = InheritedSettings::load(&config.data_dir)?;
     let mut warnings = inherited.apply(config)?;
@@ -171,12 +178,16 @@ pub fn inherit(config: &mut ServerConfig) -> Result<Vec<String>> {
     let path = config.data_dir.join(INHERITED);
     if let Some(own) = &config.backup {
         if serde_json::to_value(own)? != serde_json::to_value(&backup)? {
-            warnings.push(format!("the config's [backup] overrides that of {}", path.display()));
+            warnings.push(format!(
+                "the config's [backup] overrides the [backup] table in {}",
+                path.display()
+            ));
         }
     } else if let Err(error) = kontiki_backups::validate(&backup) {
         // A file that was lost with the old machines must not keep the cluster from starting.
         warnings.push(format!(
-            "this replica takes no backups until it is restarted with this fixed: [backup] of {}: {error:#}",
+            "this replica takes no backups, because the [backup] table in {} is unusable: \
+             {error:#}. Fix the problem and restart the replica.",
             path.display()
         ));
     } else {

@@ -19,9 +19,11 @@ use crate::values::BACKUP_TO;
 
 /// Returns the settings that the callee uses.
 const REPORT: PeerMethod<(), Replica> = PeerMethod::new("settings", Codec::EMPTY, Codec::JSON);
-/// Without a quorum, a replica goes on with the state that it has after this time.
+/// How long a replica waits to catch up with the leader. After that, for example without a quorum,
+/// it uses its local state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A network file system that does not respond in this time is not judged.
+/// The time limit for checking the backup directory. If a network file system takes longer, no
+/// problem is reported.
 const FOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -73,7 +75,8 @@ impl LiveSettings {
             && let Some(setting) = cluster.iter_mut().find(|it| it.key == BACKUP_TO)
         {
             setting.problem = Some(
-                "the folder lacks the last backup; mount the same network file system there on every replica"
+                "the directory lacks the last backup. Mount the same network file system there on \
+                 every replica"
                     .to_owned(),
             );
         }

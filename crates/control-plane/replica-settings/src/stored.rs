@@ -1,4 +1,5 @@
-//! Reads the replicas' keys from a snapshot, and decides which of them are in effect.
+//! Reads the settings that replicas apply from a snapshot of the store, and decides which values
+//! are in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,7 @@ pub(crate) fn revisions(snapshot: &Snapshot) -> Vec<Option<Revision>> {
     sources().iter().map(|key| snapshot.get(key).map(|object| object.revision)).collect()
 }
 
-/// All keys of the ConfigMap. One that cannot be decoded has none.
+/// All keys of the ConfigMap. The result is empty if the ConfigMap is missing or cannot be decoded.
 fn data(snapshot: &Snapshot) -> Values {
     let stored = snapshot.find(CONFIG_MAPS, NAMESPACE, NAME);
     stored.and_then(|it| it.typed::<ConfigMap>().ok()?.data.clone()).unwrap_or_default()
@@ -40,7 +41,7 @@ fn secret(snapshot: &Snapshot, key: &str) -> Option<(String, String)> {
     Some((key.to_owned(), text))
 }
 
-/// Adds the access key to a group that names a bucket.
+/// Adds the S3 access key to the values of a group, if the backup destination is a bucket.
 pub(crate) fn with_credentials(mut group: Values, snapshot: &Snapshot) -> Values {
     if is_bucket(&group) {
         group.extend(secret(snapshot, BACKUP_CREDENTIALS));
@@ -62,13 +63,14 @@ pub(crate) struct Stored {
     /// The replicas' keys that are in effect, including those in Secrets.
     pub(crate) values: Values,
     pub(crate) parsed: Parsed,
-    /// Why a stored value is not in effect, by key. The problem of a group has one key.
+    /// Why a stored value is not in effect, by key. A problem that affects a whole group is listed
+    /// under the main key of the group, such as `backup.to`.
     pub(crate) problems: BTreeMap<String, String>,
 }
 
 impl Stored {
-    /// Keeps the backup policy of `previous` unless its keys have changed, because a new policy
-    /// cancels the running backup.
+    /// Reads the settings from a snapshot. Reuses the backup policy of `previous` if its keys have
+    /// not changed, because a new policy cancels the running backup.
     pub(crate) fn read(snapshot: &Snapshot, cluster_id: &str, previous: &Self) -> Self {
         let mut this =
             Self { revisions: revisions(snapshot), data: data(snapshot), ..Self::default() };
@@ -100,19 +102,21 @@ impl Stored {
             this.parsed.backup.clone_from(&previous.parsed.backup);
         }
         if !is_bucket(&values) && secret(snapshot, BACKUP_CREDENTIALS).is_some() {
-            let problem = format!("it has no effect until {BACKUP_TO} is set to a bucket");
+            let problem =
+                format!("this setting has no effect until {BACKUP_TO} is set to a bucket");
             this.problems.insert(BACKUP_CREDENTIALS.to_owned(), problem);
         }
         this.complete_notify(&approval, cluster_id);
         this
     }
 
-    /// Keeps a restored copy from posing as the original, in its messages or by its heartbeat.
+    /// Completes the config of notifications. A restored cluster must not pass for the original, so
+    /// it gets a distinct name and does not call the original's heartbeat URL.
     fn complete_notify(&mut self, approval: &Approval, cluster_id: &str) {
         let config = &mut self.parsed.notify;
         config.cluster = notify::cluster_label(&config.cluster, &self.values, cluster_id);
         if config.destinations.is_empty() && config.heartbeat.is_none() {
-            let problem = format!("it has no effect until {NOTIFY_TO} is set");
+            let problem = format!("this setting has no effect until {NOTIFY_TO} is set");
             let keys = in_group(&self.values, NOTIFY).into_keys();
             self.problems.extend(keys.map(|key| (key, problem.clone())));
         }
@@ -121,8 +125,8 @@ impl Stored {
         if !is_own && config.heartbeat.take().is_some() {
             self.values.remove(NOTIFY_HEARTBEAT);
             let problem = format!(
-                "the heartbeat is paused, because this cluster is restored or recovered from the one \
-                 that it was set for; change {NOTIFY_HEARTBEAT}, or keep the URL with \
+                "the heartbeat is paused, because this cluster is restored or recovered from the \
+                 one that it was set for. Change {NOTIFY_HEARTBEAT}, or keep the URL with \
                  `kontiki config set {NOTIFY_CLUSTER_ID}={cluster_id}`"
             );
             self.problems.insert(NOTIFY_HEARTBEAT.to_owned(), problem);

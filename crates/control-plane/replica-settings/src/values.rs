@@ -1,4 +1,4 @@
-//! Parses the replicas' keys of the cluster settings.
+//! Parses the cluster settings that replicas apply.
 //!
 //! Keys with the same first part, such as `backup.to` and `backup.keep`, form a group. A group is
 //! parsed as a whole, and replaces the whole table of that name in a replica's file.
@@ -49,7 +49,7 @@ pub(crate) fn is_bucket(values: &Values) -> bool {
     values.get(BACKUP_TO).is_some_and(|to| s3_url(Path::new(to)).is_some())
 }
 
-/// The groups that are set.
+/// The parsed settings, either from the store or from a replica's config file.
 #[derive(Default)]
 pub struct Parsed {
     /// The values as their declarations parse them. The other fields need further checks.
@@ -114,7 +114,7 @@ fn check_store_quota(store_quota: Option<u64>) -> Result<()> {
 
 fn authentication(text: &str) -> Result<Value> {
     let tree: Value = serde_saphyr::from_str(text).map_err(files::yaml_error)?;
-    ensure!(!tree.is_string(), "expected the content of a file, not its name; use --from-file");
+    ensure!(!tree.is_string(), "expected the content of a file, not its name. Use --from-file.");
     OidcIssuers::validate(tree.clone())?;
     Ok(tree)
 }
@@ -144,7 +144,8 @@ fn backup(values: &Values, declared: &ReplicaSettings) -> Result<BackupConfig> {
     let has_s3 = is_bucket(values) || values.keys().any(|key| key.starts_with("backup.s3."));
     Ok(BackupConfig {
         to: declared.backup_to.clone().context(
-            "backup.to: is required with any other key of backups; `kontiki config unset backup` removes them all",
+            "backup.to: is required with any other key of backups. To remove all of these keys, \
+             run `kontiki config unset backup`.",
         )?,
         interval: declared.backup_interval.clone(),
         keep: declared.backup_keep,
@@ -165,7 +166,7 @@ fn s3(values: &Values, declared: &ReplicaSettings) -> Result<S3Config> {
         credentials_file: None,
         ca_file: None,
     };
-    // Many users can read a ConfigMap.
+    // Refuse secrets in these values, because many users can read the ConfigMap.
     ensure!(
         config.endpoint.as_ref().is_none_or(|url| !url.contains('@')),
         "backup.s3.endpoint: must not contain credentials"
@@ -174,7 +175,8 @@ fn s3(values: &Values, declared: &ReplicaSettings) -> Result<S3Config> {
         config.ca_bundle.as_ref().is_none_or(|pem| !pem.contains("PRIVATE KEY-----")),
         "backup.s3.ca-bundle: expected certificates in PEM format, without a key"
     );
-    // The variables of a replica's environment do not count, because they belong to one machine.
+    // Credentials in a replica's environment variables do not count, because the other replicas may
+    // lack them.
     ensure!(
         !is_bucket(values) || config.access_key.is_some() || config.instance_role,
         "{BACKUP_CREDENTIALS}: is required for a bucket, unless backup.s3.instance-role is true"

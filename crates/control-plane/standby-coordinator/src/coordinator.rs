@@ -1,11 +1,14 @@
-//! The loop of one volume.
+//! The control loop of one volume. The volume has two copies: the owner, which the pods use, and
+//! the standby. In each round, the loop sends each copy an order, which states the copy's desired
+//! state.
 //!
 //! ```text
 //! read the record ─▶ send its orders to both copies ─▶ derive the next record from their reports ─▶ store it
 //! ```
-//! Whatever an order forbids a node follows from the record alone, and the next record is only
-//! stored if the volume's revision is still that of the orders. So a deposed leader or a late
-//! message can delay a step, but cannot make one unsafe.
+//!
+//! Everything that an order forbids a node to do follows from the volume's record alone. The next
+//! record is stored only if the volume still has the revision from which the orders were made. A
+//! deposed leader or a late message can therefore delay a step, but cannot make it unsafe.
 
 mod failover;
 mod standby;
@@ -21,17 +24,18 @@ use kontiki_volume_copies::standby::{Fencing, Record, Switch, SwitchCause};
 use tokio::time::{Instant, timeout};
 
 use self::standby::{Failures, Transfer};
-use crate::Cluster;
 use crate::situation::Situation;
+use crate::{Cluster, EventReason};
 
 const IDLE_PERIOD: Duration = Duration::from_secs(5);
-/// The pause while a lease is running out.
+/// The pause between rounds while the owner's lease may be running out, and after a failed round.
 const ALERT_PERIOD: Duration = Duration::from_secs(1);
-/// The pause while pods wait for a move.
+/// The pause between rounds while pods wait for the volume to move.
 const MOVE_PERIOD: Duration = Duration::from_millis(250);
-/// Several of these have to fit into a lease.
+/// The time limit of a call to a node. Several calls must fit into the duration of a lease.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long pods may be unschedulable after a drain, before their volume goes back.
+/// How long pods may be unschedulable after a drain, before their volume moves back to the previous
+/// node.
 const RETURN_DELAY_MS: u64 = 30_000;
 /// How often the text of a lasting problem may change, since each change is a write.
 const PROBLEM_PERIOD: Duration = Duration::from_secs(60);
@@ -47,7 +51,7 @@ struct Coordinator {
     failed_orders: Option<Failures>,
     /// When no node for a standby was found, and why.
     failed_search: Option<(Instant, String)>,
-    /// The nodes on which a standby has failed lately, the latest last.
+    /// The nodes on which a standby has failed recently. The most recent failure comes last.
     failed_nodes: Vec<String>,
     last_write: Instant,
 }
@@ -100,19 +104,22 @@ pub async fn coordinate(cluster: Arc<dyn Cluster>) {
 }
 
 impl Coordinator {
-    /// Returns the pause before the next round.
+    /// Runs one round of the loop, and returns the pause before the next round.
     async fn round(&mut self, situation: &Situation) -> Result<Duration> {
         if self.standby != situation.record.standby {
             self.standby.clone_from(&situation.record.standby);
-            (self.standby_report, self.transfer) = (None, None);
-            (self.last_transfer, self.failed_transfers, self.failed_orders) = (None, None, None);
+            self.standby_report = None;
+            self.transfer = None;
+            self.last_transfer = None;
+            self.failed_transfers = None;
+            self.failed_orders = None;
         }
         if situation.is_deleted {
             return self.delete_copies(situation).await.map(|()| IDLE_PERIOD);
         }
         self.delete_stranded_pods(situation).await;
         let cause = self.reason_to_move(situation);
-        // A drain only ends without the move if the volume has nowhere to go.
+        // A drain has to wait for the volume to move, unless the volume has nowhere to go.
         let is_leaving = cause.is_some()
             && (situation.standby_can_take_pods() || situation.record.copy_problem.is_none());
         let reports = self.send_orders(situation, is_leaving).await;
@@ -128,12 +135,17 @@ impl Coordinator {
             let is_copied = reports.healthy_standby().is_some_and(|standby| {
                 standby.newest().is_some() && standby.newest() == owner.newest()
             });
-            if let Some(cause) = cause.filter(|_| next.is_moving && owner.is_sealed && is_copied) {
+            if let Some(cause) = cause
+                && next.is_moving
+                && owner.is_sealed
+                && is_copied
+            {
                 return self.switch(situation, cause, 0).await;
             }
         }
         failover::update_fencing(situation, &reports, &mut next);
-        // Turning fencing off is urgent, and the rest can take several calls.
+        // Store a change of fencing at once. Turning it off is urgent, and maintaining the standby
+        // can take several calls.
         if next.fencing == situation.record.fencing {
             self.maintain_standby(situation, &reports, &mut next).await;
         }
@@ -189,7 +201,11 @@ impl Coordinator {
             fence: record.fencing != Fencing::Off,
         };
         let standby = Role::Standby {
-            lease_address: situation.lease_address.filter(|_| situation.policy.is_automatic),
+            lease_address: if situation.policy.is_automatic {
+                situation.lease_address
+            } else {
+                None
+            },
             revoke: known.is_some_and(|it| failover::may_promote(situation, it)),
         };
         let standby = OptionFuture::from(record.standby.as_ref().map(|copy| send(copy, standby)));
@@ -200,7 +216,8 @@ impl Coordinator {
         Reports { owner, standby }
     }
 
-    /// Returns whether the record has changed.
+    /// Stores the next record, and returns whether it was written. A change that only rewords a
+    /// problem is written at most once per `PROBLEM_PERIOD`.
     async fn store(&mut self, situation: &Situation, next: Record) -> Result<bool> {
         let without_texts = |record: &Record| Record {
             copy_problem: record.copy_problem.as_ref().map(|_| String::new()),
@@ -216,8 +233,9 @@ impl Coordinator {
         Ok(true)
     }
 
-    /// Makes the standby the owner. After a move the two swap their roles, whereas a failed owner
-    /// becomes an orphan, because it may have writes that the standby lacks.
+    /// Makes the standby the owner. After a move, the old owner becomes the standby. After a
+    /// failure, the old owner's copy becomes an orphan, because it may have writes that the standby
+    /// lacks.
     async fn switch(
         &self,
         situation: &Situation,
@@ -242,21 +260,23 @@ impl Coordinator {
         let lost_s = lost_ms.div_ceil(1000);
         let (reason, message) = if has_failed {
             (
-                "StandbyPromoted",
+                EventReason::StandbyPromoted,
                 format!(
-                    "Promoted the standby on {to}, because {from} is down. It lacks up to {lost_s} s of writes, which remain in {old}."
+                    "Promoted the standby on {to}, because {from} is down. The promoted copy \
+                     lacks up to {lost_s} s of writes, which remain in {old}."
                 ),
             )
         } else {
-            ("VolumeMoved", format!("Moved the volume from {from} to {to}."))
+            (EventReason::VolumeMoved, format!("Moved the volume from {from} to {to}."))
         };
         tracing::info!(claim = situation.claim, "{message}");
-        self.cluster.event(has_failed, reason, &message).await;
+        self.cluster.record_event(reason, &message).await;
         Ok(Duration::ZERO)
     }
 
-    /// Has controllers replace the pods that are bound to the volume's previous node. A failed node
-    /// will not confirm their end, but they are fenced.
+    /// Deletes the pods that are bound to the volume's previous node, so that their controllers
+    /// replace them. After a failure the deletion is forced, because the node cannot confirm it.
+    /// That is safe, because the pods are fenced.
     async fn delete_stranded_pods(&self, situation: &Situation) {
         let is_forced = situation
             .record

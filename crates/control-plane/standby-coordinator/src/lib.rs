@@ -1,8 +1,9 @@
-//! The leader's side of the class `standby`: it gives each volume a standby copy, keeps that up to
-//! date, and makes it the owner after a drain or a failure. `docs/design/standby-volumes.md`
+//! Coordinates the volumes of the storage class `standby` on the leader. It gives each volume a
+//! standby copy on another node, and keeps that copy up to date. After a drain or a failure, it
+//! makes the standby the owner, which is the copy that pods use. `docs/design/standby-volumes.md`
 //! explains the design.
 //!
-//! Not here: consensus, HTTP, and the rules by which a node protects its copy.
+//! This crate contains neither consensus nor HTTP, nor the rules by which a node protects its copy.
 
 mod coordinator;
 pub mod situation;
@@ -26,12 +27,21 @@ pub enum TransferError {
     Receive(anyhow::Error),
 }
 
-/// The cluster, as the coordinator of one volume uses it.
+/// The reason of an Event about a volume's claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventReason {
+    /// The owner has failed and the standby has replaced it, so recent writes may be lost.
+    StandbyPromoted,
+    /// The volume has moved to the standby's node with all its writes.
+    VolumeMoved,
+}
+
+/// Everything that the coordinator of one volume needs from the cluster.
 #[async_trait]
 pub trait Cluster: Send + Sync + 'static {
     fn unix_ms(&self) -> u64;
     fn new_handle(&self) -> String;
-    /// `None` while the volume has to be left alone.
+    /// The current state of the volume, or `None` while the volume must be left alone.
     fn situation(&self) -> Option<Situation>;
     /// The nodes that could take a new standby, the best first.
     fn candidates(&self) -> Vec<String>;
@@ -43,9 +53,9 @@ pub trait Cluster: Send + Sync + 'static {
     async fn store(&self, revision: u64, record: &Record) -> Result<()>;
     async fn delete_pod(&self, pod: &PodRef, is_forced: bool) -> Result<()>;
     /// Records an Event about the claim.
-    async fn event(&self, is_warning: bool, reason: &str, message: &str);
+    async fn record_event(&self, reason: EventReason, message: &str);
 
-    /// Fails unless a node could create a copy.
+    /// Checks that a node could create a copy of this size.
     async fn probe(&self, node: &str, size_bytes: u64) -> Result<()>;
     async fn order(&self, copy: &Location, order: Order) -> Result<Report>;
     async fn transfer(
@@ -54,6 +64,7 @@ pub trait Cluster: Send + Sync + 'static {
         to: &Location,
         parent: Option<Snapshot>,
     ) -> Result<(), TransferError>;
-    /// Succeeds if the copy is gone, or has to be kept as an orphan.
+    /// Deletes a replaced copy. Also succeeds if the copy is already gone, or has to be kept as an
+    /// orphan.
     async fn discard(&self, copy: &ReplacedCopy) -> Result<()>;
 }

@@ -1,4 +1,5 @@
-//! What the cluster's objects say about a volume, its nodes and its pods.
+//! Derives the observed state of a standby volume from the cluster's objects: the volume, its
+//! claim, its nodes and its pods.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -25,12 +26,14 @@ use kontiki_volume_copies::standby::{Policy, Record, can_be_fenced};
 use kontiki_volume_copies::{Choice, MOVING_TO, awaits_check, claim_of};
 use serde::de::DeserializeOwned;
 
-/// With fewer replicas, one failure could take both the standby and the control plane, and so stop
-/// a healthy owner.
+/// Automatic failover needs this many replicas. With fewer, one failure could take down both the
+/// standby and the control plane, which would stop a healthy owner.
 const MIN_VOTERS: usize = 3;
-/// A pod that is created later than this after a switch has chosen the old node itself.
+/// A pod on the previous node counts as stranded if it was created at most this long after the
+/// switch. A later pod has chosen that node deliberately.
 const STRANDED_WITHIN_MS: u64 = 10_000;
-/// The prefix of the taints that stand for a cordon or a condition, and pass by themselves.
+/// The prefix of the taints that represent a cordon or a node condition. They are ignored, because
+/// they are temporary.
 const TEMPORARY_TAINTS: &str = "node.kubernetes.io/";
 
 #[derive(Debug, Clone)]
@@ -38,7 +41,7 @@ pub struct Situation {
     /// The revision of the PersistentVolume.
     pub revision: u64,
     pub record: Record,
-    /// As `namespace/name`.
+    /// The volume's claim, as `namespace/name`.
     pub claim: String,
     pub size_bytes: u64,
     pub policy: Policy,
@@ -48,7 +51,7 @@ pub struct Situation {
     pub standby: Option<NodeState>,
     pub standby_suits_pods: bool,
     pub lease_address: Option<SocketAddr>,
-    /// Those of the other copies' nodes that are not down.
+    /// The nodes that have a standby or a replaced copy, and are not down.
     pub connected_nodes: BTreeSet<String>,
     /// A pod on the owner's node uses the claim, and is not terminating.
     pub has_active_pods: bool,
@@ -115,7 +118,7 @@ impl NodeState {
     }
 }
 
-/// A volume with the objects around it.
+/// A standby volume and its related objects, in one snapshot of the store.
 pub struct VolumeView<'a> {
     snapshot: &'a Snapshot,
     revision: u64,
@@ -125,7 +128,8 @@ pub struct VolumeView<'a> {
     claim: String,
     /// The claim's pods that are on the owner's node, or on none yet.
     pods: Vec<Arc<Pod>>,
-    /// The other volumes of these pods that only some nodes can use, in the order of their claims.
+    /// The other volumes of these pods that are restricted to certain nodes, sorted by the name of
+    /// their claim.
     siblings: Vec<(String, Arc<PersistentVolume>)>,
 }
 
@@ -143,8 +147,9 @@ fn node_of(pod: &Pod) -> Option<&str> {
 }
 
 impl<'a> VolumeView<'a> {
-    /// `None` unless the volume is of the class and has had a claim. Also `None` while a restore of
-    /// the cluster may have made it refer to an outdated copy.
+    /// Returns `None` unless the volume is of the class `standby` and has had a claim. Also returns
+    /// `None` while the volume may refer to an outdated copy, which can happen after a restore of
+    /// the cluster.
     pub fn new(snapshot: &'a Snapshot, name: &str) -> Option<Self> {
         let stored = snapshot.find(PERSISTENT_VOLUMES, "", name)?;
         let volume = stored.typed::<PersistentVolume>().ok()?;
@@ -173,7 +178,8 @@ impl<'a> VolumeView<'a> {
         Some(view)
     }
 
-    /// The claim's pods on a node, except for those that have ended and stay for their logs.
+    /// The claim's pods on a node. Pods that have ended and are only kept for their logs are left
+    /// out.
     fn pods_on(&self, node: &str) -> Vec<Arc<Pod>> {
         (self.snapshot.by_field(PODS, "spec.nodeName", node).iter())
             .filter(|pod| *pod.key.namespace == *self.namespace)
@@ -188,7 +194,10 @@ impl<'a> VolumeView<'a> {
     }
 
     fn sibling(&self, name: String) -> Option<(String, Arc<PersistentVolume>)> {
-        let claim = self.get_claim(&name).filter(|_| name != self.claim)?;
+        if name == self.claim {
+            return None;
+        }
+        let claim = self.get_claim(&name)?;
         let is_ephemeral =
             claim.metadata.owner_references.iter().flatten().any(|it| it.kind == "Pod");
         let volume: Arc<PersistentVolume> =
@@ -214,7 +223,7 @@ impl<'a> VolumeView<'a> {
                 .all(|taint| any_tolerates(tolerations.unwrap_or_default(), taint))
                 && matches_node_affinity(pod, &labels, name)
         };
-        // The volumes of one pod have to move together, so all follow the first one.
+        // The volumes of one pod have to move together, so all use the same nodes as the first one.
         let first = self
             .siblings
             .iter()
@@ -283,7 +292,10 @@ impl<'a> VolumeView<'a> {
         if n_voters < MIN_VOTERS {
             Some("the control plane has fewer than three replicas")
         } else if !self.siblings.is_empty() {
-            Some("a pod of the claim has another local volume, whose copy would be of another time")
+            Some(
+                "a pod of the claim has another local volume, whose copy would be from a \
+                 different point in time",
+            )
         } else if !self.pods.iter().all(|pod| can_be_fenced(pod)) {
             Some("a pod of the claim has hostNetwork or a RuntimeClass, and so cannot be fenced")
         } else {
@@ -309,8 +321,9 @@ impl<'a> VolumeView<'a> {
             .collect()
     }
 
-    /// The nodes for a new standby. Other machines come first, and among them those without a pod
-    /// of the same controller. A hash spreads the volumes over the rest.
+    /// The nodes that could take a new standby, the best first. Nodes on other machines are
+    /// preferred, and then nodes without a pod of the same controller. A hash breaks ties, which
+    /// spreads the volumes over the nodes.
     pub fn candidates(&self) -> Vec<String> {
         let boot_id = |node: &Node| Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.clone());
         let own_machine = self.node(&self.record.owner.node).and_then(|it| boot_id(&it));

@@ -98,7 +98,7 @@ where
             tokio::time::timeout(timeout, async { sending.await?.next().await.transpose() });
         match first.await {
             Ok(Ok(Some(bytes))) => decode(self.name, self.response.decode, bytes),
-            Ok(Ok(None)) => Err(CallError::Unreachable("the response is empty".to_owned())),
+            Ok(Ok(None)) => Err(CallError::Unreachable("the replica sent no response".to_owned())),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(CallError::Unreachable(format!("no answer in {timeout:?}"))),
         }

@@ -91,7 +91,7 @@ pub enum CallError {
     #[error("replica {0} is unknown")]
     UnknownReplica(ReplicaId),
     /// The callee has no handler for the method.
-    #[error("no handler for {0:?}")]
+    #[error("the replica has no handler for {0:?}")]
     UnknownMethod(String),
     /// The callee cannot be reached, or the connection broke.
     #[error("unreachable: {0}")]

@@ -218,8 +218,8 @@ fn put(key: Key, stored: Option<&Object>, bytes: Bytes) -> Op {
             Op::Update { key, pre: Precondition::revision(stored.revision), header, bytes }
         }
         None => {
-            // The store takes a second creation with the same UID for a retry of the first, and
-            // reports success. A random UID makes the loser of a race fail instead.
+            // The store treats a second creation with the same UID as a retry, and reports success.
+            // With a random UID, the loser of a race fails instead.
             let uid = format!("{:016x}{:016x}", SystemRandom.bits(), SystemRandom.bits());
             Op::Create { key, header: Header { uid: uid.into(), ..Header::default() }, bytes }
         }

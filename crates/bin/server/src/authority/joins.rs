@@ -1,8 +1,8 @@
 //! The server side of joining: manages join tokens, and issues certificates to the machines that
 //! present them.
 //!
-//! A token is stored as a Secret in `kube-system`, with its role, its expiry and the SHA-256 of its
-//! secret, but not the secret.
+//! Each token is stored as a Secret in `kube-system`. The Secret holds the role, the expiry and the
+//! SHA-256 of the token's secret part, but not that part itself.
 
 mod names;
 mod renew;
@@ -58,21 +58,21 @@ pub struct JoinService {
     settings: BTreeMap<String, String>,
     /// The cluster IP of `default/kubernetes`.
     service_ip: IpAddr,
-    /// The gateways that poll this replica for the authorities, by name.
+    /// The gateways that poll this replica for the CAs, by name.
     gateways: Mutex<BTreeMap<String, GatewayPoll>>,
 }
 
 /// A gateway's last poll.
 struct GatewayPoll {
     unix_ms: u64,
-    /// The digest of its CA bundle, if that was current. After the next rotation step, it is behind
-    /// until it polls again.
+    /// The digest of the gateway's CA bundle, if the bundle was current at that poll. After the
+    /// next rotation step, the gateway counts as behind until it polls again.
     followed: Option<String>,
 }
 
 impl GatewayPoll {
     fn is_recent(&self, now_unix_ms: u64) -> bool {
-        // Also in the other direction, because the clock may have been set back.
+        // A poll may also be dated in the future, if the clock has been set back.
         self.unix_ms.abs_diff(now_unix_ms) < GATEWAY_TIMEOUT_MS
     }
 }
@@ -123,7 +123,8 @@ impl JoinService {
             let end = kontiki_pki::date(end);
             let now = kontiki_pki::date(now);
             let reason = format!(
-                "the join token expired at {end} (the replica's clock shows {now}); create a new one with `kontiki token create`"
+                "the join token expired at {end} (the replica's clock shows {now}). Create a new \
+                 one with `kontiki token create`."
             );
             return Err(Status::new(Reason::Unauthorized, reason));
         }
@@ -193,7 +194,7 @@ impl JoinService {
         ttl: Option<Duration>,
     ) -> Result<(String, TokenInfo), Status> {
         if self.tokens().await?.len() as u64 >= MAX_TOKENS {
-            let reason = "too many join tokens; delete some";
+            let reason = "there are too many join tokens. Delete some with `kontiki token delete`.";
             return Err(Status::new(Reason::TooManyRequests, reason));
         }
         let token = Token::generate(self.authorities.pinned_digest().map_err(internal)?);
@@ -323,13 +324,14 @@ impl JoinAuthority for JoinService {
     }
 }
 
-/// Rejects a replica from another machine while a member advertises a loopback address, which it
-/// could not reach.
+/// Rejects a replica on another machine if a member advertises a loopback address. The new replica
+/// could not reach that member.
 fn check_peers(members: &[Member], joining: &str) -> Result<(), Status> {
     match members.iter().find(|member| is_loopback(&member.peer_endpoint)) {
         Some(member) if !is_loopback(joining) => Err(Status::bad_request(format!(
-            "replica {} advertises the peer address {}, which another machine cannot reach; set listen, peer-listen, \
-             advertise and advertise-peer on that replica to reachable addresses, and restart it",
+            "replica {} advertises the peer address {}, which another machine cannot reach. Set \
+             listen, peer-listen, advertise and advertise-peer on that replica to reachable \
+             addresses, and restart it.",
             member.id, member.peer_endpoint
         ))),
         _ => Ok(()),

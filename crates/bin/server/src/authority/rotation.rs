@@ -8,7 +8,7 @@ use kontiki_pki::rotation::{Rotation, Step};
 use kontiki_replication::{IfUndecodable, Record, ReplicatedStore};
 use kontiki_state::{Revision, Snapshot};
 
-/// The record holds keys that exist nowhere else while a rotation is under way.
+/// This record must never be lost, because during a rotation it holds keys that exist nowhere else.
 const RECORD: Record<Rotation> = Record::new("authorities", IfUndecodable::Refuse);
 
 /// The latest step; `None` if the cluster has never been rotated.
@@ -21,8 +21,8 @@ pub fn revision(snapshot: &Snapshot) -> Revision {
     RECORD.revision(snapshot).unwrap_or(0)
 }
 
-/// Proposes the next step. If it begins a rotation, `replaces_token_key` decides whether that
-/// includes the token key.
+/// Proposes the next step. If that step begins a rotation, `replaces_token_key` says whether the
+/// rotation also replaces the key of ServiceAccount tokens.
 pub async fn advance(
     consensus: &Consensus,
     files: &BTreeMap<String, String>,
@@ -38,7 +38,7 @@ pub async fn advance(
     Ok(next.step)
 }
 
-/// Stores a step, unless another one has been stored since `snapshot`.
+/// Stores a step. Fails if another step has been stored since `snapshot` was taken.
 pub async fn propose(
     store: &dyn ReplicatedStore,
     snapshot: &Snapshot,

@@ -11,7 +11,7 @@ use kontiki_state::Store;
 /// revocations.
 #[derive(Debug)]
 pub struct RevisionSigner {
-    /// The API authority.
+    /// The CA of the API.
     pub authority: Arc<Authority>,
     /// The store of this replica.
     pub store: Store,

@@ -1,6 +1,6 @@
-//! Reacts to credentials that have become invalid: closes their connections, replaces this
-//! replica's own administrator certificate after a revocation, and repairs authorities that are out
-//! of date.
+//! Reacts to credentials that have become invalid. It closes their connections, replaces this
+//! replica's administrator certificate after a revocation, and signs a CA again if its dates are
+//! not valid.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{Authorities, rotation};
 
-/// How often dates are checked.
+/// How often the validity dates of certificates are checked.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Pause after a failure to repair the authorities.
+/// Pause after a failure to repair the CAs.
 const RETRY: Duration = Duration::from_secs(30);
 
 impl Authorities {
@@ -68,8 +68,8 @@ impl Authorities {
     async fn close_expired(&self) {
         let clock = SystemClock::shared();
         loop {
-            // A session would otherwise outlive the certificate that opened it, and its other calls
-            // would be refused.
+            // Otherwise a node's session would stay open after its certificate has expired, while
+            // the node's other calls are refused.
             let now_unix_ms = clock.unix_ms();
             self.clients.connections().close_if(|cert| !cert.is_current(now_unix_ms));
             ticks::next(PERIOD).await;
@@ -96,14 +96,14 @@ impl Authorities {
         if problem().is_none() {
             return Ok(());
         }
-        // An earlier leader may have repaired them already.
+        // An earlier leader may have repaired the CAs already.
         consensus.read_barrier().await?;
         let snapshot = consensus.store().snapshot();
         self.follow(&snapshot)?;
         let Some(problem) = problem() else {
             return Ok(());
         };
-        tracing::warn!("a certificate authority {problem}; signing it again with the same key");
+        tracing::warn!("a certificate authority {problem}. Signing it again with the same key.");
         let redated = Rotation::redate(rotation::latest(&snapshot).as_ref(), self.files())?;
         Ok(rotation::propose(consensus, &snapshot, &redated).await?)
     }

@@ -1,5 +1,5 @@
-//! The holder of the virtual IP tells the other replicas who is connected to it, so that its
-//! successor can reset these connections.
+//! Shares the client addresses of the virtual IP with the other replicas. If the holder of the
+//! virtual IP fails, the next holder uses them to reset the clients' connections.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,14 +18,14 @@ use super::neighbours::PROBE_TIME;
 /// Passes the addresses of the clients to another replica. It has no response.
 const SHARE: PeerMethod<Vec<SocketAddr>, ()> =
     PeerMethod::new("virtual-ip-clients", Codec::JSON, Codec::EMPTY);
-/// Maximum number of connections that are shared. Others, and those opened just before the holder
-/// failed, are closed by their clients' keep-alives.
+/// The maximum number of connections that are shared. A connection that was not shared, for example
+/// because it was opened just before the holder failed, ends when the client's keep-alive fails.
 const MAX_CLIENTS: usize = 4096;
 /// How often the holder looks for changes.
 const PERIOD: Duration = Duration::from_millis(200);
 /// How often an unchanged list is sent again, for replicas that have missed it or restarted.
 const REPEAT_PERIOD: Duration = Duration::from_millis(600);
-// A replica that has just started gets the list before it can volunteer for the address.
+// A replica that has just started must receive the list before it can become the holder.
 const _: () = assert!(REPEAT_PERIOD.as_millis() + PERIOD.as_millis() < PROBE_TIME.as_millis());
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -65,8 +65,8 @@ pub async fn announce(
     publish(list, |clients| send_to_others(&consensus, clients), released).await;
 }
 
-/// Sends the list whenever it changes or is due again, and once more after the release, because the
-/// successor may have started since the previous time.
+/// Sends the list whenever it changes, and at least every `REPEAT_PERIOD`. Sends it once more after
+/// the address is released, because the next holder may have only just started.
 async fn publish(
     list: impl Fn() -> Vec<SocketAddr>,
     send: impl Fn(Vec<SocketAddr>),
@@ -80,7 +80,8 @@ async fn publish(
         let now = Instant::now();
         if clients != sent || now >= repeat_at || is_released {
             send(clients.clone());
-            (sent, repeat_at) = (clients, now + REPEAT_PERIOD);
+            sent = clients;
+            repeat_at = now + REPEAT_PERIOD;
         }
         if is_released {
             return;
@@ -89,7 +90,8 @@ async fn publish(
     }
 }
 
-/// Does not wait for the responses, so that a replica that is down delays no list for the others.
+/// Sends the list to all other replicas in the background, so that a replica that is down does not
+/// delay the next list.
 fn send_to_others(consensus: &Consensus, clients: Vec<SocketAddr>) {
     let consensus = consensus.clone();
     spawn(TaskKind::Housekeeping, async move {

@@ -15,11 +15,11 @@ use super::reporter::{Candidacy, REPORT, Report, for_pods};
 use super::{Directory, Entry, PERIOD, RECORD, SharedAddress};
 
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Requests in a row that a replica may miss before it counts as not serving. One lost connection
-/// must not move its clients.
+/// How many polls in a row a replica may miss before it counts as not serving. A single lost
+/// connection must not move the replica's clients elsewhere.
 const TOLERATED_MISSES: u32 = 1;
-/// The pause after a round that has changed something, or that a replica has missed for the first
-/// time.
+/// The pause after a round that has changed the directory, or in which a replica has missed its
+/// first poll.
 const SHORT_PERIOD: Duration = Duration::from_millis(200);
 
 /// The result of polling one member.
@@ -86,8 +86,8 @@ async fn poll_report(consensus: &Consensus, member: &Member) -> Option<Report> {
     }
 }
 
-/// Stores the directory, and logs what has changed. Returns whether that has succeeded; if not, the
-/// next round tries again.
+/// Stores the directory, and logs what has changed. Returns whether the directory was stored. If it
+/// was not, the next round tries again.
 async fn write(store: &Fenced<Consensus>, current: &Directory, next: &Directory) -> bool {
     let read_at = RECORD.revision(&store.store().snapshot());
     let is_stored = RECORD.write(store, read_at, next).await.unwrap_or_else(|error| {
@@ -107,7 +107,7 @@ async fn write(store: &Fenced<Consensus>, current: &Directory, next: &Directory)
 }
 
 impl Directory {
-    /// The directory that follows from this one and a round's findings.
+    /// Computes the next directory from this one and the results of a round of polls.
     fn next(&self, cluster_id: &str, results: &[(Member, PollResult)]) -> Self {
         let mut reports = results.iter().filter_map(|(_, result)| result.report());
         let is_any_connected = reports.any(|report| report.serving && !report.is_disconnected);
@@ -118,20 +118,18 @@ impl Directory {
                 PollResult::Missed => (previous.address, previous.serving),
                 PollResult::Unreachable => (previous.address, false),
             };
-            // If no serving replica is connected, a disconnected one stays listed, because the pods
-            // on its own machine can still reach it.
+            // A replica whose link is down is normally removed from the addresses for pods. It
+            // stays if no serving replica has a working link, because the pods on its own machine
+            // can still reach it.
             let is_disconnected = result.report().is_some_and(|report| report.is_disconnected);
             let is_listed = !(is_disconnected && is_any_connected);
+            // The membership tracks address changes at run time, while the report has the
+            // address from startup.
+            let address = member.api_endpoint.parse().map_or(address, for_pods);
             Entry {
                 id: member.id,
                 endpoint: member.api_endpoint.clone(),
-                // The membership tracks address changes at run time, while the report has the
-                // address from startup.
-                address: member
-                    .api_endpoint
-                    .parse()
-                    .map_or(address, for_pods)
-                    .filter(|_| is_listed),
+                address: if is_listed { address } else { None },
                 serving,
                 // An unreachable replica keeps its last quota, because it has to hold all objects
                 // when it returns.
@@ -153,8 +151,9 @@ impl Directory {
         next
     }
 
-    /// One replica's config sets the shared address for all. The address stays when that replica is
-    /// away or removed, and goes when the replica no longer has it in its config.
+    /// Returns the shared address, and the replica whose config provides it. The address is kept
+    /// while that replica is unreachable, and also after the replica is removed. It is dropped when
+    /// the replica reports a config without it.
     fn next_shared_address(
         &self,
         results: &[(Member, PollResult)],
@@ -175,8 +174,8 @@ impl Directory {
         }
     }
 
-    /// The holder keeps the virtual IP for as long as it can, because a move ends all connections
-    /// to it.
+    /// Chooses the replica that holds the virtual IP. The current holder is preferred, because
+    /// moving the address ends all connections to it.
     fn choose_holder(
         &self,
         holder: Option<ReplicaId>,
@@ -187,8 +186,8 @@ impl Directory {
         if addresses.any(|address| address.ip() == virtual_ip.ip()) {
             return None;
         }
-        // While a replica holds the address, the other replicas cannot distinguish it from a
-        // foreign machine, so only the holder's report counts.
+        // While a replica holds the address, the other replicas cannot distinguish that replica
+        // from a foreign machine. Only the holder's report therefore counts.
         let is_taken = results.iter().any(|(member, result)| {
             holder.is_none_or(|holder| holder == member.id)
                 && result.report().is_some_and(|it| it.candidacy.is_taken)

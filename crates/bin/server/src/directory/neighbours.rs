@@ -1,7 +1,8 @@
-//! Concludes from ARP whether the virtual IP is free, and whether its link reaches other replicas.
+//! Uses ARP to find out whether the virtual IP is free, and whether the link reaches other
+//! replicas.
 //!
-//! Every replica that could hold the address probes for it once per period. A machine that uses
-//! the address responds, and the probes themselves show the other replicas that their link works.
+//! Every replica that could hold the address probes for it once per period. A machine that uses the
+//! address responds. The probes also show the other replicas that their link works.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use super::virtual_ip::LIFETIME;
 pub const PROBE_TIME: Duration = Duration::from_millis(900);
 /// The address counts as used for this long after another machine has last claimed it.
 const CLAIM_TIME: Duration = Duration::from_secs(3);
-/// A previous holder's kernel responds until the address expires, which it checks only roughly.
+/// How long claims are ignored after another replica has held the address. The kernel of that
+/// replica responds until the address expires, and it may notice the expiry late.
 const HANDOVER_TIME: Duration = LIFETIME.saturating_add(Duration::from_secs(3));
 /// A link on which no other replica is heard for this long counts as cut off.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -48,7 +50,8 @@ impl Neighbours {
             self.heard_at = Some(now);
         }
         if is_held_elsewhere {
-            (self.held_elsewhere_at, self.claim) = (Some(now), None);
+            self.held_elsewhere_at = Some(now);
+            self.claim = None;
         }
         if let Some(claimant) = heard.claimed_by
             && self.held_elsewhere_at.is_none_or(|at| now - at > HANDOVER_TIME)

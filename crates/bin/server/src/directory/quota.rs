@@ -19,7 +19,8 @@ const MEMORY_PERIOD: Duration = Duration::from_secs(10);
 
 /// Keeps the limits of one replica's store up to date.
 pub struct Updater {
-    /// Its `store_quota` is the one in effect, which may come from the store.
+    /// The replica's config. `store_quota` is replaced by the value in effect, which may come from
+    /// the cluster settings.
     config: ServerConfig,
     settings: Arc<LiveSettings>,
     consensus: Consensus,
@@ -49,7 +50,8 @@ impl Updater {
             ticker.tick().await;
             let quota_mib = self.settings.store_quota_mib();
             if looked_up.elapsed() >= MEMORY_PERIOD || quota_mib != self.config.store_quota {
-                (looked_up, self.config.store_quota) = (Instant::now(), quota_mib);
+                looked_up = Instant::now();
+                self.config.store_quota = quota_mib;
                 if let Err(error) = self.follow_memory() {
                     tracing::warn!("failed to look up this replica's memory: {error:#}");
                 }
@@ -66,7 +68,11 @@ impl Updater {
         if previous != Some(budget.quota_bytes) {
             let memory_mib = memory_bytes >> 20;
             let quota_mib = budget.quota_bytes >> 20;
-            tracing::info!(memory_mib, quota_mib, "this replica's memory and store quota");
+            tracing::info!(
+                memory_mib,
+                quota_mib,
+                "derived the store quota from this replica's memory and settings"
+            );
         }
         Ok(())
     }

@@ -24,9 +24,9 @@ const RESOLVE_PERIOD: Duration = Duration::from_secs(30);
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
     pub serving: bool,
-    /// Where pods reach it.
+    /// The address at which pods reach the replica.
     pub address: Option<SocketAddrV4>,
-    /// The shared addresses in its config.
+    /// The shared addresses in the replica's config.
     pub shared: SharedAddress,
     #[serde(flatten)]
     pub candidacy: Candidacy,
@@ -98,9 +98,10 @@ impl Reporter {
 
     async fn monitor_link(&self, consensus: &Consensus) {
         loop {
-            // A sole replica stays listed anyway, and listing the links of many pods takes time.
+            // Skip the check for a sole replica. It stays listed anyway, and listing the network
+            // links is slow on a machine with many pods.
             let has_peers = consensus.members().len() > 1;
-            let address = self.state().address.filter(|_| has_peers);
+            let address = if has_peers { self.state().address } else { None };
             let result = address.map_or(Ok(false), |address| is_disconnected(*address.ip()));
             match result {
                 Ok(is_disconnected) => self.state().is_disconnected = is_disconnected,

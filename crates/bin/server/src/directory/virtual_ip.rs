@@ -1,8 +1,9 @@
-//! Holds the virtual IP while the directory says so, its link works, and nobody else uses it.
+//! Holds the virtual IP on this replica while the directory names it as the holder, the link works,
+//! and no other machine uses the address.
 //!
-//! Each renewal needs a linearizable read of the directory. So a replica without a quorum, or one
-//! that wakes from a pause, does not renew the address, and the kernel removes it. If the
-//! address is in the pool too, a node holds it until a replica claims it again.
+//! Each renewal needs a linearizable read of the directory. A replica that has no quorum, or that
+//! wakes from a pause, therefore does not renew the address, and the kernel removes it. If the
+//! address is also in the address pool, a node holds it until a replica claims it again.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -23,13 +24,13 @@ use super::neighbours::{Neighbours, Usage};
 use super::reporter::{Candidacy, Reporter, for_pods};
 use super::{Directory, SharedAddress, Ticker};
 
-/// The time after which the kernel removes the address. It outlasts an election, and the time that
-/// a replica needs to notice a partition, because the replica needs the address to close its
-/// clients' connections.
+/// The time after which the kernel removes an address that is not renewed. This is longer than an
+/// election. It is also longer than a replica needs to notice a partition, because the replica
+/// still needs the address to close its clients' connections.
 pub const LIFETIME: Duration = Duration::from_secs(5);
-/// After failing to add the address, a replica does not volunteer for this long.
+/// After failing to add the address, a replica does not offer to hold it for this long.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
-/// How often a new holder provokes the reset of its predecessor's connections, in case a packet is
+/// How many times a new holder resets the connections of the previous holder, in case a packet is
 /// lost.
 const RESET_ROUNDS: u32 = 3;
 
@@ -58,7 +59,8 @@ struct Link {
 struct Held {
     address: SocketAddrV4,
     virtual_ip: VirtualIp,
-    /// The predecessor's clients, and how often they are still to be reset.
+    /// The clients of the previous holder. `n_resets_left` counts the remaining attempts to reset
+    /// their connections.
     stale_clients: Vec<SocketAddr>,
     n_resets_left: u32,
     /// Dropping it ends the announcements of this replica's clients.
@@ -70,7 +72,9 @@ fn warn_of_conflict(directory: &Directory, own: &SharedAddress) {
         tracing::warn!(
             replica = directory.configured_by,
             addresses = ?directory.shared.endpoints().collect::<Vec<_>>(),
-            "another replica's virtual-ip and control-plane-endpoint apply; set the same values on all replicas that have them"
+            "this replica's virtual-ip and control-plane-endpoint are ignored, because another \
+             replica has different values. Set the same values on all replicas that have these \
+             keys."
         );
     }
 }
@@ -122,7 +126,9 @@ impl Holder {
         let mut candidacy = Candidacy::default();
         let inspected = self.inspect(directory, &mut candidacy).await;
         let problem = inspected.err().map(|error| error.to_string());
-        if let Some(problem) = problem.as_ref().filter(|_| problem != self.problem) {
+        if problem != self.problem
+            && let Some(problem) = &problem
+        {
             tracing::warn!("this replica cannot hold the virtual IP: {problem}");
         }
         self.problem = problem;
@@ -133,7 +139,8 @@ impl Holder {
         }
     }
 
-    /// Fills in the candidacy. The error says why this replica cannot hold the address.
+    /// Checks whether this replica can hold the address, and stores the result in `candidacy`. The
+    /// error says why it cannot.
     async fn inspect(&mut self, directory: &Directory, candidacy: &mut Candidacy) -> Result<()> {
         // The state of a link is discarded on failure, because its neighbours may change while it
         // is down.
@@ -145,13 +152,14 @@ impl Holder {
         let port = address.port();
         ensure!(
             self.listen.ip().is_unspecified() && self.listen.port() == port,
-            "it needs listen = \"0.0.0.0:{port}\""
+            "the replica's config needs listen = \"0.0.0.0:{port}\""
         );
         let virtual_ip = VirtualIp::locate(ip)?;
         if virtual_ip.is_configured(LIFETIME).await? {
             candidacy.is_taken = true;
             bail!(
-                "{ip} is configured on this machine; remove it, or set virtual-ip to an unused address"
+                "{ip} is configured on this machine. Remove the address, or set virtual-ip to an \
+                 unused address."
             );
         }
         let now = Instant::now();
@@ -179,13 +187,15 @@ impl Holder {
         }
         self.link = Some(Link { virtual_ip, arp, neighbours, claim });
         match usage {
-            // A new address or link always begins here, so the previous one is released first.
+            // The usage of a new address or link is always unknown at first, so `step` releases the
+            // previous address before it holds the new one.
             Usage::Unknown => {}
             Usage::Available => candidacy.can_hold = Some(address),
             Usage::Taken(user) => {
                 candidacy.is_taken = true;
                 bail!(
-                    "the machine with the hardware address {user} uses {ip}; unless that is a replica, set virtual-ip to an unused address"
+                    "the machine with the hardware address {user} uses {ip}. Unless that machine \
+                     is a replica, set virtual-ip to an unused address."
                 );
             }
         }
@@ -206,7 +216,8 @@ impl Holder {
         };
         if let Err(error) = virtual_ip.hold(LIFETIME).await {
             tracing::error!(%error, "failed to hold the virtual IP, which needs CAP_NET_ADMIN");
-            (self.link, self.reporter.state().candidacy) = (None, Candidacy::default());
+            self.link = None;
+            self.reporter.state().candidacy = Candidacy::default();
             self.release().await;
             return sleep(FAILURE_BACKOFF).await;
         }
@@ -248,7 +259,10 @@ impl Holder {
         match held.virtual_ip.release().await {
             Ok(()) => tracing::info!(ip = %held.address.ip(), "released the virtual IP"),
             Err(error) => {
-                tracing::warn!(%error, "failed to release the virtual IP; it will expire")
+                tracing::warn!(
+                    %error,
+                    "failed to release the virtual IP. The address will expire by itself."
+                )
             }
         }
     }

@@ -12,11 +12,11 @@ use kontiki_volume_copies::standby::protocol::{MAX_MESSAGE_BYTES, PATH, STREAM_H
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// How many full copies a node receives at a time. Incremental ones never wait.
+/// How many full copies a node receives at a time. Incremental copies never wait.
 const MAX_FULL_COPIES: usize = 2;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// A node's error may end up in an annotation.
+/// The length to which a node's error is cut, because the error may be stored in an annotation.
 const MAX_ERROR_CHARS: usize = 500;
 
 pub(super) struct Nodes {
@@ -33,7 +33,7 @@ impl Nodes {
         self.client.request(node, Method::POST, &format!("{PATH}{path}"))
     }
 
-    /// The coordinator limits the time of these calls.
+    /// Sends a JSON request to a node. The coordinator sets the time limit.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         node: &str,
@@ -43,7 +43,8 @@ impl Nodes {
         self.post(node, path).json(request).receive(MAX_MESSAGE_BYTES).await.map_err(shorten)
     }
 
-    /// Passes a stream from one tunnel to the other, without decoding or buffering it.
+    /// Relays a snapshot from the node of `from` to the node of `to`, without decoding or buffering
+    /// it.
     pub(super) async fn transfer(
         &self,
         from: &Location,

@@ -22,7 +22,8 @@ use crate::record::Record;
 /// The name of a claim's record is this prefix followed by the claim's uid.
 pub(super) const RECORD_PREFIX: &str = "volume-backup-";
 const SKIP: &str = "backup.kontiki.io/skip";
-/// A backup is overdue after two intervals, as a snapshot is, and this allowance for its duration.
+/// As with snapshots, a backup is overdue after two intervals. This much time is added, because
+/// backing up a volume takes a while.
 const OVERDUE_ALLOWANCE: Duration = Duration::from_secs(10 * 60);
 /// How long a pod may take to start after its volume has changed nodes.
 const RESTART_ALLOWANCE_MS: u64 = 60_000;
@@ -91,8 +92,9 @@ impl LocalClaim {
             && !standby::Record::of(&self.volume).is_some_and(|it| it.is_moving)
     }
 
-    /// Whether a drain or a promotion can explain a failure at this time. They stop the pod that
-    /// runs the hooks, and make a standby volume read-only.
+    /// Whether a drain or the promotion of a standby copy can explain a backup failure at
+    /// `unix_ms`. Both stop the pod that runs the backup hooks, and make a standby volume
+    /// read-only.
     pub(super) fn was_disrupted_at(&self, unix_ms: u64, node: Option<&Node>) -> bool {
         let switch = standby::Record::of(&self.volume).and_then(|it| it.last_switch);
         node.is_some_and(is_cordoned)
@@ -110,7 +112,7 @@ impl LocalClaim {
                 bail!("the claim's annotation {SKIP} must be \"true\" or \"false\"");
             }
             if key != SKIP && key.starts_with(ANNOTATION_PREFIX) {
-                bail!("{key} is not an annotation of claims; hooks belong on the pod");
+                bail!("{key} is not an annotation of claims. Put backup hooks on the pod.");
             }
         }
         Ok(())

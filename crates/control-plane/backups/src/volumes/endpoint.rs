@@ -95,7 +95,7 @@ impl VolumeBackups {
         })
     }
 
-    /// `None` if no replica backs up volumes.
+    /// The interval of volume backups, or `None` if no replica backs up volumes.
     pub(super) fn cluster_interval(&self, snapshot: &Snapshot) -> Result<Option<Duration>> {
         if let Ok(policy) = self.policy() {
             return Ok(Some(policy.interval));
@@ -103,7 +103,7 @@ impl VolumeBackups {
         self.settings.recorded_volume_interval(snapshot)
     }
 
-    /// Empty if no replica backs up volumes.
+    /// The backup status of each scheduled claim. The list is empty if no replica backs up volumes.
     pub(super) fn statuses(&self) -> Result<Vec<ClaimStatus>> {
         let snapshot = self.consensus.store().snapshot();
         let Some(interval) = self.cluster_interval(&snapshot)? else {
@@ -137,7 +137,8 @@ impl VolumeBackups {
         let is_listed = |id: &String| {
             listing.unreadable.contains(id) || listing.backups.iter().any(|it| it.id == *id)
         };
-        // A running backup may have replaced the last one already.
+        // Report the last backup as lost only if no backup has run meanwhile, because a new backup
+        // may have replaced it.
         let is_idle = local.is_some_and(|local| {
             Record::read_status(&self.consensus, &local.record_name()).holder.is_none()
                 && self.last_id(&local, &files).is_ok_and(|id| id == last_id)
@@ -167,7 +168,8 @@ impl VolumeBackups {
                 })?;
             let record = Record::read_named(&self.consensus, &local.record_name())?;
             if record.revision != seen {
-                (seen, changed_at) = (record.revision, self.clock.monotonic());
+                seen = record.revision;
+                changed_at = self.clock.monotonic();
             }
             let is_abandoned = self.clock.monotonic() > changed_at + HOLDER_TIMEOUT;
             if (record.holder.is_none() || is_abandoned)

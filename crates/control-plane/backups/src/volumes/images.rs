@@ -1,4 +1,5 @@
-//! Gives the backups of images the destination and the key that those of volumes have.
+//! Connects the image store to the backups. Images are backed up to the same destination as
+//! volumes, and with the same key.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use super::VolumeBackups;
 use crate::record::{self, Record};
 
 impl VolumeBackups {
-    /// A store of the cluster's images that keeps them in these backups.
+    /// Creates the cluster's image store, which uses this destination for its backups.
     pub fn image_store(self: &Arc<Self>) -> ImageStore {
         let agents = self.api.node_client();
         let is_local = self.settings.is_local_cluster();
@@ -32,7 +33,7 @@ impl VolumeBackups {
         }
     }
 
-    /// `None` if the cluster has no images.
+    /// Verifies the backups of images. Returns `None` if the cluster has no images.
     pub(super) async fn verify_images(self: &Arc<Self>) -> Result<Option<ImageVerification>> {
         let images = self.image_store();
         let is_shared = self.checker(&*self.snapshot_policy()?).is_destination_shared()?;
@@ -53,7 +54,9 @@ impl Backups for VolumeBackups {
         Ok(SnapshotId { series, number })
     }
 
-    /// With settings from files, the leader may have none, or another destination.
+    /// With cluster settings, the leader uploads images. With config files, the leader may have no
+    /// backup settings or another destination, so the replica that took the last snapshot uploads
+    /// them.
     fn is_uploader(&self) -> bool {
         match self.settings.backup_policy() {
             Some(policy) if policy.is_cluster_wide => {
@@ -73,7 +76,8 @@ impl Backups for VolumeBackups {
         };
         let is_new = !self.has_key();
         let key = self.key().await?;
-        // A cluster that is rebuilt from an earlier snapshot would lack the key.
+        // Take a new snapshot now. A cluster that is restored from an earlier snapshot would lack
+        // the key.
         if is_new {
             Record::update(&self.consensus, record::NAME, |it| it.is_due_now = true).await?;
         }

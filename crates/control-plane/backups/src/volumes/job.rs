@@ -107,7 +107,8 @@ impl VolumeBackups {
                 claim: local.describe(),
                 keep: policy.keep,
                 is_final,
-                // A job that failed may have met damage without reporting it.
+                // Check all backups after a failure too, because the failed job may have hit
+                // damaged data without reporting it.
                 checks_all: !record.damaged.is_empty() || record.failure.is_some(),
             },
         };

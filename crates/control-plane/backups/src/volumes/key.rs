@@ -1,7 +1,8 @@
 //! The cluster's key for the backups of volumes and images, from which their passwords are derived.
 //!
 //! It is a Secret, so that it is encrypted at rest and part of snapshots. The newest snapshot can
-//! be older than the key, so the destination also gets a copy that is encrypted to the recipients.
+//! be older than the key, so the destination also gets a copy of the key, encrypted to
+//! `backup.recipients`.
 
 use std::sync::Arc;
 
@@ -21,18 +22,19 @@ use crate::policy::VolumePolicy;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kontiki-volume-backups";
-/// How often the copy is written until it reads back unchanged. Each encryption gives other bytes,
-/// so this has to exceed the number of backups that start at the same time.
+/// Limits the attempts to write the key's copy and read it back unchanged. Backups that start at
+/// the same time overwrite each other's copy, and each encryption gives different bytes. The limit
+/// must therefore exceed the number of such backups.
 const COPY_POLICY: Policy = Policy::attempts(32);
 
 pub(super) struct Key {
-    /// Names the folder of the repositories, so that clusters can share a destination.
+    /// The name of the directory that holds the repositories. It lets clusters share a destination.
     id: String,
     secret: String,
 }
 
 impl Key {
-    /// The folder of the repositories, with a slash at its end.
+    /// The directory of the repositories, with a slash at its end.
     pub(super) fn prefix(&self) -> String {
         format!("volumes/{}/", self.id)
     }
@@ -54,7 +56,8 @@ impl Key {
         Destination { store, key_id: self.id, secret: self.secret }
     }
 
-    /// Writes the copy and reads it back. A replica cannot decrypt an earlier one to check it.
+    /// Writes an encrypted copy of the key to the destination, and reads it back. The copy is
+    /// always rewritten, because a replica cannot decrypt an existing copy to check it.
     pub(super) async fn store_copy(&self, policy: &VolumePolicy) -> Result<()> {
         let plain = Bytes::from(self.manifest().to_string());
         let mut encrypted = Vec::new();
@@ -70,7 +73,7 @@ impl Key {
                 _ => {}
             }
         }
-        bail!("{} does not keep what is written to it", policy.store.location(&name))
+        bail!("the destination does not keep what is written to {}", policy.store.location(&name))
     }
 
     fn manifest(&self) -> Value {

@@ -21,7 +21,7 @@ use crate::record::{self, Record};
 
 /// How many ids of damaged backups a claim's record holds.
 const MAX_RECORDED_IDS: usize = 100;
-/// The length of a backup's id. Longer text from a node must not reach a record.
+/// The length of a backup's ID. A longer ID from a node is not recorded.
 pub(super) const ID_CHARS: usize = 64;
 
 impl VolumeBackups {
@@ -81,7 +81,7 @@ impl VolumeBackups {
         if let Some(local) = &local
             && self.is_emptied(local, &files).await?
         {
-            // The backup that follows fails, and so raises the alarm.
+            // Make a backup due. That backup will fail, and the failure alerts the operator.
             Record::update(&self.consensus, &local.record_name(), |it| it.is_due_now = true)
                 .await?;
             bail!(emptied(&files.location()));
@@ -104,11 +104,14 @@ impl VolumeBackups {
         let job =
             Job { password, handle: format!("verify-{}", random_hex(8)), action: Action::Verify };
         let outcome = self.run_on(&node, &job, &files).await.with_context(|| {
-            format!("failed on node {node}, whose agent must be as new as this replica")
+            format!(
+                "the verification failed on node {node} (the node's agent must be as new as this \
+                 replica)"
+            )
         })?;
         let error = outcome.error.unwrap_or_else(|| "the node reported no outcome".into());
         let mut result = outcome.verification.context(error)?;
-        // Only the cluster knows of a backup whose snapshot file is gone.
+        // The node cannot find a backup whose snapshot file is gone, so add those from the listing.
         for id in listing.unreadable {
             if !result.damaged.items.contains(&id) && !result.intact.items.contains(&id) {
                 result.damaged.items.insert(0, id);
@@ -117,7 +120,7 @@ impl VolumeBackups {
         }
         if let Some(local) = &local {
             self.record_damage(local, &result).await?;
-            // A rehearsal may verify backups without write access.
+            // A cluster that rehearses a restore may verify backups without write access.
             if let Err(error) = key.store_copy(&policy).await
                 && !is_read_only(&error)
             {
@@ -136,7 +139,8 @@ impl VolumeBackups {
         preferred.into_iter().find(|node| ready.contains(node)).or_else(|| ready.first().cloned())
     }
 
-    /// Publishes the result of a check. If the last backup is damaged, the next is due at once.
+    /// Records the result of a verification, and reports damage in an Event. If the last backup is
+    /// damaged, the next backup becomes due at once.
     pub(super) async fn record_damage(
         &self,
         local: &LocalClaim,
@@ -205,7 +209,9 @@ impl VolumeBackups {
                 locations.push(files.location());
             } else if self.is_emptied(&local, &files).await? {
                 Record::update(&self.consensus, &local.record_name(), |record| {
-                    (record.last, record.damaged, record.is_due_now) = (None, Vec::new(), true);
+                    record.last = None;
+                    record.damaged = Vec::new();
+                    record.is_due_now = true;
                 })
                 .await?;
                 locations.push(files.location());

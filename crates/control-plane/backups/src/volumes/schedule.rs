@@ -62,7 +62,8 @@ impl VolumeBackups {
         loop {
             let current = self.interval();
             if current != interval {
-                (timers, interval) = (BTreeMap::new(), current);
+                timers = BTreeMap::new();
+                interval = current;
             }
             let due = match interval {
                 Some(interval) => self.due(interval, &mut timers),
@@ -86,7 +87,7 @@ impl VolumeBackups {
         }
     }
 
-    /// The claims that are due. The one whose last attempt is the oldest comes first.
+    /// The claims whose backup is due, starting with the claim whose last attempt is the oldest.
     fn due(
         &self,
         interval: Duration,
@@ -104,8 +105,8 @@ impl VolumeBackups {
             let Ok(record) = Record::read_named(&self.consensus, &claim.record_name()) else {
                 continue;
             };
-            // The timer gets no holder id, because each backup of a volume has its own.
-            // It therefore treats this replica's running backup like another replica's.
+            // The timer gets no holder ID, because each volume backup has its own. The timer
+            // therefore treats a backup that this replica runs like one of another replica.
             let new =
                 || Timer::new(interval, self.replica.clone(), String::new(), record.clone(), clock);
             let mut timer = earlier.remove(claim.uid()).unwrap_or_else(new);
@@ -150,7 +151,8 @@ impl VolumeBackups {
         }
     }
 
-    /// Only the records are deleted. The backups stay at the destination.
+    /// Deletes the records of claims that no longer exist. The backups of those claims stay at the
+    /// destination.
     async fn remove_records_of_deleted_claims(&self) {
         let snapshot = self.consensus.store().snapshot();
         let claims = snapshot.list(PERSISTENT_VOLUME_CLAIMS, None, None);

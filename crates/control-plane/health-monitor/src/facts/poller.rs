@@ -1,8 +1,8 @@
-//! Asks machines for their state, and keeps the last answer of each.
+//! Asks machines for their state, and keeps the last answer of each machine.
 //!
-//! In a small cluster each round asks all machines, so that it shows their present state. In a
-//! large one they take turns. A request outlasts its round, so that a slow machine delays no check
-//! for long.
+//! In a small cluster, each round of health checks asks all machines, so it shows their current
+//! state. In a large cluster, the machines take turns. A request continues in the background after
+//! its round has stopped waiting, so a slow machine does not delay the checks for long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +20,15 @@ use tokio::time::{Instant, timeout};
 const TURN_SIZE: usize = 64;
 /// The usual time between rounds.
 const TURN_PERIOD: Duration = Duration::from_secs(10);
-/// Rounds that follow each other more closely share a turn.
+/// In a large cluster, a round that starts sooner than this after the last turn asks no machines.
 const MIN_TURN_GAP: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a round waits for a machine.
 const WAIT: Duration = Duration::from_secs(5);
 /// How long a round waits for a machine whose last request has failed.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// After a longer time without rounds, as a follower, all answers are discarded.
+/// All answers are discarded after this long without a round, for example because the replica was a
+/// follower.
 const MAX_IDLE: Duration = Duration::from_secs(60);
 
 /// How long it takes to ask this many machines in turn; zero if each round asks all.
@@ -89,7 +90,8 @@ impl<K: Ord + Clone, T: Send + Sync + 'static> Poller<K, T> {
         Self { clock, state: Mutex::new(State { machines: BTreeMap::new(), last_turn: None }) }
     }
 
-    /// Asks those of `keys` whose turn it is, forgets other machines, and returns the last answers.
+    /// Asks the machines in `keys` whose turn it is, and forgets machines that are not in `keys`.
+    /// Returns the last answer of each machine.
     pub(super) async fn poll(
         &self,
         keys: Vec<K>,
@@ -137,7 +139,8 @@ impl<K: Ord + Clone, T: Send + Sync + 'static> Poller<K, T> {
         waiting.sort_by_cached_key(|(_, it)| it.lock().asked_at);
         let begin = |(key, shared): (&K, &Arc<Mutex<Machine<T>>>)| {
             let mut machine = shared.lock();
-            (machine.asked_at, machine.is_being_asked) = (Some(now), true);
+            machine.asked_at = Some(now);
+            machine.is_being_asked = true;
             (key.clone(), shared.clone())
         };
         waiting.into_iter().take(TURN_SIZE).map(begin).collect()

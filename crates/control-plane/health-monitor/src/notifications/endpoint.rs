@@ -1,4 +1,5 @@
-//! Serves the requests of `kontiki notify` on any replica. The leader sends the tests.
+//! Serves the requests of `kontiki notify` on any replica. Test notifications are sent by the
+//! leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,15 +25,15 @@ use tokio::runtime::Handle;
 
 use super::{Shared, records};
 
-/// The call that makes the leader send tests.
+/// Makes the leader send a test notification to each destination.
 const TEST: PeerMethod<(), TestResults> = PeerMethod::new("notify-test", Codec::EMPTY, Codec::JSON);
 /// The call that returns the names of the leader's checks.
 const CHECKS: PeerMethod<(), BTreeSet<String>> =
     PeerMethod::new("notify-checks", Codec::EMPTY, Codec::JSON);
-/// Longer than a delivery may take.
+/// The time limit of a call to the leader. It is longer than the time limit of a delivery.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TARGET_BYTES: usize = 512;
-/// The kinds of findings' objects that are no API objects.
+/// The kinds that a finding can be about, although they are not kinds of the API.
 const OTHER_KINDS: [&str; 3] = ["Cluster", "Destination", "Replica"];
 
 #[derive(Clone)]
@@ -73,7 +74,8 @@ impl Endpoint {
         Ok(response.to_string())
     }
 
-    /// All silences, or those of a namespace whose objects the user may get.
+    /// Lists all silences. If the query names a namespace, lists only the silences of those objects
+    /// in it that the user may get.
     async fn list(&self, context: &Context, query: Option<&str>) -> Result<Silences, Status> {
         let mut pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
         let namespace = pairs.find(|(name, _)| name == "namespace").map(|it| it.1.into_owned());
@@ -101,7 +103,7 @@ impl Endpoint {
         let target = parse_target(&self.api.kinds(), &request.target)?;
         self.authorize(context, &target.object, "patch", "post").await?;
         if !(1..=MAX_SILENCE.as_secs()).contains(&request.seconds) {
-            return Err(Status::bad_request("a silence lasts from a second to 30 days"));
+            return Err(Status::bad_request("a silence must last from a second to 30 days"));
         }
         self.ensure_exists(&target).await?;
         let until_unix_ms = SystemClock::shared().unix_ms() + request.seconds * 1000;
@@ -129,7 +131,8 @@ impl Endpoint {
         .await
     }
 
-    /// Requires a verb on the object, or one on the path of silences if it is no API object.
+    /// Checks that the user may use `verb` on the object. If it is not an API object, checks
+    /// `path_verb` on the path of the silences instead.
     async fn authorize(
         &self,
         context: &Context,
@@ -152,7 +155,8 @@ impl Endpoint {
         self.api.authorize_request(context, &info).await
     }
 
-    /// A misspelled target would silence nothing.
+    /// Checks that the object and the check of a target exist, because a misspelled target would
+    /// silence nothing.
     async fn ensure_exists(&self, Target { check, object }: &Target) -> Result<(), Status> {
         self.catch_up().await?;
         let ObjectRef { resource, namespace, name, .. } = object;
@@ -205,7 +209,7 @@ impl Endpoint {
                 return Ok(Silences { silences });
             }
         }
-        Err(Status::new(Reason::Conflict, "others keep changing the silences; try again"))
+        Err(Status::new(Reason::Conflict, "other requests keep changing the silences. Try again."))
     }
 
     async fn ask_leader<T: Send + 'static>(&self, method: &PeerMethod<(), T>) -> Result<T, Status> {
@@ -213,9 +217,9 @@ impl Endpoint {
         let leader = leader.ok_or_else(|| unavailable("there is no leader"))?;
         let response = method.call(&*self.consensus, leader, &(), CALL_TIMEOUT).await;
         response.map_err(|error| match error {
-            CallError::UnknownMethod(_) => {
-                unavailable("the leader's release sends no notifications; upgrade it first")
-            }
+            CallError::UnknownMethod(_) => unavailable(
+                "the leader's release sends no notifications. Upgrade the leader first.",
+            ),
             error => unavailable(format!("cannot ask the leader: {error}")),
         })
     }
@@ -225,8 +229,8 @@ fn unavailable(error: impl ToString) -> Status {
     Status::new(Reason::ServiceUnavailable, error.to_string())
 }
 
-/// Parses `[CHECK:]KIND[/NAMESPACE][/NAME]`. Of several kinds with one name, the first in discovery
-/// is meant.
+/// Parses `[CHECK:]KIND[/NAMESPACE][/NAME]`. If several kinds have the same name, the first one in
+/// API discovery is used.
 fn parse_target(kinds: &Kinds, text: &str) -> Result<Target, Status> {
     let invalid = |hint: &str| {
         Status::bad_request(format!(
@@ -250,7 +254,7 @@ fn parse_target(kinds: &Kinds, text: &str) -> Result<Target, Status> {
         (_, Some(kind), [name]) if !kind.namespaced() => {
             ObjectRef::new(kind.resource().as_str(), kind.kind(), "", name)
         }
-        (None, None, _) => return Err(invalid(&format!("; {word:?} is no kind"))),
+        (None, None, _) => return Err(invalid(&format!(". {word:?} is not a known kind."))),
         _ => return Err(invalid("")),
     };
     Ok(Target { check: check.map(str::to_owned), object })

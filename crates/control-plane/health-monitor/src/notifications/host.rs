@@ -16,7 +16,8 @@ use tokio::time::timeout;
 use super::records;
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
-/// A message does not wait longer for a log, whose node may be the problem.
+/// How long a notification waits for a container's log. The limit is short, because the container's
+/// node may be what has failed.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_LOG_BYTES: usize = 64 * 1024;
 
@@ -48,13 +49,14 @@ impl Host for Leader<'_> {
         let target =
             Target::object(kontiki_kinds::by_resource(PODS)?, &finding.object.namespace, pod);
         let reading = async {
-            // A container that has just been restarted has not yet said why it will fail.
+            // Prefer the log of the previous run. A container that has just restarted has not
+            // logged its failure yet.
             match self.read_log(&target, container, true).await {
                 Ok(log) if !log.is_empty() => Ok(log),
                 _ => self.read_log(&target, container, false).await,
             }
         };
-        let failed = |error: &Status| tracing::debug!(%error, "a notification gets no log");
+        let failed = |error: &Status| tracing::debug!(%error, "failed to read a container's log");
         timeout(LOG_TIMEOUT, reading).await.ok()?.inspect_err(failed).ok()
     }
 }

@@ -1,4 +1,5 @@
-//! The internal records of what was sent, and of the silences.
+//! The internal records of notifications: which ones have been sent, and which findings are
+//! silenced.
 
 use kontiki_base::clock::SystemClock;
 use kontiki_notifier::{Record as Sent, Silences};

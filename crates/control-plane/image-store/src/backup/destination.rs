@@ -1,8 +1,9 @@
-//! The files of images at the destination of backups: `images/KEY_ID/SERIES/NAMESPACE/HEX`, each of
-//! which is one entry of a transfer.
+//! Stores the files of images at the backup destination. Each blob is a file
+//! `images/KEY_ID/SERIES/NAMESPACE/HEX`, which holds one entry of an image transfer.
 //!
-//! A cluster only writes and deletes in the folder of its own series. So a restored cluster, which
-//! has the original's key, cannot remove what the original's snapshots need.
+//! The series is a random name of one cluster's backups, and a cluster only writes and deletes
+//! below its own series. A restored cluster has the same key as the original, but it cannot delete
+//! files that the original's snapshots need.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use super::encryption::{self, Damaged};
 /// The most series that are searched for an image. Each restore adds one.
 const MAX_SERIES: usize = 100;
 
-/// It has no `Debug`, so that the key cannot be logged.
+/// The backup destination, and the key that encrypts images there. It does not implement `Debug`,
+/// so that the key cannot be logged.
 #[derive(Clone)]
 pub struct Destination {
     pub store: Arc<Store>,
@@ -33,8 +35,9 @@ impl Destination {
         Folder { destination: self.clone(), path }
     }
 
-    /// Streams blobs from the first series that has them all, starting with `own_series`. The
-    /// record cannot tell which one that is, because a snapshot may be older than the upload.
+    /// Streams blobs from the first series that has all of them, starting with `own_series`. The
+    /// image's record cannot say which series that is, because it may come from a snapshot that is
+    /// older than the upload.
     pub(super) async fn read(
         &self,
         own_series: &str,
@@ -57,11 +60,11 @@ impl Destination {
                 return Ok(stream::iter(blobs).then(open).try_flatten().boxed());
             }
         }
-        bail!("{} does not have it", self.store.location(&prefix))
+        bail!("{} does not have the image", self.store.location(&prefix))
     }
 }
 
-/// The blobs of one namespace.
+/// The directory that holds the blobs of one namespace.
 #[derive(Clone)]
 pub(super) struct Folder {
     destination: Destination,
@@ -77,7 +80,8 @@ impl Folder {
         format!("{}/{blob}", self.path)
     }
 
-    /// It depends on the file's name, so that a file cannot pass for another.
+    /// Derives the passphrase of a blob. It depends on the file's name, so that one file cannot be
+    /// substituted for another.
     fn passphrase(&self, blob: &str) -> SecretString {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.destination.secret.as_bytes());
         hex::encode(hmac::sign(&key, self.file(blob).as_bytes())).into()
@@ -104,7 +108,8 @@ impl Folder {
         Ok(plain.map_err(move |error| error.context(unreadable.clone())).boxed())
     }
 
-    /// Reads a whole file. Fails if the destination does, rather than the file.
+    /// Reads a whole file, and returns false if it is missing or damaged. Returns an error if the
+    /// destination itself fails.
     pub(super) async fn is_intact(&self, blob: &str) -> Result<bool> {
         let reading = async {
             let mut content = self.read(blob).await?;

@@ -11,7 +11,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kontiki_backup_store::{Content, Writer, written_by};
 use tokio::sync::mpsc;
 
-/// scrypt slows down guessing, which a random passphrase of 256 bits does not need.
+/// The work factor of scrypt is low, because a random passphrase of 256 bits cannot be guessed
+/// anyway.
 const WORK_FACTOR: u8 = 2;
 const QUEUED_CHUNKS: usize = 4;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -46,8 +47,9 @@ pub(super) fn decrypt(encrypted: Content, passphrase: SecretString) -> Content {
     })
 }
 
-/// Passes a stream through a blocking function, on a thread that ends when the result is dropped.
-/// An error of the input comes before any that the function returns for the truncated input.
+/// Passes a stream through a blocking function. The function runs on a thread that ends when the
+/// result is dropped. If the input fails, that error is reported first, before any error that the
+/// truncated input causes in the function.
 fn filter(
     mut input: Content,
     work: impl FnOnce(Input, Writer) -> Result<()> + Send + 'static,

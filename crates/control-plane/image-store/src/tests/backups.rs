@@ -1,4 +1,4 @@
-//! Backups to a folder.
+//! Tests of the backups of images, with a directory as the destination.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use crate::backup::{RETRY_DELAY, SCRUB_PERIOD, Uploader};
 use crate::record::hex_of;
 
 impl Fixture {
-    /// Two images that share their first layer are in the backups of the series `s`.
+    /// Sets up two images that share their first layer, and backs them up in the series `s`.
     async fn with_backups() -> (Self, Uploader) {
         let it = Self::new(&["a", "b"]);
         let mut uploader = Uploader::default();

@@ -1,4 +1,4 @@
-//! Offers, uploads and pulls.
+//! Tests of offers, uploads and pulls.
 
 use axum::body::Body;
 use futures::{StreamExt as _, stream};

@@ -1,4 +1,4 @@
-//! The leader's work.
+//! Tests of the leader's periodic work on images.
 
 use kontiki_base::resources::{CUSTOM_RESOURCE_DEFINITIONS, ResourceId};
 

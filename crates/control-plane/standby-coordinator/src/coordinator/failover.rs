@@ -1,4 +1,5 @@
-//! When an owner is fenced, and when its standby is promoted without a command.
+//! Automatic failover. Decides when the owner of a volume is fenced, which means that its pods
+//! depend on a lease from the standby, and when the standby is promoted without a command.
 
 use kontiki_volume_copies::standby::protocol::{LEASE_DURATION, Report};
 use kontiki_volume_copies::standby::{Fencing, Record};
@@ -6,17 +7,18 @@ use kontiki_volume_copies::standby::{Fencing, Record};
 use super::Reports;
 use crate::situation::{Health, Situation};
 
-/// How old the standby's snapshot was when it last heard from the owner.
+/// The age of the standby's newest snapshot at the time when the standby last heard from the owner.
 fn lag_ms(standby: &Report) -> Option<u64> {
     Some(standby.last_grant_unix_ms.saturating_sub(standby.newest()?.unix_ms))
 }
 
-/// A claim that opts in accepts the loss of its maximum age, and no more.
+/// Whether the standby is recent enough to be promoted. A claim that enables automatic failover
+/// accepts losing writes up to its maximum age, and no more.
 fn is_recent(situation: &Situation, standby: &Report) -> bool {
     lag_ms(standby).is_some_and(|lag_ms| lag_ms <= situation.policy.max_age_s * 1000)
 }
 
-/// Whether only the owner's lease stands in the way of a promotion.
+/// Whether the standby may be promoted as soon as the owner's lease has ended.
 pub(super) fn may_promote(situation: &Situation, standby: &Report) -> bool {
     situation.record.fencing == Fencing::Armed
         && situation.policy.is_automatic
@@ -27,8 +29,9 @@ pub(super) fn may_promote(situation: &Situation, standby: &Report) -> bool {
         && is_recent(situation, standby)
 }
 
-/// The longest time whose writes are lost, if the standby is to be promoted now. An owner that was
-/// only cut off has served the clients on its side until its lease ended.
+/// If the standby should be promoted now, returns the longest period whose writes are lost, in
+/// milliseconds. This includes a whole lease, because an owner that was only cut off has served the
+/// clients on its side of the partition until its lease ended.
 pub(super) fn loss_if_promoted(situation: &Situation, reports: &Reports) -> Option<u64> {
     let standby = reports.healthy_standby().filter(|it| it.is_revoked && reports.owner.is_err())?;
     may_promote(situation, standby).then_some(lag_ms(standby)? + LEASE_DURATION.as_secs() * 1000)
@@ -36,14 +39,17 @@ pub(super) fn loss_if_promoted(situation: &Situation, reports: &Reports) -> Opti
 
 pub(super) fn update_fencing(situation: &Situation, reports: &Reports, next: &mut Record) {
     if !situation.policy.is_automatic {
-        (next.fencing, next.promotion_problem) = (Fencing::Off, None);
+        next.fencing = Fencing::Off;
+        next.promotion_problem = None;
         return;
     }
     if let Some(reason) = reason_against_fencing(situation, reports) {
-        (next.fencing, next.promotion_problem) = (Fencing::Off, Some(reason));
+        next.fencing = Fencing::Off;
+        next.promotion_problem = Some(reason);
         return;
     }
-    // Only the owner's word changes the state. Its silence is what fencing is for.
+    // The state changes only when the owner responds. Fencing must stay on while the owner is
+    // silent, because that is the case that it exists for.
     if let Ok(owner) = &reports.owner {
         next.fencing = match (situation.record.fencing, owner.is_fenced) {
             (Fencing::Off, _) | (Fencing::Requested, false) => Fencing::Requested,
@@ -67,7 +73,7 @@ fn reason_against_fencing(situation: &Situation, reports: &Reports) -> Option<St
     if let Some(obstacle) = situation.fencing_obstacle {
         return Some(obstacle.to_owned());
     }
-    // A machine that is drained, or shuts down in good order, is expected back with all its writes.
+    // A node that is drained or shuts down cleanly is expected to return with all its writes.
     if situation.is_owner_drained() {
         return Some("the volume's node is drained".to_owned());
     }

@@ -16,14 +16,15 @@ use super::{Coordinator, Reports, in_time};
 use crate::TransferError;
 use crate::situation::{Health, Situation};
 
-/// How long a standby may be down or failing before it is replaced. A reboot takes less.
+/// How long a standby may be down or failing before it is replaced. This is longer than a reboot
+/// takes.
 const REPLACEMENT_DELAY: Duration = Duration::from_secs(300);
 /// The pause after a failed transfer, and after a failed search for a node.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How many nodes are asked in one search.
 const MAX_PROBED_NODES: usize = 16;
 const MAX_FAILED_NODES: usize = 1024;
-/// Beyond this number, the oldest replaced copies become orphans.
+/// The most replaced copies that the record lists. Beyond this number, the oldest become orphans.
 const MAX_REPLACED: usize = 8;
 
 pub(super) type Transfer = AbortOnDropHandle<Result<(), TransferError>>;
@@ -31,7 +32,8 @@ pub(super) type Transfer = AbortOnDropHandle<Result<(), TransferError>>;
 /// Consecutive failures of transfers, or of orders to the standby.
 pub(super) struct Failures {
     since: Instant,
-    /// From the first failure to the last. An attempt that is still running does not count.
+    /// The time from the first failure to the last. An attempt that is still running does not
+    /// count.
     duration: Duration,
     last: TransferError,
 }
@@ -66,7 +68,8 @@ impl Coordinator {
         reports: &Reports,
         next: &mut Record,
     ) {
-        // While the owner is in trouble, its standby may be all that is left.
+        // Leave the standby alone while the owner is unhealthy, because it may be the only copy
+        // left.
         let Some(owner) = reports.healthy_owner() else {
             let error = reports
                 .owner
@@ -75,8 +78,9 @@ impl Coordinator {
             next.copy_problem = error.map(|error| format!("{}: {error}", next.owner.node));
             return;
         };
-        // A volume that was restored from a backup counts its snapshots anew. Former standbys may
-        // then have newer files, so they become orphans.
+        // A volume that was restored from a backup numbers its snapshots from the start again.
+        // Former standbys may then have newer files, so they are kept as orphans instead of being
+        // deleted.
         next.replaced.retain(|it| it.last_number <= owner.last_number);
         let mut problem = None;
         let mut order_error = None;
@@ -136,7 +140,10 @@ impl Coordinator {
             None => Duration::from_secs(situation.policy.max_age_s) / 2,
         };
         let is_due = self.last_transfer.is_none_or(|last| last.elapsed() >= pause);
-        let Some(to) = self.standby.clone().filter(|_| is_due) else {
+        if !is_due {
+            return;
+        }
+        let Some(to) = self.standby.clone() else {
             return;
         };
         let cluster = Arc::clone(&self.cluster);
@@ -159,7 +166,7 @@ impl Coordinator {
         is_lost || blocks_drain || !situation.standby_suits_pods
     }
 
-    /// The error says why no node can take a standby.
+    /// Finds a node for a new standby. The error says why no node can take it.
     async fn find_node(&mut self, situation: &Situation) -> Result<String, String> {
         if let Some((_, reason)) =
             self.failed_search.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY)
@@ -175,7 +182,11 @@ impl Coordinator {
         for (node, outcome) in nodes.iter().zip(join_all(probes).await) {
             match outcome {
                 Ok(()) => return Ok(node.clone()),
-                Err(error) => reason = format!("no node can take a standby; {node}: {error:#}"),
+                Err(error) => {
+                    reason = format!(
+                        "no node can take a standby. The last node tried was {node}: {error:#}"
+                    )
+                }
             }
         }
         self.remember_failed(nodes);
@@ -183,13 +194,14 @@ impl Coordinator {
         Err(reason)
     }
 
-    /// Puts nodes at the end of the next search, so that all of a large cluster get their turn.
+    /// Moves nodes to the end of the next search, so that every node of a large cluster is tried
+    /// eventually.
     fn remember_failed(&mut self, nodes: impl IntoIterator<Item = String>) {
         self.failed_nodes.extend(nodes);
         self.failed_nodes.drain(..self.failed_nodes.len().saturating_sub(MAX_FAILED_NODES));
     }
 
-    /// Deletes former standbys, once the present one is complete.
+    /// Deletes a former standby, once the current standby has a complete snapshot.
     async fn discard_replaced(&self, situation: &Situation, next: &mut Record, is_complete: bool) {
         let is_due = |it: &&ReplacedCopy| {
             is_complete && situation.connected_nodes.contains(&it.location.node)
@@ -201,8 +213,8 @@ impl Coordinator {
         }
     }
 
-    /// Deletes the standbys of a volume that is being deleted. The owner's copy waits for that.
-    /// Those on nodes that are down become orphans.
+    /// Deletes the standbys of a volume that is being deleted. The owner's copy is only deleted
+    /// afterwards. Copies on nodes that are down become orphans.
     pub(super) async fn delete_copies(&mut self, situation: &Situation) -> Result<()> {
         self.transfer = None;
         for location in situation
@@ -221,6 +233,7 @@ fn replace(record: &mut Record, standby: Option<Location>, last_number: u64) {
     let old = std::mem::replace(&mut record.standby, standby);
     record.replaced.extend(old.map(|location| ReplacedCopy { location, last_number }));
     record.replaced.drain(..record.replaced.len().saturating_sub(MAX_REPLACED));
-    // The new standby knows nothing of the leases that the old one has granted.
+    // Turn fencing off, because the new standby does not know the leases that the old standby has
+    // granted.
     record.fencing = Fencing::Off;
 }

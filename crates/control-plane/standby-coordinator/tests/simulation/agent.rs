@@ -1,4 +1,5 @@
-//! One run of a node's agent: real copies on simulated disks, and a worker that runs the pod.
+//! Simulates one run of a node's agent. It has real volume copies on simulated disks, and a worker
+//! that runs the pod.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -150,7 +151,7 @@ impl Files {
             .context("a file is missing")
     }
 
-    /// A kill or an error can come before or after the change.
+    /// Changes the disk. The agent may be killed, or get an error, before or after the change.
     async fn change(&self, change: impl FnOnce(&mut Disk) -> Option<()>) -> Result<()> {
         let step = || async {
             let simulation = &self.0.simulation;

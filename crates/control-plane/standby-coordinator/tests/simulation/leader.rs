@@ -1,4 +1,4 @@
-//! A leader's view of the cluster, and its links to the agents.
+//! Simulates a leader: its view of the cluster, and its connections to the agents.
 
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_standby_coordinator::situation::{Health, NodeState, PodRef, Situation};
-use kontiki_standby_coordinator::{Cluster, TransferError};
+use kontiki_standby_coordinator::{Cluster, EventReason, TransferError};
 use kontiki_volume_copies::Location;
 use kontiki_volume_copies::standby::protocol::{Order, Report, Role, Snapshot};
 use kontiki_volume_copies::standby::{Policy, Record, ReplacedCopy, SwitchCause};
@@ -17,9 +17,11 @@ use tokio::time::{sleep, timeout};
 use crate::agent::Agent;
 use crate::world::{Disk, Fault, N_NODES, Simulation, World, node_of};
 
-/// Shorter than in a cluster, so that only the lease protects a silent owner.
+/// The grace period of nodes. It is shorter than in a real cluster, so that only the lease protects
+/// a silent owner.
 const GRACE_MS: u64 = 3000;
-/// The maximum age, and a lease.
+/// The most writes that a promotion may lose. There is one write per second, for the maximum age
+/// plus one lease.
 const MAX_LOST_ROWS: usize = 105;
 
 pub struct Leader {
@@ -79,7 +81,8 @@ impl Leader {
         }
     }
 
-    /// A request can arrive after its sender has given up, and its response can be lost.
+    /// Calls an agent. The request can arrive after its sender has given up, and the response can
+    /// be lost.
     async fn call<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
         &self,
         copy: &Location,
@@ -142,7 +145,8 @@ impl Cluster for Leader {
             }
             world.switches.push(cause);
         }
-        (world.revision, world.record) = (revision + 1, record.clone());
+        world.revision = revision + 1;
+        world.record.clone_from(record);
         Ok(())
     }
 
@@ -151,7 +155,7 @@ impl Cluster for Leader {
         Ok(())
     }
 
-    async fn event(&self, _: bool, _: &str, _: &str) {}
+    async fn record_event(&self, _: EventReason, _: &str) {}
 
     async fn probe(&self, node: &str, _: u64) -> Result<()> {
         self.call(&Location::new(node, ""), |_, _| async { Ok(()) }).await

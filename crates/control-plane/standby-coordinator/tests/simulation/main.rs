@@ -164,7 +164,8 @@ fn former_standby_is_kept_if_the_volume_is_restored_from_a_backup() {
             let world = &mut *simulation.world();
             let restored = Disk { data: Some(Rows::new()), ..Disk::default() };
             world.nodes[owner].disks.insert(world.record.owner.name.clone(), restored);
-            (world.rows, world.n_safe_rows) = (Rows::new(), 0);
+            world.rows = Rows::new();
+            world.n_safe_rows = 0;
         }
         simulation.settle().await;
         assert!(simulation.world().nodes[lost].disks.contains_key(&copy.name));

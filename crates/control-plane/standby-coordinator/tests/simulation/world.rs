@@ -1,4 +1,5 @@
-//! The machines, their faults and the database's pods, and the invariants of each second.
+//! The simulated world: machines, their faults, and the pods of a database. It checks the
+//! invariants every second.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,14 +25,14 @@ pub type Rows = Vec<u64>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     PowerCut,
-    /// The node's pod keeps running in these.
+    /// The node's pod keeps running during these faults of the agent.
     AgentKilled,
     AgentFrozen,
     Isolated,
     CutFromReplicas,
     CutFromNodes,
     DiskErrors,
-    /// Transfers to the node take as long as this lasts.
+    /// Transfers to the node do not finish while this fault lasts.
     SlowTransfers,
     TransfersFail,
     OrdersLost,
@@ -39,7 +40,7 @@ pub enum Fault {
     /// No new pod fits on the node.
     Full,
     ControlPlaneDown,
-    /// The previous leader goes on with its last view for as long as this lasts.
+    /// The previous leader keeps acting on its last view while this fault lasts.
     LeaderReplaced,
 }
 
@@ -66,7 +67,7 @@ impl Fault {
 pub struct Disk {
     pub state: State,
     pub data: Option<Rows>,
-    /// By number.
+    /// The snapshots, by their number.
     pub snapshots: BTreeMap<u64, Rows>,
 }
 
@@ -90,16 +91,17 @@ pub struct World {
     pub record: Record,
     /// The node to which the pod is bound.
     pub bound_to: Option<usize>,
-    /// What clients have seen, less what promotions have lost.
+    /// The writes that clients have seen, except for those that promotions have lost.
     pub rows: Rows,
-    /// How many of `rows` the next writer must have. Only a promotion makes it less than all.
+    /// How many of `rows` the next writer must have. It must have all of them, except after a
+    /// promotion.
     pub n_safe_rows: usize,
     pub switches: Vec<SwitchCause>,
     pub down_s: u64,
     pub has_late_messages: bool,
-    /// Each with its node and its end.
+    /// The active faults, each with its node and the time at which it ends.
     faults: Vec<(usize, Fault, Instant)>,
-    /// The present one last.
+    /// All running leaders. The current leader comes last.
     leaders: Vec<(Arc<Leader>, AbortOnDropHandle<()>)>,
 }
 
@@ -171,7 +173,8 @@ impl Simulation {
         node_of(self.world().record.standby.as_ref().unwrap())
     }
 
-    /// The time that a message or a write takes. A few take longer than a lease.
+    /// Waits for as long as a message or a write takes. A few of these delays are longer than a
+    /// lease.
     pub async fn delay(&self) {
         let is_late = self.world().has_late_messages && self.below(100) == 0;
         sleep(Duration::from_millis(self.random.below(if is_late { 70_000 } else { 100 }))).await;
@@ -249,7 +252,8 @@ impl Simulation {
         }
     }
 
-    /// Each pod whose fence is open takes a write, since clients may be on its side of a partition.
+    /// Lets each pod write that is not fenced off, because clients may be on its side of a
+    /// partition.
     fn write(&self) {
         let world = &mut *self.world();
         let seed = self.seed;

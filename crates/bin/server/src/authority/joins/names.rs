@@ -12,26 +12,27 @@ use kontiki_state::{OpResult, Proposal, Revision};
 
 use super::{JoinService, bad_request, is_alive};
 
-/// Maximum number of records. Beyond it, joins under new names are not recorded, and only the
-/// dispatcher keeps a second machine out.
+/// The maximum number of records. Beyond this limit, joins under new names are not recorded, and
+/// only the dispatcher stops a second machine from using such a name.
 const MAX_RECORDS: usize = 200_000;
 
 /// A join token that was accepted.
 pub(super) struct ValidToken {
     pub(super) id: String,
-    /// The revision at which it was created.
+    /// The revision at which the token was created.
     pub(super) created: Revision,
 }
 
 impl ValidToken {
-    /// Refuses a token from before the revocation of a name, because the revoked machine may still
-    /// have it.
+    /// Refuses a token that was created before the name was revoked, because the revoked machine
+    /// may still have that token.
     pub(super) fn check_newer_than(&self, record: Option<&Record>) -> Result<(), Status> {
         match record {
             Some(record) if self.created < record.revoked_revision() => Err(Status::new(
                 Reason::Forbidden,
                 format!(
-                    "{:?} was revoked after this join token was created; create a new token",
+                    "{:?} was revoked after this join token was created. Create a new token with \
+                     `kontiki token create`.",
                     record.name
                 ),
             )),
@@ -41,7 +42,8 @@ impl ValidToken {
 }
 
 impl JoinService {
-    /// Signs the certificate of a node, and voids those of all other machines that had its name.
+    /// Signs the certificate of a node, and invalidates the certificates of all other machines that
+    /// had the same node name.
     pub(super) async fn claim_node_name(
         &self,
         request: &JoinNode,
@@ -72,7 +74,7 @@ impl JoinService {
             let node = snapshot.find(NODES, "", name);
             if !is_revoked && node.is_some_and(|node| is_alive(&node.value())) {
                 let reason = format!(
-                    "the node \"{name}\" is alive; choose another name, or stop that node first"
+                    "the node \"{name}\" is alive. Choose another name, or stop that node first."
                 );
                 return Err(Status::new(Reason::Conflict, reason));
             }

@@ -1,5 +1,5 @@
 //! Renews the certificates of nodes, gateways and administrators, who authenticate with their
-//! current one.
+//! current certificate.
 
 use kontiki_apimachinery::certificates::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
@@ -19,7 +19,8 @@ use super::{GatewayPoll, JoinService, bad_request, check_host, target};
 const RENEWABLE: [&str; 3] = [NODE_GROUP, GATEWAYS, ADMIN_GROUP];
 
 impl JoinService {
-    /// The connection's certificate was verified when it was opened, which may be long ago.
+    /// Renews a client's certificate. The certificate is verified again, because the connection may
+    /// have been opened long ago.
     pub(super) async fn renew_client(
         &self,
         request: CertificateRenewal,
@@ -42,7 +43,7 @@ impl JoinService {
             if is_admin && !is_current {
                 let user = &subject.name;
                 let peer = request.peer;
-                tracing::info!(user, ?peer, "an administrator has moved to the new authority");
+                tracing::info!(user, ?peer, "an administrator has moved to the new CA");
             }
             return Ok(identity);
         }
@@ -66,8 +67,8 @@ impl JoinService {
         request: &CertificateRenewal,
         mut subject: Subject,
     ) -> Result<ClientIdentity, Status> {
-        // The new certificate gets the revision at which the old one was checked. So a revocation
-        // that this replica has not applied yet voids both.
+        // The new certificate records the revision at which the old certificate was checked. A
+        // revocation that this replica has not applied yet therefore invalidates both.
         let snapshot = self.consensus.store().snapshot();
         let PeerCert(cert) = PeerCert::new(request.cert_der.clone().into());
         if let Some(record) = voiding_record(&snapshot, &cert) {
@@ -78,8 +79,8 @@ impl JoinService {
             let mut requested = csr.hosts;
             let source = request.peer.map(|it| it.ip().to_canonical().to_string());
             let source = source.filter(|it| check_host(it, self.service_ip).is_ok());
-            // A gateway whose machine got a new address proves that it has it by connecting from
-            // there.
+            // A gateway may add the address from which it connects. This lets it renew after its
+            // machine has got a new address.
             requested.retain(|host| subject.hosts.contains(host) || source.as_ref() == Some(host));
             requested.sort();
             requested.dedup();
@@ -87,8 +88,8 @@ impl JoinService {
                 subject.hosts = requested;
             }
         }
-        // A replica that lags must not date the certificate back before the record that admitted
-        // it.
+        // This replica may lag. The new certificate must not get an earlier revision than the
+        // record that admitted the old certificate.
         let issued = kontiki_pki::issued_revision(&request.cert_der).unwrap_or(0);
         let subject = subject.issued_at(snapshot.revision().max(issued));
         self.signed(&request.csr_pem, &subject)

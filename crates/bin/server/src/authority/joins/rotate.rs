@@ -15,8 +15,8 @@ impl JoinService {
         let last = rotation::latest(&self.consensus.store().snapshot()).map(|it| it.step);
         let mut replaces_token_key = true;
         match last {
-            // The next step retires the old keys. This comes first, so that repeating a step that
-            // failed completes it.
+            // The next step retires the old keys. Replace the credentials before taking it, so that
+            // a failed attempt can simply be repeated.
             Some(Step::Sign) => {
                 self.refresh_token_secrets().await?;
                 self.delete_join_tokens().await?;
@@ -34,8 +34,8 @@ impl JoinService {
         Ok(step)
     }
 
-    /// Gives each Secret of a ServiceAccount token the current authorities, and a token of the key
-    /// that signs now.
+    /// Updates each Secret of a ServiceAccount token with the current CAs, and with a token that
+    /// the current key has signed.
     async fn refresh_token_secrets(&self) -> Result<(), Status> {
         let snapshot = self.consensus.store().snapshot();
         self.authorities.follow(&snapshot).map_err(internal)?;
@@ -57,7 +57,8 @@ impl JoinService {
             match patched.await {
                 Ok(_) => {}
                 Err(status) if status.reason == Reason::NotFound => {}
-                // An immutable Secret, or a policy, must not keep a leaked key in force.
+                // If a Secret is immutable or a policy refuses the patch, the rotation goes on.
+                // Otherwise a leaked key would stay in force.
                 Err(status)
                     if matches!(
                         status.reason,
@@ -66,7 +67,8 @@ impl JoinService {
                 {
                     tracing::warn!(
                         secret = %key, %status,
-                        "this token stops working when the old keys are retired; delete the Secret and create it again"
+                        "the ServiceAccount token in this Secret stops working when the old keys \
+                         are retired. Delete the Secret and create it again."
                     );
                 }
                 Err(status) => return Err(status),
@@ -75,7 +77,8 @@ impl JoinService {
         Ok(())
     }
 
-    /// Join tokens pin the old authority, but only the joining machine checks that.
+    /// Deletes all join tokens. They pin the old CA, but only the joining machine checks the pin,
+    /// so the replicas would still accept them.
     async fn delete_join_tokens(&self) -> Result<(), Status> {
         for token in self.tokens().await? {
             match self.remove_token(&token.id).await {
