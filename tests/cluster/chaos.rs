@@ -62,7 +62,7 @@ async fn every_fault_preserves_linearizability() {
         return;
     }
     let is_upgraded = faults.iter().any(|fault| fault.name == UPGRADE);
-    let first = previous_binary().filter(|_| is_upgraded);
+    let first = if is_upgraded { previous_binary() } else { None };
     let mut testbed =
         Testbed::start(replica_count as usize, first.unwrap_or_else(kontiki_binary)).await;
     let clients = testbed.replicas.clients();

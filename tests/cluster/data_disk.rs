@@ -1,4 +1,4 @@
-//! Installed services whose data is on a disk that is mounted late, or changes while they run.
+//! Tests installed services whose data disk is mounted late, or changes while they run.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! `GET /findings` on followers and gateways, for a restricted user, and across a change of leader.
+//! Tests `GET /findings` on followers and gateways, for a restricted user, and across a change of
+//! leader.
 
 use kontiki_client::https::Client;
 use kontiki_tests::{Gateway, LocalCluster, eventually};
@@ -35,7 +36,8 @@ async fn followers_serve_findings_whose_start_outlives_the_leader() {
     let follower = cluster.client_for(leader % 3 + 1);
     let last = (leader + 1) % 3 + 1;
     let run = async |line: &str| kubectl.run(&line.split(' ').collect::<Vec<_>>()).await.unwrap();
-    // No object tells since when the cluster has had no nodes, so only the record can.
+    // No object shows since when the cluster has had no nodes, so this time must come from the
+    // stored record of findings.
     let no_nodes = finding(&follower, "nodes", "").await;
     assert!(no_nodes["sinceUnixMs"].as_u64().unwrap() > 0, "{no_nodes}");
 

@@ -96,7 +96,8 @@ async fn leader_with_a_full_disk_transfers_leadership() {
     let output = second.kontiki(&["member", "transfer", "1"]);
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(error.contains("disk of replica 1 is nearly full"), "{error}");
-    // The metric is sampled every second, so it may still be from a moment during the filling.
+    // The metric is sampled once per second, so it may still show a value from while the disk was
+    // being filled.
     let client = first.client().unwrap();
     eventually("the metric shows what is left", || async {
         let metrics = client.get("/metrics").await.ok()?.body;
@@ -136,7 +137,8 @@ async fn deletions_work_on_a_completely_full_disk_and_after_a_restart() {
             .await
             .unwrap();
     }
-    // Free space is no evidence, because a slow filler takes what the replica frees.
+    // Watch the reserve file instead of the free space. A slow filler would consume the space that
+    // the replica frees.
     let reserve = cluster.layout.data("server-1").join("store/reserve-running");
     eventually("the replica reserves space", || async { reserve.exists().then_some(()) }).await;
     disk.exhaust("filler");

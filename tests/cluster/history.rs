@@ -169,7 +169,7 @@ async fn workload_that_is_not_undone_keeps_the_objects_that_it_may_need() {
     cluster.run_ok(&["undo", "--apply", &id, "--delete-data"]);
     assert!(!exists("default", "before").await && !exists("default", "after").await);
 
-    // A policy keeps the Deployment from going back.
+    // In this case, a policy blocks the rollback of the Deployment.
     apply(&cluster, json!([workload("Deployment", json!({"replicas": 0}))]));
     let id = apply(
         &cluster,

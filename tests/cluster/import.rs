@@ -1,4 +1,4 @@
-//! `kontiki import` between two control planes.
+//! Tests `kontiki import` between two control planes.
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::json;

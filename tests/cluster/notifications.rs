@@ -1,4 +1,4 @@
-//! Notifications of real replicas: the settings, `kontiki notify`, and a change of leader.
+//! Tests notifications with real replicas: the settings, `kontiki notify`, and a change of leader.
 
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -15,14 +15,14 @@ use kontiki_tests::{
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-/// A webhook that keeps each request as its path, its `Authorization` header and its body.
+/// A webhook that records the path, the `Authorization` header and the body of each request.
 struct Receiver {
     address: String,
     requests: Arc<Mutex<Vec<(String, String, Value)>>>,
 }
 
 impl Receiver {
-    /// The path `/gone` is refused.
+    /// Starts the webhook. It refuses requests for the path `/gone`.
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -148,7 +148,7 @@ async fn silence_needs_the_right_to_change_the_object() {
     assert!(listed.contains("replica/server-1") && !listed.contains("web"), "{listed}");
 }
 
-/// The finding here is a heartbeat URL that fails, because that needs no node.
+/// The test provokes a finding with a failing heartbeat URL, because that finding needs no node.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_does_not_repeat_a_message() {
     let cluster = LocalCluster::up(3, 0);
@@ -169,7 +169,8 @@ async fn new_leader_does_not_repeat_a_message() {
     assert_eq!(sent[0]["finding"]["reason"], "HeartbeatFailed");
 
     cluster.kill_server(cluster.leader().await).await;
-    // A further destination gets the open findings, which shows what the new leader knows of them.
+    // Add a destination. It is sent the open findings, which shows what the new leader knows about
+    // them.
     let both = format!("{to} {}", receiver.url("added"));
     for command in [&["config", "set", &both][..], &["notify", "test"]] {
         eventually("the others serve", || async {

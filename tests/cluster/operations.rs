@@ -1,4 +1,4 @@
-//! The procedures of `docs/operate/`, run with the documented commands while a client writes.
+//! Runs the procedures of `docs/operate/` with the documented commands, while a client writes.
 
 mod certificates;
 mod debug_bundle;

@@ -1,4 +1,5 @@
-//! `kontiki retire` for a machine with a replica. `tests/node/retire.rs` covers nodes and claims.
+//! Tests `kontiki retire` for a machine with a replica. `tests/node/retire.rs` covers nodes and
+//! claims.
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! `kontiki config`, and the cluster settings that replicas apply without a restart.
+//! Tests `kontiki config`, and the cluster settings that replicas apply without a restart.
 
 use std::path::Path;
 use std::process::Command;
@@ -32,7 +32,8 @@ fn findings(cluster: &LocalCluster) -> Vec<Value> {
     all.filter(|it| it["check"] == "settings").cloned().collect()
 }
 
-/// The names of the complete snapshots in a folder, from the oldest to the newest of each cluster.
+/// The names of the complete snapshots in a directory. The snapshots of each cluster are sorted
+/// from oldest to newest.
 fn snapshots(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name().into_string().unwrap());
@@ -134,7 +135,7 @@ async fn only_administrators_change_the_keys_of_replicas() {
     refused(&patch(json!({"event-ttl": null}))).await;
     refused("delete configmap kontiki-settings").await;
     refused("delete --raw /api/v1/namespaces/kube-system/configmaps").await;
-    // The other keys need no more rights than before.
+    // Changing the other keys needs no additional permissions.
     run(&format!("--as=ed -n kube-system {}", patch(json!({"access-log": "true"})))).await.unwrap();
     assert_eq!(only_row(&cluster, &["get", "event-ttl"]), json!(["5m", "store"]));
     run("-n kube-system delete configmap kontiki-settings").await.unwrap();
@@ -198,7 +199,7 @@ async fn backups_that_are_set_once_go_on_without_the_leader() {
     let statuses: Vec<_> = findings(&cluster).iter().map(|it| it["status"].clone()).collect();
     assert_eq!(statuses, ["ok"]);
 
-    // No backup is running, so nobody has to wait for the leader's claim to expire.
+    // No backup is running, so the next leader need not wait for the old leader's claim to expire.
     let leader = cluster.leader().await;
     cluster.kill_server(leader).await;
     eventually("the others accept a change", || async {

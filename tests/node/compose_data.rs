@@ -1,4 +1,5 @@
-//! The files and tasks of Compose projects outlast replacements, other projects and drains.
+//! Tests that the files and tasks of a Compose project survive pod replacements, other projects and
+//! node drains.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +9,7 @@ use serde_json::Value;
 
 use crate::busybox::{IMAGE, load_busybox};
 
-/// A volume of the Docker Engine, which is removed with this value.
+/// A Docker Engine volume, which is removed on drop.
 struct DockerVolume(String);
 
 impl Drop for DockerVolume {
@@ -25,7 +26,7 @@ impl DockerVolume {
     }
 }
 
-/// Writes a Compose file into a folder, and runs a command for it.
+/// Writes a Compose file into a directory, and runs a `kontiki compose` command on that file.
 fn compose(cluster: &LocalCluster, folder: &str, text: &str, words: &[&str]) -> String {
     let folder = cluster.scratch().join(folder);
     fs::create_dir_all(&folder).unwrap();
@@ -75,13 +76,15 @@ volumes: {{ledger: {{name: {}}}}}",
     wiki("debug", &["up", "--wait", "-V"]);
     assert_eq!(in_db("cat /ledger/file; ls /data"), "new\n");
 
-    // No service shows any more whose volume it is.
+    // After `down`, no service shows which project owns the volume. The other project must still
+    // not delete it.
     wiki("debug", &["down"]);
     compose(&cluster, "blog/data-test", &blog, &["down", "--volumes"]);
     wiki("debug", &["up", "--wait"]);
     assert_eq!(in_db("cat /ledger/file"), "new\n");
 
-    // Replicas have no claim for the path, so they stay while they have files there.
+    // The replicas have no claim for this path, so scaling down is refused while they have files
+    // there.
     wiki("debug", &["up", "--wait", "--scale", "db=2"]);
     in_db("touch /data/file");
     wiki("debug", &["up", "--scale", "db=2"]);
@@ -109,7 +112,8 @@ volumes: {{notes: {{name: {}}}}}",
         original.0
     );
     let notes = |words: &[&str]| compose(&cluster, "advice-test", &text, words);
-    // Writes the file for the next command, whose standard error is needed.
+    // This only writes the Compose file. The next command is run directly, because the test needs
+    // its standard error.
     notes(&["config"]);
     let file = cluster.scratch().join("advice-test/compose.yaml");
     let started = cluster.kontiki(&["compose", "-f", file.to_str().unwrap(), "up", "--wait"]);
@@ -169,7 +173,8 @@ async fn image_volumes_reach_one_off_containers_and_outlast_other_folders() {
         blog(&["rm", "--force", "--stop", "--volumes"]);
         assert_eq!(wiki(&["ps", "--services"]), "db\n");
     }
-    // No service shows any more whose volume it is.
+    // After `rm`, no service shows which project owns the volume. The other project must still not
+    // delete it.
     wiki(&["rm", "--force", "--stop"]);
     blog(&["down"]);
     wiki(&["up", "--wait"]);

@@ -1,4 +1,4 @@
-//! Compose services behind the proxy of a real node.
+//! Tests Compose services behind the proxy of a real node.
 
 use std::net::SocketAddr;
 
@@ -57,7 +57,7 @@ networks: {{back: {{internal: true}}}}"
     };
     let ingresses = async || kubectl.run(&["get", "ingresses", "-o", "name"]).await.unwrap();
 
-    // The host of another namespace is refused, and a dry run creates nothing.
+    // A host that another namespace uses is refused, and a dry run creates nothing.
     let rule = "--rule=taken.example.com/*=other:80";
     let words = ["create", "ingress", "other", "-n", "kube-system", "--class=kontiki", rule];
     kubectl.run(&words).await.unwrap();

@@ -1,4 +1,5 @@
-//! `up --scale`, `cp`, `ls` and `rm` of `kontiki compose`, and Docker's DNS address in its pods.
+//! Tests `up --scale`, `cp`, `ls` and `rm` of `kontiki compose`, and Docker's DNS address in
+//! Compose pods.
 
 use std::fs;
 use std::process::Command;
@@ -32,7 +33,7 @@ services: {{web: *base, db: *base}}"
         compose("ls").ok().filter(|it| it.contains("running(3)"))
     })
     .await;
-    // The final dot keeps the search list out, as nginx and HAProxy do.
+    // The trailing dot bypasses the search list. nginx and HAProxy do not use that list either.
     eventually("127.0.0.11 resolves a service's name", || async {
         let answer = compose("exec web /bin/busybox nslookup -type=a db. 127.0.0.11");
         answer.ok().filter(|it| it.contains("Name:"))

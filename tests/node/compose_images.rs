@@ -1,4 +1,5 @@
-//! The images of Compose projects: revisions keep their builds, and new nodes get them.
+//! Tests the images of Compose projects: each revision keeps its build, and new nodes receive the
+//! images.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use crate::registry::docker;
 struct Project {
     cluster: LocalCluster,
     folder: PathBuf,
-    /// The name of its image, which no other test has.
+    /// The name of the project's image, which is unique to this test.
     image: String,
 }
 

@@ -194,7 +194,7 @@ async fn exclusive_volume_is_published_for_one_pod_at_a_time() {
     let kubectl = cluster.kubectl();
     let (driver, first) = start_with_access_mode(&cluster, "ReadWriteOncePod").await;
     let n_calls = driver.count("NodePublishVolume");
-    // The copy names its node, so the scheduler does not hold it back.
+    // The copied spec already names a node, so the second pod bypasses the scheduler.
     let second = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "second"}, "spec": first["spec"]});
     kubectl.apply(&second.to_string()).await.unwrap();
     let selector = "involvedObject.name=second,reason=FailedMount";

@@ -1,4 +1,5 @@
-//! `kontiki import --copy-data` between two clusters. `scripts/checks/import` tests the objects.
+//! Tests `kontiki import --copy-data` between two clusters. `scripts/checks/import` tests the
+//! import of objects.
 
 use std::fs;
 use std::os::unix::fs::symlink;

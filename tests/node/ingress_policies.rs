@@ -1,4 +1,5 @@
-//! NetworkPolicies and the connections that a node's proxy makes for another namespace.
+//! Tests that NetworkPolicies apply to the connections that a node's proxy makes for another
+//! namespace.
 
 use std::net::SocketAddr;
 
@@ -68,7 +69,8 @@ async fn no_namespace_sends_the_proxy_past_the_policy_of_another() {
     ];
     let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
     kubectl.apply(&list.to_string()).await.unwrap();
-    // This also leaves an idle connection to the pod, which the other namespace must not get.
+    // This request also leaves an idle connection to the pod, which the proxy must not reuse for
+    // the other namespace.
     eventually("the pod's own namespace is served", || async {
         status(proxy, "own").await.filter(|code| *code == 200)
     })

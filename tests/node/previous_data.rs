@@ -1,4 +1,4 @@
-//! An upgrade of a cluster in which an earlier release has running pods, volumes and backups.
+//! Tests an upgrade from an earlier release, in a cluster with running pods, volumes and backups.
 
 use std::fs;
 use std::process::Command;
@@ -13,7 +13,7 @@ use crate::workload::containers;
 const DRIVER: &str =
     "{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: a.test}, spec: {}}";
 
-/// Earlier releases have no `kontiki config`.
+/// Enables backups in the config file, because earlier releases have no `kontiki config`.
 async fn turn_on_backups_in_file(cluster: &LocalCluster) {
     let (to, recipient) = prepare_destination(cluster);
     let table =
@@ -23,11 +23,11 @@ async fn turn_on_backups_in_file(cluster: &LocalCluster) {
     cluster.restart_server(1).await;
 }
 
-/// If `KONTIKI_PREVIOUS` is unset, the build under test plays both parts.
+/// If `KONTIKI_PREVIOUS` is unset, the build under test serves as both the old and the new release.
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_volumes_and_backups_outlast_an_upgrade() {
     load_busybox();
-    // A copy, because `kontiki upgrade` may replace the installed binary.
+    // Use a copy of the binary, because `kontiki upgrade` may replace the installed binary.
     let folder = tempfile::tempdir().unwrap();
     let old = folder.path().join("kontiki");
     run_checked(Command::new("cp").arg(previous_binary().unwrap_or_else(kontiki_binary)).arg(&old));

@@ -1,4 +1,4 @@
-//! `kontiki retire` for a node with local volumes.
+//! Tests `kontiki retire` for a node with local volumes.
 
 use std::fs;
 
@@ -41,8 +41,8 @@ async fn dead_node_is_retired_in_several_runs_and_stops_its_pods_when_it_returns
     };
     assert!(cluster.run_err(&["retire", &dead, "--yes"]).contains("is alive"));
 
-    // The containers keep running, as on a machine that is cut off. The patch saves the wait for
-    // the grace period.
+    // Kill only the agent, so the containers keep running, as on a machine that is cut off. The
+    // patch marks the node as dead without waiting for the grace period.
     cluster.signal(&dead, Signal::SIGKILL).await;
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
     eventually("the node counts as dead", || async {
@@ -57,7 +57,7 @@ async fn dead_node_is_retired_in_several_runs_and_stops_its_pods_when_it_returns
     let printed = cluster.run_ok(&["retire", &dead, "--dry-run"]);
     assert!(printed.contains("their later changes are lost too"), "{printed}");
 
-    // The first run gets as far as the restore.
+    // Block the restore with a file, so that the first run fails at that step.
     let obstacle = cluster.layout.data(other).join("local-volumes/.restoring");
     fs::create_dir_all(obstacle.parent().unwrap()).unwrap();
     fs::write(&obstacle, "").unwrap();
@@ -65,7 +65,7 @@ async fn dead_node_is_retired_in_several_runs_and_stops_its_pods_when_it_returns
     assert!(!run("get nodes").await.contains(&dead));
     fs::remove_file(obstacle).unwrap();
 
-    // The worst interruption leaves the claim without a volume.
+    // Simulate the worst interruption, which leaves the claim without a volume.
     run(&format!("delete pv {volume} --wait=false")).await;
     run(&format!(r#"patch pv {volume} --type=merge -p {{"metadata":{{"finalizers":null}}}}"#))
         .await;

@@ -1,4 +1,4 @@
-//! `--rollback-on-failure` and `undo` with a Compose project on a real node.
+//! Tests `--rollback-on-failure` and `undo` with a Compose project on a real node.
 
 use kontiki_tests::{LocalCluster, eventually};
 
@@ -34,7 +34,8 @@ configs: {{version: {{content: {version}}}}}"
         let (has_succeeded, errors) = up(version, SERVES, "--wait");
         assert!(has_succeeded, "{errors}");
     };
-    // Waits until one pod is left, which has the config and only the variable of a release.
+    // Waits until only one pod is left. That pod must have the config and the variable of release
+    // `version`, and no variable of another release.
     let pod_of = async |version: &str| {
         let expected = format!("RELEASE_{version}=true\n{version}");
         eventually("one pod runs the release", || async {

@@ -1,5 +1,5 @@
-//! The namespace `red` takes all that it can of a node's process IDs or downloads, and the pods of
-//! `blue` still start.
+//! Tests that pods in the namespace `blue` still start while the namespace `red` uses as many of a
+//! node's process IDs or downloads as it can.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -16,7 +16,8 @@ use tokio::net::TcpListener;
 
 use crate::busybox::{IMAGE, load_busybox};
 
-/// The process IDs of all pods together. A pod forks at most this often, even without any limit.
+/// The limit on the process IDs of all pods together. A test pod also stops forking at this number,
+/// in case the limit does not work.
 const MAX_PIDS: u64 = 280;
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 
@@ -53,14 +54,15 @@ async fn forking_pods_leave_process_ids_to_another_namespace() {
     });
     reserve.await;
     let kubectl = cluster.kubectl();
-    // The shell exits when a fork fails, so a subshell forks. Its children stay.
+    // Fork in a subshell, because a shell exits when a fork fails. The subshell's children keep
+    // running.
     let fork = |n_processes: u64| {
         format!(
             "(i=0; while [ $i -lt {n_processes} ]; do /bin/busybox sleep 900 & i=$((i+1)); done) \
              && echo forked || echo refused; exec /bin/busybox sleep 900"
         )
     };
-    // Each of these would get more than half of the IDs if only pods were limited.
+    // With only a limit per pod, each of these pods would get more than half of the process IDs.
     for name in ["first", "second"] {
         create_pod(&kubectl, "red", name, IMAGE, &fork(MAX_PIDS)).await;
         wait_for_log(&kubectl, "red", name, "refused").await;
@@ -83,7 +85,8 @@ fn digest(content: &[u8]) -> String {
 }
 
 impl Registry {
-    /// Adds an image with one layer, which no engine has yet: it holds busybox and the address.
+    /// Adds an image with one layer. The layer contains busybox and `address`, so that no engine
+    /// has it cached.
     fn add(&mut self, address: &str, name: &str, is_stalling: bool) {
         let mut layer = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();
@@ -151,7 +154,7 @@ async fn stalled_pulls_leave_a_download_to_another_namespace() {
     let blue = RemoveOnDrop(format!("{address}/blue:v1"));
 
     let cluster = LocalCluster::up(1, 1);
-    // Otherwise the cancellation of a stalled pull would free its slot.
+    // Raise the timeout. Otherwise a stalled pull would be cancelled, which frees its slot.
     let be_patient = cluster.reconfigure_node("node-1", |config| {
         config.image_pull_progress_timeout = std::num::NonZeroU32::new(3600);
     });

@@ -1,4 +1,4 @@
-//! Volumes of the class `standby` in a local cluster. `tests/standby/` has those of separate
+//! Tests volumes of the class `standby` in a local cluster. `tests/standby/` tests them on separate
 //! machines, with automatic promotion.
 
 use std::fs;
@@ -79,7 +79,7 @@ async fn converted_volume_follows_drains_and_survives_its_node() {
         refusal.contains(&format!("promote the copy with `kontiki retire {node}`")),
         "{refusal}"
     );
-    // The patch saves the wait for the grace period.
+    // The patch marks the node as dead without waiting for the grace period.
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
     let retired = eventually("the node is retired", || async {
         run(&format!("patch node {node} --subresource=status -p {unknown}")).await;
@@ -182,7 +182,8 @@ async fn volumes_of_one_pod_move_together_or_not_at_all() {
     deploy(&[("a", "standby"), ("b", "standby")]).await;
     let (first, _) = in_pod(&kubectl, "echo 1 >/a/file; echo 2 >/b/file").await;
     complete_standby(&cluster, "default/b").await;
-    // The first claim decides. If `b` was bound before it, its standby may still be elsewhere.
+    // The standby of the first claim decides the target node. If `b` was bound before `a`, the
+    // standby of `b` may still be on another node.
     let second = complete_standby(&cluster, "default/a").await["node"].as_str().unwrap().to_owned();
     assert_eq!(drain(&first).await, (second.clone(), "1\n2".into()));
 

@@ -1,4 +1,5 @@
-//! The images that the cluster keeps in Docker Engine: uploads, backups, and their way back.
+//! Tests the images that the cluster stores in Docker Engine: uploading, backing up and restoring
+//! them.
 
 use std::fs;
 use std::process::Command;
@@ -8,8 +9,8 @@ use kontiki_tests::{LocalCluster, eventually, run_checked};
 use crate::busybox::{IMAGE, load_busybox, run_in};
 use crate::registry::docker;
 
-/// Uploads an archive of an image that the engine does not have. Returns the image's reference, and
-/// what the command has said about the upload.
+/// Uploads the archive of an image that the engine does not have. Returns the image's reference,
+/// and the command's summary of the upload.
 fn push(cluster: &LocalCluster, version: &str) -> (String, String) {
     let folder = cluster.scratch().join("context");
     let archive = cluster.scratch().join("app.tar");

@@ -127,7 +127,8 @@ async fn check_grpc(cluster: &LocalCluster) {
     assert!(String::from_utf8(log).unwrap().contains("listening on port 8080"));
 }
 
-/// The reader pauses when the command ends, for longer than Docker waits.
+/// Checks that a slow reader gets all output. When the command ends, the reader pauses for longer
+/// than Docker waits.
 async fn check_slow_reader(cluster: &LocalCluster) {
     let mut containers = cluster.containers().await.into_iter();
     let id = containers.find(|it| it.labels[labels::CONTAINER] == "echo").unwrap().id;

@@ -210,7 +210,8 @@ async fn damage_is_reported_and_reaches_a_claim_only_on_request() {
     assert_eq!(files(&cluster, "Present", "default/copy", "file"), ["one\n"]);
     kubectl.run(&["annotate", "pvc", "copy", "backup.kontiki.io/skip=true"]).await.unwrap();
 
-    // Without the photo, a new backup cannot repair the earlier ones.
+    // Delete the photo, so that a new backup cannot repair the earlier backups by uploading it
+    // again.
     in_pod(&kubectl, "/bin/busybox rm photo").await;
     volume(&cluster, "backup default/db");
     kubectl.run(&["annotate", "pvc", "db", "backup.kontiki.io/skip-"]).await.unwrap();

@@ -345,7 +345,7 @@ pub async fn watch(world: Arc<World>, until: Instant) {
             match store.events_since(&ResourceId::new(RESOURCE), resume_from, WATCH_BATCH) {
                 Ok(events) => {
                     let events: Vec<_> = events.iter().map(|event| event.revision).collect();
-                    let last = events.last().filter(|_| events.len() == WATCH_BATCH);
+                    let last = if events.len() == WATCH_BATCH { events.last() } else { None };
                     (last.copied().unwrap_or(store.revision()), events)
                 }
                 Err(_) if world.has(Bug::WatchIgnoresLostHistory) => (store.revision(), Vec::new()),

@@ -143,7 +143,7 @@ pub struct History {
     pub granted: BTreeMap<Id, u64>,
     /// The replicas that have told a leader that they lack an entry that they had acknowledged.
     pub lost_entries: BTreeSet<Id>,
-    /// The replicas whose disks were put back to an earlier copy.
+    /// The replicas whose disks were restored from an earlier copy.
     pub restored_disks: BTreeSet<Id>,
     /// The processes in which a disk write failed, by replica and generation.
     pub failed: BTreeSet<(Id, u64)>,

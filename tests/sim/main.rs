@@ -44,7 +44,8 @@ use world::{LEASE, Latency, Scenario, Stats, World};
 
 /// The default number of seeds. They are split over `PARTS` tests, which nextest runs in parallel.
 const SEEDS: u64 = 200;
-/// With this many seeds, which `scripts/qualify` runs, each part must see every kind of event.
+/// The number of seeds that `scripts/qualify` runs. With this many seeds, each part of the run must
+/// see every kind of event.
 const FULL_SEEDS: u64 = 1400;
 const PARTS: u64 = 4;
 const ISOLATED_LEADER_SEEDS: u64 = 20;

@@ -64,7 +64,7 @@ impl Process {
         tokio::select! {
             biased;
             () = self.ended.cancelled() => None,
-            result = work => Some(result).filter(|_| !self.has_ended()),
+            result = work => if self.has_ended() { None } else { Some(result) },
         }
     }
 

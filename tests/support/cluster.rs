@@ -76,7 +76,7 @@ impl LocalCluster {
     }
 
     fn run_up(&self, servers: u32, nodes: u32, extra_args: &[&str]) {
-        let runtime = runtime::flag().filter(|_| nodes > 0);
+        let runtime = if nodes > 0 { runtime::flag() } else { None };
         let runtime_args: Vec<&str> = runtime.iter().flat_map(|it| ["--runtime", it]).collect();
         let servers = servers.to_string();
         let nodes = nodes.to_string();

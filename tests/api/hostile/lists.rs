@@ -66,7 +66,8 @@ async fn tokens(server: &TestServer) -> Result<()> {
         let patch = json!({"metadata": {"annotations": {"n": idx.to_string()}}});
         let path = format!("{CONFIG_MAPS}/page-0");
         admin.patch("merge", &path, &patch).await?.expect_code(&[200])?;
-        // In the same namespace, because lists elsewhere do not displace this one's snapshot.
+        // List in the same namespace, because a list in another namespace would not evict the first
+        // list's snapshot.
         admin.get(&format!("{CONFIG_MAPS}?limit=1")).await?.expect_code(&[200])?;
     }
     let path = format!("{CONFIG_MAPS}?limit=1&continue={token}");

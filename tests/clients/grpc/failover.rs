@@ -18,7 +18,8 @@ mod example;
 
 const WRITES_PER_FAULT: usize = 100;
 
-/// `client` gets its arguments, its input and its output.
+/// Runs `client` while injecting faults. `client` is called with its arguments, its input pipe and
+/// its output pipe.
 async fn write_under_faults(
     cluster: &LocalCluster,
     client: impl FnOnce(Vec<String>, PipeReader, PipeWriter) + Send + 'static,
@@ -33,7 +34,7 @@ async fn write_under_faults(
     let mut seen = BufReader::new(output).lines();
     let mut longest = Duration::ZERO;
     for round in 0..n_faults {
-        // The examples move on to the next replica, and so do the faults.
+        // The examples fail over to the next replica, so each fault targets the next replica too.
         let id = round as u32 % 3 + 1;
         let name = format!("server-{id}");
         let signal = [Signal::SIGKILL, Signal::SIGSTOP][round % 2];
@@ -43,7 +44,7 @@ async fn write_under_faults(
         for number in 0..WRITES_PER_FAULT {
             let start = Instant::now();
             if number == 10 {
-                // This moves the fault through the phases of a write.
+                // Vary the delay, so that the fault hits different phases of a write.
                 tokio::time::sleep(Duration::from_millis(round as u64 % 11)).await;
                 cluster.signal(&name, signal).await;
             }

@@ -25,15 +25,25 @@ impl Generator {
 
     /// An object with each of these fields, or without.
     fn some_of(&self, fields: Value) -> Value {
-        let fields = fields.as_object().unwrap().clone().into_iter();
-        fields.filter(|_| !self.one_in(3)).collect()
+        let mut kept = serde_json::Map::new();
+        for (name, value) in fields.as_object().unwrap() {
+            if !self.one_in(3) {
+                kept.insert(name.clone(), value.clone());
+            }
+        }
+        Value::Object(kept)
     }
 
     /// Some of the items, in any order.
     fn list<const N: usize>(&self, items: [Value; N]) -> Vec<Value> {
-        let mut items: Vec<Value> = items.into_iter().filter(|_| !self.one_in(3)).collect();
-        items.sort_by_cached_key(|_| self.0.bits());
-        items
+        let mut kept = Vec::new();
+        for item in items {
+            if !self.one_in(3) {
+                kept.push(item);
+            }
+        }
+        kept.sort_by_cached_key(|_| self.0.bits());
+        kept
     }
 
     fn word(&self) -> &'static str {

@@ -85,8 +85,10 @@ impl Run {
 
     async fn round(&self, round: u64) {
         let mut manifests = self.manifests(&ORIGINS);
-        for manifest in manifests.iter_mut().filter(|_| round > 0 && self.generator.one_in(15)) {
-            manifest["metadata"]["labels"] = json!({"a": "not a label"});
+        for manifest in manifests.iter_mut() {
+            if round > 0 && self.generator.one_in(15) {
+                manifest["metadata"]["labels"] = json!({"a": "not a label"});
+            }
         }
         let file = self.write(&manifests);
         let before = self.stored(OURS).await;

@@ -261,7 +261,7 @@ pub async fn state(clients: &[Client]) -> KeyValues {
             all.push(read_state(client).await?);
         }
         let is_same = all.windows(2).all(|pair| pair[0] == pair[1]);
-        all.pop().filter(|_| is_same)
+        if is_same { all.pop() } else { None }
     })
     .await
 }

@@ -31,8 +31,9 @@ pub const NETWORK: Namespaces =
 pub const ALL: Namespaces = Namespaces {
     unshare: &["--net", "--mount", "--mount-proc", "--pid", "--fork", "--kill-child"],
     enter: &["--net", "--mount", "--pid"],
-    // The names of pods' network namespaces must not outlive the machine.
-    // No `exec`: PID 1 must reap orphans, which the shell does.
+    // Mount a private /run/netns, so that the names of the pods' network namespaces disappear with
+    // the machine. The script does not use `exec`, because PID 1 must reap orphans, and the shell
+    // does that.
     first: "
         mount --mkdir -t tmpfs -o mode=755 tmpfs /run/netns || exit
         echo; while :; do sleep 1000; done",

@@ -71,7 +71,9 @@ impl Replica {
         self.clock.apply_to(&mut command);
         command.args(&self.arguments);
         // An earlier release may not know the flag.
-        if let Some(ip) = self.virtual_ip.filter(|_| self.program == kontiki_binary()) {
+        if let Some(ip) = self.virtual_ip
+            && self.program == kontiki_binary()
+        {
             command.args(["--virtual-ip", &ip.to_string()]);
         }
         let process = command.stdout(Stdio::null()).stderr(self.logs.open(&self.name)).spawn();
@@ -173,7 +175,7 @@ impl Replicas {
             let members: Vec<Value> = serde_json::from_str(&members).ok()?;
             let id = |replica: &Replica| {
                 let member = members.iter().find(|it| it["apiEndpoint"] == replica.endpoint())?;
-                member["id"].as_u64().filter(|_| member["voter"] == true)
+                if member["voter"] == true { member["id"].as_u64() } else { None }
             };
             let ids: Option<Vec<u64>> = self.all.iter().map(id).collect();
             ids.filter(|ids| ids.len() == members.len())

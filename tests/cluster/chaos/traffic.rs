@@ -1,6 +1,6 @@
-//! Faults under steady requests to an application, on three machines that each run a replica and a
-//! node. No request may fail, except while the cluster finds out that a machine is gone or
-//! half dead. The time that this takes is reported.
+//! Injects faults while an application receives steady requests. Each of three machines runs a
+//! replica and a node. Requests may only fail until the cluster has detected that a machine is gone
+//! or partly cut off. The test reports how long the detection takes.
 
 mod cluster;
 mod half_dead;

@@ -154,7 +154,7 @@ impl Driver {
         Self { name, disks, socket, calls, refused, task }
     }
 
-    /// Makes the calls of a method fail with a final error, or none of them.
+    /// Makes all calls of `method` fail with a final error. `None` lets all calls succeed again.
     pub fn refuse(&self, method: Option<&'static str>) {
         *self.refused.lock().unwrap() = method;
     }

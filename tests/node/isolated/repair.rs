@@ -1,4 +1,4 @@
-//! A node repairs its built-in runtime without a command.
+//! Tests that a node repairs its built-in runtime without any action by the operator.
 
 mod node;
 mod random_faults;
@@ -54,7 +54,7 @@ async fn damaged_store_is_rebuilt_and_its_pods_do_not_run_twice() {
         (2, "io.containerd.metadata.v1.bolt/meta.db", headers, "panic"),
         (3, "io.containerd.snapshotter.v1.overlayfs/metadata.db", 0, "no valid header"),
     ] {
-        // One agent replaces the store only once.
+        // Restart the agent, because an agent process replaces containerd's store only once.
         node.cluster.reconfigure_node(NAME, |_| {}).await;
         node.create(&format!("job-{run}"), "Never", "true").await;
         node.wait_for_phase(&format!("job-{run}"), &["Succeeded"]).await;

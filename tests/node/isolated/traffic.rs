@@ -60,7 +60,8 @@ impl Client {
         };
         eventually("everything is served", || async {
             let is_served = client.probe().await == [true; 3];
-            open_websocket(client.http).await.filter(|_| is_served)
+            let websocket = open_websocket(client.http).await;
+            if is_served { websocket } else { None }
         })
         .await;
         client

@@ -1,4 +1,4 @@
-//! Local volumes after a restore of an older snapshot, and on a full disk.
+//! Tests local volumes after a restore of an older snapshot, and on a full disk.
 
 use std::fs;
 
@@ -68,7 +68,8 @@ async fn older_snapshot_does_not_revive_the_copy_of_a_node_that_was_down() {
         assert_eq!(pod_in_phase(&kubectl, "db", "Running").await["spec"]["nodeName"], node);
     };
 
-    // The old pod keeps running without its agent, which learns nothing of the new copy.
+    // Kill the old node's agent. The old pod keeps running, and the agent does not learn about the
+    // new copy.
     cluster.signal(old_node, Signal::SIGKILL).await;
     fs::create_dir_all(cluster.layout.data(new_node).join("local-volumes/new")).unwrap();
     choose("new", new_node).await;

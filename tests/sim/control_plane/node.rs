@@ -108,7 +108,10 @@ fn observe(runtime: &Fake, world: &Arc<World>) {
     runtime.observe(Box::new(move |container: &kontiki_runtime::Container, kind| {
         let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
         let is_pause = label(labels::CONTAINER) == labels::PAUSE;
-        let Some(world) = world.upgrade().filter(|_| !is_pause) else {
+        if is_pause {
+            return;
+        }
+        let Some(world) = world.upgrade() else {
             return;
         };
         let id = container.id.clone();

@@ -68,7 +68,7 @@ impl Records {
         if let Change::Append(entries) = change {
             let (n_complete, is_torn) = world.torn_at(entries.len());
             self.append(&entries[..n_complete]);
-            self.torn = entries.get(n_complete).filter(|_| is_torn).cloned();
+            self.torn = if is_torn { entries.get(n_complete).cloned() } else { None };
         }
     }
 

@@ -1,6 +1,8 @@
-//! A replica keeps every entry that it has acknowledged, unless its disk was put back.
+//! Invariant: a replica keeps every entry that it has acknowledged, unless its disk was restored
+//! from an earlier copy.
 //!
-//! A leader sends lost entries again, which would hide a replica that acknowledges them too early.
+//! This needs a separate check because a leader resends lost entries. That would hide a replica
+//! that acknowledges entries before they are durable.
 
 use crate::history::History;
 

@@ -1,5 +1,5 @@
-//! A replica's disk is put back to an earlier copy, so that it lacks entries that it has
-//! acknowledged and votes that it has granted.
+//! Scenarios in which a replica's disk is restored from an earlier copy. The replica then lacks
+//! entries that it has acknowledged, and votes that it has granted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::{Id, LEASE, World};
 use crate::disk::Durable;
 use crate::invariants::convergence;
 
-/// Fewer writes than cause a snapshot.
+/// A number of writes that is too small to trigger a snapshot.
 const FEW_WRITES: u64 = 5;
-/// So many writes that the leader purges the entries that follow the copy.
+/// Enough writes to make the leader purge the entries that the disk copy lacks.
 const MANY_WRITES: u64 = 80;
 /// Long enough for many elections, and for a replica to give up waiting for a newer log.
 const ELECTION_TIME: Duration = Duration::from_secs(30);
@@ -51,8 +51,8 @@ impl World {
         history.granted.remove(&id);
     }
 
-    /// Puts back a copy that was taken during the random faults. This waits for their end, because
-    /// a restored disk together with other faults may lose data.
+    /// Restores a disk copy that was taken during the random faults. This happens only after the
+    /// faults have ended, because a restored disk combined with other faults may lose data.
     pub(super) async fn restore_after_faults(self: &Arc<Self>, copy: DiskCopy) {
         let id = copy.id;
         if self.replicas().contains(&id) {
@@ -62,8 +62,9 @@ impl World {
         }
     }
 
-    /// Panics unless the replica catches up, so that a quorum can rely on it. The seed decides
-    /// whether it needs a snapshot, and whether the leader changes while it is down.
+    /// Checks that a restored replica catches up, so that a quorum can rely on it. The seed decides
+    /// whether the replica needs a snapshot, and whether the leader changes while the replica is
+    /// down.
     pub async fn catch_up_after_restore(seed: u64) {
         let needs_snapshot = seed & 1 != 0;
         let changes_leader = seed & 2 != 0;
@@ -85,7 +86,8 @@ impl World {
         assert_eq!(world.history().snapshots > n_snapshots, needs_snapshot, "seed {seed}");
         assert_eq!(world.leader(), Some(leader), "seed {seed}");
 
-        // The restored replica must vote again, or no successor can be elected.
+        // Crash so many replicas that a new leader can only be elected with the restored replica's
+        // vote.
         let mut others = world.followers_of(leader);
         others.retain(|id| *id != restored);
         others.truncate(world.replicas().len() / 2 - 1);
@@ -97,8 +99,9 @@ impl World {
         assert!(write(world.clone(), restored, "last".to_owned()).await, "seed {seed}");
     }
 
-    /// The restored replica hears the leader but cannot catch up, and then all replicas with the
-    /// last writes fail. Panics if the others elect a leader before those return.
+    /// The restored replica receives the leader's heartbeats, but cannot catch up. Then all
+    /// replicas with the last writes fail. Panics if the remaining replicas elect a leader before
+    /// the failed replicas return.
     pub async fn lose_leader_after_restore(seed: u64) {
         let world = Self::bootstrap(seed, None).await;
         let BareMajority { copy, holders, lagging } = world.write_to_bare_majority().await;

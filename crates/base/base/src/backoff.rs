@@ -1,4 +1,4 @@
-//! Exponential back-off with a cap and jitter. `retry` builds its policies on it.
+//! Exponential back-off with a cap and jitter. The policies of `retry` use it for growing delays.
 
 use std::time::Duration;
 

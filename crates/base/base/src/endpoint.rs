@@ -53,7 +53,8 @@ pub fn check_host(host: &str) -> Result<(), &'static str> {
 pub fn check_ip(ip: IpAddr) -> Result<(), &'static str> {
     match ip.to_canonical() {
         ip if ip.is_unspecified() => {
-            Err("the wildcard address is only for listening; expected the address of a machine")
+            Err("the wildcard address can only be used for listening. Specify the address of a \
+                 machine.")
         }
         ip if ip.is_multicast() => Err("a multicast address is not the address of a machine"),
         IpAddr::V4(ip) if ip.is_broadcast() => {

@@ -1,5 +1,5 @@
-//! Writes Prometheus' text format, for the metrics that are computed for a scrape. All others are
-//! in [`metrics`](crate::metrics).
+//! Writes Prometheus' text format for metrics that are computed at the time of a scrape. All other
+//! metrics are in [`metrics`](crate::metrics).
 
 use std::fmt::{Display, Write as _};
 
@@ -7,8 +7,9 @@ use std::fmt::{Display, Write as _};
 pub struct Exposition(pub String);
 
 impl Exposition {
-    /// Appends a metric with the samples `(labels, value)`. Labels are empty, or escaped and in
-    /// braces. A value may be followed by a space and a timestamp.
+    /// Appends a metric and its samples, which are `(labels, value)` pairs. `labels` must be empty,
+    /// or already escaped and enclosed in braces. A value may be followed by a space and a
+    /// timestamp.
     pub fn add(
         &mut self,
         [name, kind, help]: [&str; 3],

@@ -1,7 +1,8 @@
 //! Shares a limited resource among clients and namespaces, so that none can take all of it.
 //!
-//! A fixed limit for each address would have to be low, and would then throttle a load balancer or
-//! a NAT gateway. Instead, a client may hold a multiple of what remains free.
+//! A fixed limit per client address would have to be low, and would then throttle a load balancer
+//! or a NAT gateway. Instead, the limit of a client is a multiple of the amount that is still free,
+//! so the limit shrinks as the resource fills up.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -16,7 +17,8 @@ pub struct Limits {
     pub client: u64,
     /// This should exceed `client`, so that one client cannot use up a namespace's share.
     pub namespace: u64,
-    /// Whether the free amount is measured before a share grows, and so includes the growth.
+    /// If true, the free amount is measured before a share grows, so the requested growth still
+    /// counts as free.
     pub counts_growth_as_free: bool,
 }
 
@@ -42,7 +44,7 @@ struct Usage {
     by_namespace: HashMap<Arc<str>, u64>,
 }
 
-/// A part of a quota, which is returned when this is dropped.
+/// A reserved part of a quota. Dropping the share releases the reserved amount.
 #[derive(Debug)]
 pub struct Share {
     quota: Arc<Quota>,
@@ -68,7 +70,7 @@ impl Quota {
         Arc::new(Self { capacity, limits, usage: Mutex::default() })
     }
 
-    /// An empty share. Without a `client`, only the total is limited.
+    /// Creates an empty share. If `client` is `None`, only the quota's total limits the share.
     pub fn share(self: &Arc<Self>, client: Option<IpAddr>) -> Share {
         Share {
             quota: Arc::clone(self),
@@ -85,7 +87,8 @@ impl Quota {
 }
 
 impl Share {
-    /// Makes an empty share count against a namespace too.
+    /// Assigns the share to a namespace, so that the namespace's limit applies too. The share must
+    /// still be empty.
     pub fn of(self, namespace: &str) -> Self {
         self.of_shared(namespace.into())
     }
@@ -97,14 +100,14 @@ impl Share {
         self
     }
 
-    /// An empty share of the same quota, client and namespace.
+    /// Creates an empty share with the same quota, client and namespace as this share.
     pub fn sibling(&self) -> Self {
         let quota = Arc::clone(&self.quota);
         let namespace = self.namespace.clone();
         Self { quota, client: self.client, namespace, amount: 0 }
     }
 
-    /// Counts the amount against another namespace. Keeping the namespace takes no lock.
+    /// Moves the share to another namespace. Takes no lock if the namespace is unchanged.
     pub fn move_to(&mut self, namespace: &str) -> Result<(), Exceeded> {
         if self.namespace.as_deref() == Some(namespace) {
             return Ok(());
@@ -127,12 +130,13 @@ impl Share {
         Ok(())
     }
 
-    /// Changes the amount. Reducing it never fails, and keeping it takes no lock.
+    /// Changes the reserved amount. Shrinking never fails. Takes no lock if the amount is
+    /// unchanged.
     pub fn resize(&mut self, amount: u64) -> Result<(), Exceeded> {
         self.resize_within(amount, u64::MAX)
     }
 
-    /// Like `resize`, for a quota of which no more than `available` exists at the moment.
+    /// Like `resize`, but treats the quota's capacity as at most `available`.
     pub fn resize_within(&mut self, amount: u64, available: u64) -> Result<(), Exceeded> {
         if amount == self.amount {
             return Ok(());
@@ -170,7 +174,7 @@ fn exceeds<K: Eq + Hash>(
     holder.is_some_and(|holder| held.get(holder).unwrap_or(&0) + growth > limit)
 }
 
-/// Replaces the part `old` of what a holder has by `new`.
+/// Updates the amount that a client or namespace holds: subtracts `old` and adds `new`.
 fn replace<K: Clone + Eq + Hash>(
     held: &mut HashMap<K, u64>,
     holder: Option<&K>,
@@ -191,7 +195,8 @@ impl Drop for Share {
     }
 }
 
-/// The address under which a client is counted. An IPv6 client can choose any address of its /64.
+/// Returns the address under which a client is counted. IPv6 clients are counted by their /64
+/// prefix, because a client can choose any address in that prefix.
 pub fn client_key(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,

@@ -8,7 +8,7 @@ const MUTATIONS: u64 = 8;
 /// The maximum size of a piece in [`split`].
 const MAX_PIECE_BYTES: usize = 32;
 
-/// Tokens for binary formats: bytes that are often limits of lengths, or flags.
+/// Tokens for fuzzing binary formats: byte values that are common as length limits or flags.
 pub const BYTES: &[[u8; 1]] = &[[0], [1], [2], [4], [16], [0x7e], [0x7f], [0x80], [0xc0], [0xff]];
 
 /// A seeded generator (splitmix64), which gives the same numbers on every machine.
@@ -28,8 +28,8 @@ impl Random {
     }
 }
 
-/// The corpus, followed by `rounds` mutations of it. `tokens` are fragments of the syntax, which
-/// mutations insert at random positions. Neither list may be empty.
+/// Returns the corpus, followed by `rounds` mutated inputs. `tokens` are fragments of the syntax,
+/// which mutations insert at random positions. Neither `corpus` nor `tokens` may be empty.
 pub fn inputs(
     corpus: &[impl AsRef<[u8]>],
     tokens: &[impl AsRef<[u8]>],
@@ -73,7 +73,7 @@ impl Drop for PrintOnPanic {
     }
 }
 
-/// Splits an input into pieces of random sizes, as the reads from a socket might. None is empty.
+/// Splits an input into non-empty pieces of random sizes, to imitate reads from a socket.
 pub fn split(mut input: &[u8]) -> Vec<&[u8]> {
     let mut random = Random(input.iter().map(|byte| u64::from(*byte)).sum());
     let mut pieces = Vec::new();

@@ -38,7 +38,8 @@ impl<IO> GuardedIo<IO> {
         }
     }
 
-    /// A handle by which a request can give its connection another time-out for stalled writes.
+    /// Returns a handle with which a request handler can override this connection's timeout for
+    /// stalled writes.
     pub fn stall_timeout(&mut self) -> Arc<OnceLock<Duration>> {
         Arc::clone(self.stall_timeout.get_or_insert_default())
     }

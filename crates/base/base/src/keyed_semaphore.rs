@@ -1,4 +1,5 @@
-//! A semaphore for each client or namespace, so that the work of one only waits for itself.
+//! Keeps a separate semaphore for each key, such as a client or a namespace. Work for one key never
+//! waits behind work for another key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Gives each key `PERMITS` permits. Keys that nobody holds or waits for are forgotten.
+/// Gives each key `PERMITS` permits. A key is removed once no task holds or waits for one of its
+/// permits.
 pub struct KeyedSemaphore<K, const PERMITS: usize>(Mutex<BTreeMap<K, Arc<Semaphore>>>);
 
 impl<K, const PERMITS: usize> Default for KeyedSemaphore<K, PERMITS> {

@@ -172,7 +172,7 @@ fn describe<'a>(
     encoder.encode_descriptor(name.trim_end_matches("_total"), help, None, metric_type)
 }
 
-/// What the manual says about a family of metrics.
+/// Describes a family of metrics for the manual.
 #[derive(Debug)]
 pub struct Description {
     pub name: &'static str,

@@ -42,7 +42,7 @@ impl TcpSocket {
             local: socket_address(local)?,
             remote: socket_address(remote)?,
             is_listening: state == "0A",
-            uid: uid.parse().ok().filter(|_| inode != "0"),
+            uid: if inode == "0" { None } else { uid.parse().ok() },
         })
     }
 }

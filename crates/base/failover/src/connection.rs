@@ -55,8 +55,8 @@ pub enum Failure {
     NotServing(String),
     /// The replica is of an earlier generation than the one that the given file records.
     #[error(
-        "it belongs to the cluster from before a restore or recovery, so shut it down{}",
-        .0.as_ref().map(|file| format!(" (to go back to it on purpose, delete {})", file.display())).unwrap_or_default()
+        "that replica belongs to the cluster from before a restore or recovery, so shut it down{}",
+        .0.as_ref().map(|file| format!(" (to return to the old cluster on purpose, delete {})", file.display())).unwrap_or_default()
     )]
     Superseded(Option<PathBuf>),
 }

@@ -19,6 +19,6 @@ pub use activity::SessionActivity;
 pub use connection::{Connection, Failure, NoReplica, root_cause};
 pub use picker::{ReplicaPicker, replica_picker};
 
-/// The header by which a replica tells an agent that its node is retired: its certificate is
-/// revoked, and its Node is deleted.
+/// The header with which a replica tells an agent that the agent's node is retired. A node is
+/// retired when its certificate is revoked and its Node object is deleted.
 pub const NODE_RETIRED_HEADER: &str = "kontiki-node-retired";

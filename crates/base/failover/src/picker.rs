@@ -138,7 +138,10 @@ impl ReplicaPicker {
         members.endpoints.sort();
         let is_new = state.members != members;
         state.members = members;
-        let Some(path) = self.file.as_ref().filter(|_| is_new || !state.is_saved) else {
+        if !is_new && state.is_saved {
+            return;
+        }
+        let Some(path) = &self.file else {
             return;
         };
         let saved = state.members.save(path);

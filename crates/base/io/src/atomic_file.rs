@@ -19,9 +19,9 @@ pub enum Durability {
 /// The permission bits of the new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// These bits, without those in the process's umask.
+    /// The given bits, minus the bits in the process's umask.
     Masked(u32),
-    /// These bits, whatever the umask is.
+    /// Exactly the given bits, regardless of the umask.
     Exact(u32),
 }
 
@@ -35,9 +35,10 @@ impl Mode {
 /// Replaces `path` with the file that `write` fills. A symbolic link at `path` is replaced, not
 /// followed.
 ///
-/// The caller chooses `temporary`, because other code often has to recognize what a crash has left
-/// behind. It must be on the same file system, and no other writer may use it at the same time. It
-/// is overwritten if it exists, and removed after a failure.
+/// The caller chooses the path `temporary`, because other code often has to recognize a temporary
+/// file that a crash left behind. `temporary` must be on the same file system as `path`, and no
+/// other writer may use it at the same time. It is overwritten if it exists, and removed after a
+/// failure.
 pub fn replace<T>(
     path: &Path,
     temporary: &Path,
@@ -56,7 +57,7 @@ pub fn replace<T>(
         if durability != Durability::Unsynced {
             file.sync_all()?;
         }
-        // A program cannot be started while it is open for writing.
+        // Close the file first, because an executable cannot be run while it is open for writing.
         drop(file);
         fs::rename(temporary, path)?;
         Ok(written)

@@ -48,8 +48,8 @@ pub(crate) fn load(
     if found.certs.is_empty() {
         let cause = found.errors.first().map(|error| format!(" ({error})"));
         return Err(format!(
-            "this machine has no certificate authorities{}; install the package ca-certificates, or name a PEM file in \
-             SSL_CERT_FILE",
+            "this machine has no certificate authorities{}. Install the package ca-certificates, \
+             or set SSL_CERT_FILE to the path of a PEM file.",
             cause.unwrap_or_default()
         ));
     }

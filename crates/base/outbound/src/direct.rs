@@ -1,8 +1,8 @@
-//! Requests to URLs from the operator's own configuration: OIDC providers, S3 and ACME servers.
+//! Sends requests to URLs from the operator's own configuration: OIDC providers, S3 and ACME
+//! servers.
 //!
-//! Only an administrator can set these URLs, so the restrictions on the addresses of
-//! extensions do not apply. Each request has a connection of its own, unless it is given a
-//! [`Pool`].
+//! Only an administrator can set these URLs, so the address restrictions for API extensions do not
+//! apply. Each request opens a new connection, unless the caller passes a [`Pool`].
 
 use std::sync::Arc;
 
@@ -47,8 +47,8 @@ pub async fn send(
     send_pooled(&Pool::default(), method, url, trust, proxies, headers, body).await
 }
 
-/// Like [`send`], but reuses connections. The server may have just closed one, so the caller should
-/// repeat a request that fails.
+/// Like [`send`], but reuses connections. The server may have just closed a pooled connection, so
+/// the caller should retry a request that fails.
 pub async fn send_pooled(
     pool: &Pool,
     method: Method,
@@ -131,7 +131,7 @@ async fn tunnel(proxy: &Proxy, url: &Url) -> Result<Box<dyn Io>, Error> {
     let address = authority(url);
     if proxy.is_socks() {
         let uri = |address: &str| format!("http://{address}").parse::<http::Uri>().map_err(failed);
-        // The time is divided among the addresses of the proxy.
+        // The connector divides this timeout among the addresses of the proxy.
         let mut connector = HttpConnector::new();
         connector.set_connect_timeout(Some(OUTBOUND_CONNECT_TIMEOUT));
         let mut socks = SocksV5::new(uri(&authority(&proxy.0))?, connector);

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use crate::Trust;
 
 const MAX_CONNECTIONS: usize = 8;
-/// A connection is not reused after this time, because a firewall may have silently dropped it.
+/// A connection that has been idle for this long is not reused, because a firewall may have
+/// silently dropped it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The connections of [`send_pooled`](crate::direct::send_pooled). All requests that share a pool

@@ -44,9 +44,12 @@ impl Proxies {
             "http" => ("HTTP_PROXY", &self.http),
             _ => ("HTTPS_PROXY", &self.https),
         };
-        let Some(value) = value.as_deref().filter(|_| !self.is_exempt(url)) else {
+        let Some(value) = value.as_deref() else {
             return Ok(None);
         };
+        if self.is_exempt(url) {
+            return Ok(None);
+        }
         // The value is not quoted, because it may contain a password.
         let message = || {
             format!(
@@ -76,7 +79,9 @@ fn covers(entry: &str, host: &str, port: Option<u16>) -> bool {
     if let Ok(network) = entry.parse::<IpNet>() {
         return ip.is_some_and(|ip| network.contains(&ip));
     }
-    let name = match entry.rsplit_once(':').filter(|_| parse_ip(entry).is_none()) {
+    // The colons of an IPv6 address do not introduce a port.
+    let name_and_port = if parse_ip(entry).is_some() { None } else { entry.rsplit_once(':') };
+    let name = match name_and_port {
         Some((name, own_port)) if own_port.parse().ok() == port => name,
         Some(_) => return false,
         None => entry,

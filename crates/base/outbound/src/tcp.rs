@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 
-/// The head start of each attempt, as RFC 8305 recommends.
+/// How long an attempt runs alone before the next one starts. RFC 8305 recommends this value.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 const MAX_ATTEMPTS: usize = 32;
 
@@ -21,8 +21,9 @@ pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
     first_success(attempts).await.unwrap_or_else(no_address)
 }
 
-/// Starts each attempt once an earlier one has failed or has had its head start. Returns the first
-/// success, or else the first error; `None` without attempts.
+/// Runs the attempts with staggered starts: the next one starts when an attempt fails, or after
+/// `ATTEMPT_DELAY`. Returns the first success, or the first error if all attempts fail. Returns
+/// `None` if `attempts` is empty.
 pub async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
 ) -> Option<Result<T, E>> {

@@ -27,7 +27,7 @@ pub enum Trust {
     Insecure,
 }
 
-/// Why a bundle of certificate authorities cannot be used. Its message includes the cause.
+/// Why a CA bundle cannot be used. The error's message includes the cause.
 #[derive(Debug)]
 pub enum InvalidCaBundle {
     Pem(pem::Error),
@@ -123,8 +123,8 @@ impl Trust {
     }
 }
 
-/// The certificates of a bundle. Like Go, this skips malformed blocks, at which rustls' parser
-/// stops.
+/// Returns the certificates of a PEM bundle. Like Go, this skips malformed blocks. The parser of
+/// rustls would stop at the first one.
 fn well_formed_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     let text = String::from_utf8_lossy(pem);

@@ -29,8 +29,8 @@ use x509_parser::x509::X509Version;
 #[cfg(test)]
 mod tests;
 
-/// The number of roots that are tried for one handshake. Several roots can have the same name, and
-/// the server chooses which names its chain refers to.
+/// The maximum number of roots that are tried for one handshake. A limit is needed because several
+/// roots can have the same name, and the server chooses which names its chain refers to.
 const MAX_CANDIDATE_ROOTS: usize = 100;
 
 /// Accepts a chain to one of the trusted certificates, or one of those certificates itself.
@@ -43,15 +43,16 @@ pub(super) struct Verifier {
 #[derive(Debug)]
 struct Root {
     der: CertificateDer<'static>,
-    /// Contains only this root, so that we know at which one a chain ends.
+    /// Contains only this root, so that a successful verification shows which root the chain ends
+    /// at.
     store: RootCertStore,
 }
 
-/// Why a trusted certificate cannot issue others.
+/// Why a trusted certificate is not allowed to issue other certificates.
 struct UnusableRoot(&'static str);
 
 impl Verifier {
-    /// Skips invalid certificates. Returns `None` if no other is left.
+    /// Skips invalid certificates. Returns `None` if no valid certificate is left.
     pub(super) fn new(certificates: Vec<CertificateDer<'static>>) -> Option<Self> {
         let roots: Vec<Root> = certificates.into_iter().filter_map(Root::new).collect();
         if roots.is_empty() {
@@ -95,7 +96,9 @@ impl Verifier {
     ) -> Result<(), Error> {
         let issuer = parse(&root.der)?;
         check_root(&issuer, now)?;
-        // A server sends its chain in order, so the first certificates are those that it needs.
+        // Enforce the root's path length constraint by passing only that many intermediates. A
+        // server sends its chain in order, so the first certificates are the ones that the chain
+        // needs.
         let n_intermediates = max_intermediates(&issuer).min(intermediates.len());
         let verified = verify_server_cert_signed_by_trust_anchor(
             &ParsedCertificate::try_from(server)?,
@@ -118,8 +121,8 @@ impl Root {
         Some(Self { der, store })
     }
 
-    /// Whether `certificate` names this root as its issuer. A trust anchor's subject lacks the
-    /// header of the DER sequence.
+    /// Whether `certificate` names this root as its issuer. Only the end of the name is compared,
+    /// because a trust anchor's subject lacks the header of the DER sequence.
     fn is_named_by(&self, certificate: &X509Certificate<'_>) -> bool {
         let issuer = certificate.issuer().as_raw();
         self.store.roots.iter().any(|anchor| issuer.ends_with(&anchor.subject))
@@ -228,7 +231,8 @@ fn max_intermediates(root: &X509Certificate<'_>) -> usize {
     limit.map_or(usize::MAX, |limit| limit as usize)
 }
 
-/// Whether `issuer` has signed `leaf` directly. x509-parser would also accept SHA-1.
+/// Whether `issuer` has signed `leaf` directly. SHA-1 signatures are rejected here, because
+/// x509-parser would accept them.
 fn is_signed_by(leaf: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
     let algorithm = &leaf.signature_algorithm.algorithm;
     let uses_sha1 = *algorithm == OID_PKCS1_SHA1WITHRSA || *algorithm == OID_SHA1_WITH_RSA;
@@ -239,7 +243,7 @@ fn is_signed_by(leaf: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> boo
 
 impl fmt::Display for UnusableRoot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the trusted certificate that has issued it {}", self.0)
+        write!(f, "the trusted certificate at the root of the chain {}", self.0)
     }
 }
 

@@ -14,13 +14,13 @@ use tokio::time::timeout;
 /// How long a peer may take to read the rest of a stream (the kubelet's
 /// `streamingConnectionIdleTimeout`).
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
-/// How long the last frames may take to be written to a client that has closed its side.
+/// The time limit for writing the last frames to a client that has closed its side.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How much a peer may still send after its receiver has gone.
+/// How many bytes a peer may still send after the receiver of its data has gone.
 const MAX_DISCARDED_BYTES: u64 = 64 << 20;
 
-/// Runs both directions of a client's connection, until the client has closed it. The result of
-/// `outbound` is kept until then.
+/// Runs both directions of a client's connection until the client closes the connection. If
+/// `outbound` finishes earlier, its result is held back until then.
 pub(crate) async fn run_duplex<T>(
     inbound: impl Future<Output = ()>,
     outbound: impl Future<Output = T>,
@@ -33,8 +33,8 @@ pub(crate) async fn run_duplex<T>(
     }
 }
 
-/// Copies bytes between two connections. Unlike with tokio's `copy_bidirectional`, a failure of one
-/// direction does not discard what is under way in the other.
+/// Copies bytes between two connections in both directions. If one direction fails, the data in
+/// flight in the other direction is still delivered. tokio's `copy_bidirectional` would discard it.
 pub async fn splice(one: impl AsyncRead + AsyncWrite, other: impl AsyncRead + AsyncWrite) {
     let (from_one, to_one) = tokio::io::split(one);
     let (from_other, to_other) = tokio::io::split(other);
@@ -53,14 +53,14 @@ async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin)
     if copied.is_ok() { Ok(()) } else { discard(from).await }
 }
 
-/// Reads a stream whose receiver has gone, so that its sender can go on reading its own input.
-/// Fails if the stream does not end within the limits.
+/// Reads and discards a stream whose receiver has gone. Otherwise the sender would block on its
+/// writes, and stop reading its own input. Fails if the stream does not end within the limits.
 pub(crate) async fn discard(from: impl AsyncRead + Unpin) -> io::Result<()> {
     let mut rest = from.take(MAX_DISCARDED_BYTES);
     let mut sink = tokio::io::sink();
     match timeout(DRAIN_TIMEOUT, tokio::io::copy(&mut rest, &mut sink)).await? {
         Ok(MAX_DISCARDED_BYTES) => Err(io::ErrorKind::BrokenPipe.into()),
-        // A failed read is an end too.
+        // A failed read also counts as the end of the stream.
         _ => Ok(()),
     }
 }

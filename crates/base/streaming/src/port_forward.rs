@@ -21,8 +21,9 @@ pub trait Dial: Clone + Send + Sync + 'static {
     fn dial(&self, port: u16) -> impl Future<Output = Result<Tunnel, Status>> + Send;
 }
 
-/// Passes a client's bytes on to the pod while `outbound` serves the other direction. Either side
-/// may close its direction first. Returns when both have, or when the client has gone.
+/// Forwards a client's bytes to the pod, while `outbound` serves the other direction. Either side
+/// may close its direction first. Returns when both directions are closed, or when the client has
+/// gone.
 async fn forward_input<T>(
     mut from_client: mpsc::Receiver<Frame>,
     to_node: mpsc::Sender<Frame>,

@@ -14,12 +14,12 @@ use crate::websocket::{Event, Reader, Writer, code};
 /// A client of a resumable stream that does not read for this long is treated as disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a slow client can expect.
+/// What happens to a client that reads slowly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// It may be disconnected, because it can continue where it stopped, as with a watch.
+    /// The client may be disconnected, because it can resume where it stopped. Watches use this.
     Resumable,
-    /// It gets every byte, as of a log.
+    /// The client receives every byte. Logs use this.
     Complete,
 }
 
@@ -70,7 +70,7 @@ pub async fn run(
     try_write(limit, writer.close(code::NORMAL)).await;
     writer.shutdown().await;
     if is_client_reading && delivery == Delivery::Complete {
-        // `duplex` explains why the client has to close first.
+        // Wait for the client to close the connection first. The module `duplex` explains why.
         let closed =
             async { while let Ok(Some(Event::Ping(_) | Event::Chunk(_))) = reader.next().await {} };
         let _ = timeout(limit, closed).await;

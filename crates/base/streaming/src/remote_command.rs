@@ -58,11 +58,11 @@ fn encode_tunnel_error(status: &Status) -> Bytes {
     Bytes::from(json.to_string())
 }
 
-/// Why a command has ended without an exit code, in the words of its runtime.
+/// The container runtime's message for a command that ended without an exit code.
 #[derive(Debug)]
 pub struct CommandFailure(pub String);
 
-/// Reads the `v1.Status` with which a command ends.
+/// Extracts the exit code from the `v1.Status` that is sent when a command ends.
 pub fn exit_code(status: &[u8]) -> Result<i32, CommandFailure> {
     let unknown = || CommandFailure(String::from_utf8_lossy(status).into_owned());
     let status: serde_json::Value = serde_json::from_slice(status).map_err(|_| unknown())?;

@@ -53,7 +53,7 @@ impl CollectorClient {
             HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
-        // The time is divided among the addresses of the collector.
+        // The connector divides this timeout among the addresses of the collector.
         tcp.set_connect_timeout(Some(timeout));
         Ok(Self {
             client: Client::builder(TokioExecutor::new()).build(connector.wrap_connector(tcp)),

@@ -54,7 +54,10 @@ pub(crate) fn provider_from_env(
     let is_set_to = |name, value| env(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
     let is_disabled =
         is_set_to("OTEL_SDK_DISABLED", "true") || is_set_to("OTEL_TRACES_EXPORTER", "none");
-    let Some(endpoint) = exporter_option("ENDPOINT").filter(|_| !is_disabled) else {
+    if is_disabled {
+        return Ok(None);
+    }
+    let Some(endpoint) = exporter_option("ENDPOINT") else {
         return Ok(None);
     };
     ensure!(

@@ -1,11 +1,12 @@
-//! The loop of the controllers: changes of objects are mapped to keys, `reconcile` turns keys into
-//! plans, and plans are proposed.
+//! Runs the controllers: maps changed objects to keys, lets `reconcile` turn each key into a plan
+//! of writes, and proposes the plans to the store.
 //!
 //! Many keys are reconciled with the same snapshot, and their writes share a proposal. A key can
 //! only be reconciled again after its writes were applied on this replica, so that a controller
 //! always sees its own earlier writes.
 //!
-//! Each step gives a time slice to the controllers that route traffic, and then one to the others.
+//! Each iteration gives one time slice to the controllers that route traffic, and then one time
+//! slice to the other controllers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,8 +53,9 @@ use relist::Relist;
 
 /// The maximum number of keys reconciled against one snapshot.
 const BATCH_SIZE: usize = 256;
-/// A batch ends after this time, so that a change of an endpoint does not wait for a long one.
-/// Shorter batches cost throughput, because they make for more log entries and rounds of the feed.
+/// The maximum duration of a batch. The limit keeps endpoint changes from waiting behind a long
+/// batch. A lower limit would reduce throughput, because it causes more log entries and more reads
+/// of the feed.
 const TIME_SLICE: Duration = Duration::from_millis(200);
 /// The number of keys that are reconciled between two readings of the clock.
 const CHUNK_SIZE: usize = 8;
@@ -81,8 +83,8 @@ impl Namespaced for WorkItem {
 struct Loop<B> {
     backend: B,
     options: Options,
-    /// When the term began. It is on the monotonic clock, so that setting the wall clock does not
-    /// affect the nodes' grace period.
+    /// When the term began, on the monotonic clock. Changes of the wall clock must not affect the
+    /// nodes' grace period.
     elected_at: Duration,
     feed: Feed,
     relist: Relist,
@@ -157,7 +159,8 @@ pub async fn run<B: ReplicatedStore + Clone>(
 struct Prepared {
     item: WorkItem,
     committed: Committed,
-    /// Whether the plan routes traffic or only updates statuses, and so takes the system lane.
+    /// Whether the plan routes traffic or only updates statuses. Such a plan is proposed on the
+    /// system lane.
     is_urgent: bool,
     atomic: bool,
 }
@@ -173,7 +176,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         is_queued
     }
 
-    /// Ends the processing of a key. After a failure, it is retried with a backoff.
+    /// Ends the processing of a key. A key that failed is retried with a backoff.
     fn finish(&mut self, item: &WorkItem, has_succeeded: bool, now: Duration) {
         self.barriers.end(item);
         let queue = self.pipelines.queue_of(item);
@@ -204,7 +207,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             indexes: &self.indexes,
             on_decode_error: &|error| {
                 if self.decode_errors.should_log(error) {
-                    tracing::warn!(%error, "an object cannot be decoded; controllers ignore it");
+                    tracing::warn!(%error, "the controllers ignore an object that cannot be decoded");
                 }
             },
         })
@@ -293,7 +296,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         None
     }
 
-    /// Proposes the plans that have been admitted, and those of as many keys as the limits allow.
+    /// Proposes the plans that have passed admission. Then reconciles as many keys as the limits
+    /// allow, and proposes their plans.
     fn run_batch(&mut self, priority: Priority) {
         if !self.pipelines[priority].can_proceed() {
             return;
@@ -307,7 +311,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             self.pipelines[priority].queue.unblock(&prepared.item);
             self.add_to_bundle(prepared, &mut bundles, start);
         }
-        // Transactions are proposed one by one, so a batch may exceed the limit of proposals.
+        // Each atomic plan gets its own proposal, so a batch may exceed the limit of proposals in
+        // flight.
         let n_chunks =
             if self.pipelines[priority].can_reconcile() { BATCH_SIZE / CHUNK_SIZE } else { 0 };
         for _ in 0..n_chunks {

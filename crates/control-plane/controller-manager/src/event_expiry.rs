@@ -76,7 +76,7 @@ pub async fn run<B: ReplicatedStore>(backend: B, options: Options) -> Ended {
             Ok(_) if is_full => {}
             Ok(_) => sleep(PROPOSAL_PAUSE).await,
             Err(error) => {
-                tracing::debug!(%error, "failed to delete expired events; it will be retried");
+                tracing::debug!(%error, "failed to delete expired events. The deletion will be retried.");
                 sleep(PROPOSAL_PAUSE).await;
             }
         }

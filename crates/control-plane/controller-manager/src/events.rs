@@ -46,7 +46,8 @@ impl Events {
         }
     }
 
-    /// The recorder, for other tasks. They have to wake the loop that flushes.
+    /// Shares the recorder with another task. After recording, that task must wake the loop that
+    /// flushes the events.
     pub fn recorder(&self) -> Arc<Mutex<Recorder>> {
         Arc::clone(&self.recorder)
     }
@@ -106,7 +107,7 @@ async fn propose(backend: &impl ReplicatedStore, ops: Vec<Op>) {
             results.iter().filter(|result| matches!(result, OpResult::Fenced { .. })).count()
         }
         Err(error) => {
-            tracing::debug!(%error, "failed to write events; they are dropped");
+            tracing::debug!(%error, "dropping events because they could not be written");
             n_events
         }
     };

@@ -40,7 +40,8 @@ pub async fn run<B: ReplicatedStore + Clone>(backend: B, options: Options) -> En
     }
 }
 
-/// Passes the issuer's events directly to the recorder, in which each namespace has a share.
+/// Returns a callback that passes the issuer's events directly to the recorder. The recorder limits
+/// pending events per namespace.
 fn record_into(events: &Events, recorded: Arc<Notify>) -> impl Fn(Event) + use<> {
     let recorder = events.recorder();
     move |event| {

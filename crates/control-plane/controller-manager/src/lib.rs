@@ -64,7 +64,8 @@ pub struct Options {
     pub last_outage: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Provided by the dispatcher.
     pub verdicts: watch::Receiver<Arc<NeighbourVerdicts>>,
-    /// Provided by the dispatcher, which passes its state on to the followers.
+    /// Tells replicas to throttle Events. The dispatcher provides the throttle, and passes its
+    /// state on to the followers.
     pub event_throttle: Arc<EventThrottle>,
     pub service_ranges: ServiceRanges,
     pub admission: Arc<dyn Admission>,
@@ -136,7 +137,8 @@ async fn lead<B: ReplicatedStore + Clone>(backend: Fenced<B>, options: Options) 
     }
 }
 
-/// Logs the end of a term's loops, which usually end by being dropped.
+/// Logs that the loops of a term have stopped. It logs on drop, because the loops usually end by
+/// being cancelled.
 struct LogWhenStopped(Term);
 
 impl Drop for LogWhenStopped {

@@ -73,9 +73,9 @@ fn find(scheduler: &Component, pod: &PodRef) -> Option<Arc<Object>> {
         .filter(|stored| stored.header.uid == pod.uid)
 }
 
-/// Whether a ResourceClaim has yet to be created for the pod. Upstream does not try to schedule
-/// such a pod, and so leaves its status alone. If the template is missing, the controller that
-/// creates the claims reports that.
+/// Whether a ResourceClaim has yet to be created for the pod. Kubernetes does not try to schedule
+/// such a pod, and so does not change the pod's status. A missing template is reported by the
+/// controller that creates the claims.
 fn waits_for_claim_template(stored: &Object) -> bool {
     stored.typed::<Pod>().is_ok_and(|pod| {
         pod_claims(&pod).iter().any(|entry| resolve_claim(&pod, entry) == ResolvedClaim::Pending)

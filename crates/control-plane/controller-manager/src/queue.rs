@@ -1,6 +1,9 @@
-//! A work queue like client-go's: a key is in it at most once, is never processed twice at the same
-//! time, and is queued again if it was added while being processed. Keys that fail are retried with
-//! growing delays. Namespaces take turns, so that the backlog of one does not delay the others.
+//! A work queue like that of client-go.
+//!
+//! - A key is queued at most once, and is never processed twice at the same time.
+//! - A key that is added while it is being processed is queued again afterwards.
+//! - A key that fails is retried with growing delays.
+//! - Namespaces take turns, so that the backlog of one namespace does not delay the others.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
@@ -24,7 +27,7 @@ struct Metrics {
 }
 
 pub trait Namespaced {
-    /// Empty for cluster-scoped keys.
+    /// The namespace of the key, which is empty for a cluster-scoped key.
     fn namespace(&self) -> Arc<str>;
 }
 
@@ -53,7 +56,7 @@ impl<K> Drop for WorkQueue<K> {
 }
 
 impl<K> WorkQueue<K> {
-    /// `name` is the label of its metrics.
+    /// Creates an empty queue. `name` is the label of the queue's metrics.
     pub fn new(name: &str) -> Self {
         Self {
             metrics: Metrics {
@@ -160,7 +163,10 @@ impl<K: Clone + Eq + Hash + Ord + Namespaced> WorkQueue<K> {
     /// The time at which the next delayed key is due. `None` while the queue is full, because
     /// `tick` could not add that key, and a caller that waits for it would spin.
     pub fn next_due(&self) -> Option<Duration> {
-        self.delayed.first().map(|(at, _)| *at).filter(|_| !self.is_full())
+        if self.is_full() {
+            return None;
+        }
+        self.delayed.first().map(|(at, _)| *at)
     }
 
     /// Takes the next key. The caller must call `done` after processing it.
@@ -181,7 +187,7 @@ impl<K: Clone + Eq + Hash + Ord + Namespaced> WorkQueue<K> {
         Some(key)
     }
 
-    /// Notes that the processing of a key waits for another service, until `unblock` is called.
+    /// Marks a key as blocked on another service, until `unblock` is called.
     pub fn block(&mut self, key: &K) {
         let namespace = key.namespace();
         let n_blocked = self.n_blocked.entry(Arc::clone(&namespace)).or_default();

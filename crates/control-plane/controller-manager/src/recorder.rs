@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 const MAX_PENDING: usize = 32_768;
 /// Beyond this many pending events, only warnings are recorded.
 const MAX_PENDING_NORMAL: usize = MAX_PENDING / 4 * 3;
-/// Room beyond these limits for namespaces with fewer than `RESERVE_PER_NAMESPACE` pending events,
-/// so that one namespace's flood does not silence the others.
+/// Extra room beyond the limits above. Only namespaces with fewer than `RESERVE_PER_NAMESPACE`
+/// pending events may use it, so that a flood from one namespace does not silence the others.
 const RESERVE: usize = 4096;
 const RESERVE_PER_NAMESPACE: usize = 64;
 /// The maximum length of a message (upstream's limit).

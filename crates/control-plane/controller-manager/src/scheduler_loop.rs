@@ -161,7 +161,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
     }
 
-    /// Replaces the scheduler by one with the current profiles, which has to read all objects.
+    /// Replaces the scheduler with a new one that uses the current profiles. The new scheduler has
+    /// to read all objects again.
     fn start_over(&mut self) {
         self.profiles.clone_from(&self.options.profiles.borrow());
         self.scheduler = Scheduler::new(self.profiles.clone());
@@ -345,7 +346,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         self.process_feed(); // observe what was applied before retrying what failed
         let now_ms = self.monotonic_ms();
         let results = results.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to commit bindings; they will be retried");
+            tracing::debug!(%error, "failed to commit pod bindings. They will be retried.");
             Vec::new()
         });
         if results.iter().any(|result| matches!(result, OpResult::Fenced { .. })) {

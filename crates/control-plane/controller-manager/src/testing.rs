@@ -13,7 +13,7 @@ use crate::Options;
 
 pub const TERM: u64 = 3;
 
-/// The store as the leader of `TERM` uses it.
+/// Wraps `store` in the fence that the leader of `TERM` writes through.
 pub fn fenced<S>(store: S) -> Fenced<S> {
     Fenced::new(store, TERM)
 }

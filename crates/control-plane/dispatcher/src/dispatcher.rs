@@ -92,7 +92,8 @@ impl Dispatcher {
         self.replica.heartbeats.neighbours.verdicts.subscribe()
     }
 
-    /// The leader's controllers set it, and followers learn its state when they report heartbeats.
+    /// Returns the throttle for Events. The leader's controllers set the throttle, and followers
+    /// learn its state when they report heartbeats.
     pub fn event_throttle(&self) -> Arc<EventThrottle> {
         Arc::clone(&self.replica.event_throttle)
     }

@@ -25,7 +25,7 @@ type Ages = Vec<(Arc<str>, u64)>;
 
 /// Reports a follower's heartbeats to the leader.
 const REPORT: PeerMethod<Ages, Bytes> = PeerMethod::new("heartbeats", Codec::JSON, Codec::RAW);
-/// The response of a leader that is behind with its work. Otherwise it sends none.
+/// The leader's response to `REPORT` when it is overloaded. Otherwise the leader sends no response.
 const THROTTLE_EVENTS: Bytes = Bytes::from_static(b"throttle-events");
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// Keeps a report small.
@@ -149,7 +149,7 @@ pub(crate) async fn report_to(replica: &ReplicaState, leader: ReplicaId) {
             replica.event_throttle.set_active(response == Ok(Some(Ok(THROTTLE_EVENTS))));
         }
         Err(error) => {
-            tracing::debug!(leader, %error, "failed to report heartbeats; will retry");
+            tracing::debug!(leader, %error, "failed to report node heartbeats to the leader. The report will be retried.");
             replica.heartbeats.mark_unreported(report.into_iter().map(|(node, _)| node));
         }
     }

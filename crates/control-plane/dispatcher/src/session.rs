@@ -72,7 +72,8 @@ pub(crate) async fn serve(
         let node: Arc<str> = Arc::from(hello.node_name.as_str());
         let keep_alive = keep_alive_while_queued(&replica, Arc::clone(&node));
         // Hollow nodes use an administrator's certificate, and have no machine of their own.
-        let machine = machine::describe(&hello).filter(|_| caller != Caller::Administrator);
+        let machine =
+            if caller == Caller::Administrator { None } else { machine::describe(&hello) };
         let writer = NodeWriter { replica: Arc::clone(&replica), node, admission };
         let opening = Session::open(writer, hello, machine, outgoing.clone());
         // Boxed, so that the future's memory is freed once the session is open.
@@ -156,7 +157,7 @@ impl Session {
         }
         node_object::register(&writer, &hello, machine.as_deref()).await?;
         let Some(registration) = replica.sessions.register(&node, outgoing.clone()) else {
-            let message = "this replica has reached its session limit; try another one";
+            let message = "this replica has reached its session limit. Try another replica.";
             return Err(Status::resource_exhausted(message));
         };
         replica.record_heartbeat(&node);
@@ -201,7 +202,7 @@ impl Session {
             tokio::select! {
                 biased;
                 _ = &mut registration.replaced => {
-                    return Err(Status::aborted("another session of this node took over"));
+                    return Err(Status::aborted("a newer session of this node has replaced this session"));
                 }
                 () = &mut stopped => {
                     let reason = "this replica is stopping".to_owned();
@@ -225,7 +226,7 @@ impl Session {
                     self.send_assignments()?;
                 }
                 () = sleep_until(self.last_progress + STALL_TIMEOUT), if is_behind => {
-                    return Err(Status::resource_exhausted("the agent does not read its messages"));
+                    return Err(Status::resource_exhausted("the agent is not reading the messages that the replica sends"));
                 }
                 () = &mut silence => {
                     return Err(Status::deadline_exceeded("no heartbeat from the agent"));

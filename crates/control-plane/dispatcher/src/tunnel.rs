@@ -116,8 +116,9 @@ impl Drop for PendingGuard<'_> {
     }
 }
 
-/// Opens a tunnel to a node, whichever replica has its session. If none has, it waits up to
-/// `session_timeout` for one. `permit` is kept for as long as the tunnel is open.
+/// Opens a tunnel to a node through the replica that has the node's session. If no replica has a
+/// session, waits up to `session_timeout` for the node to connect. `permit` is held for as long as
+/// the tunnel is open.
 pub(crate) async fn open(
     replica: &ReplicaState,
     node: &str,

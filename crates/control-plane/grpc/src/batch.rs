@@ -19,7 +19,7 @@ use crate::write::{self, failure};
 const MAX_OPERATIONS: usize = 1000;
 /// How many operations of a non-atomic batch run at once.
 const CONCURRENCY: usize = 64;
-/// The length of a message in a result that has had to shrink.
+/// The maximum length of a result's message after the result was shrunk to fit into the response.
 const TRUNCATED_MESSAGE_BYTES: usize = 1024;
 
 /// The result of operations in an atomic batch that were not executed because another one has
@@ -101,8 +101,8 @@ async fn transact(
     Ok(outcomes.into_iter().zip(targets).map(result).map(memory_limiter()).collect())
 }
 
-/// Returns a filter that shrinks results as soon as they cannot fit, because defaults can make each
-/// result far larger than its operation.
+/// Returns a function that shrinks each result once the results no longer fit into a response. This
+/// limits memory, because defaulting can make a result far larger than its operation.
 fn memory_limiter() -> impl FnMut(proto::BatchResult) -> proto::BatchResult {
     let mut n_bytes = 0;
     move |mut result| {
@@ -133,7 +133,7 @@ fn size(result: &proto::BatchResult) -> usize {
     1 + prost::length_delimiter_len(n_bytes) + n_bytes
 }
 
-/// Keeps only what tells the outcome.
+/// Reduces a result to the parts that tell whether the operation succeeded.
 fn shrink(result: &mut proto::BatchResult) {
     result.message = truncated(std::mem::take(&mut result.message), TRUNCATED_MESSAGE_BYTES);
     result.warnings = Vec::new();

@@ -316,7 +316,9 @@ impl ClusterService for Service {
             let id = request.get_ref().id;
             let members = self.consensus.members();
             if members.iter().all(|member| member.id != id) {
-                let message = format!("there is no replica {id}; see `kontiki member list`");
+                let message = format!(
+                    "there is no replica {id}. Run `kontiki member list` to see the replicas."
+                );
                 return Err(Status::new(Reason::NotFound, message));
             }
             self.consensus.remove(id).await.map_err(membership_error)?;

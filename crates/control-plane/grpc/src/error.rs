@@ -10,16 +10,18 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 /// The `ErrorInfo.domain` of all Kontiki errors.
 const DOMAIN: &str = "kontiki";
-/// An error is sent in headers, of which the clients for Java, C++ and Python accept 8 KiB. They
-/// report a larger one as their own failure, with another code.
+/// The maximum size of an error. gRPC sends errors in headers, and the clients for Java, C++ and
+/// Python accept only 8 KiB of headers. They replace a larger error with a failure of their own,
+/// which has a different code.
 const MAX_ERROR_BYTES: usize = 7 * 1024;
-/// Rather than cutting texts below this length, an error lists fewer fields.
+/// Texts are never cut below this length. If the error is still too large, it lists fewer fields
+/// instead.
 const MIN_TEXT_BYTES: usize = 512;
 const MAX_FIELDS: usize = 128;
 
-/// Converts an error. The result always has `ErrorInfo`, plus `BadRequest` for invalid fields and
-/// `RetryInfo` for retry delays. Long texts and the last fields are cut until it fits into
-/// `MAX_ERROR_BYTES`.
+/// Converts an error to a gRPC status. The result always has `ErrorInfo`, plus `BadRequest` for
+/// invalid fields and `RetryInfo` for retry delays. To fit into `MAX_ERROR_BYTES`, long texts are
+/// shortened first, and then the last fields are dropped.
 pub fn to_tonic(status: &Status) -> tonic::Status {
     let mut text_bytes = MAX_ERROR_BYTES;
     let mut n_fields = MAX_FIELDS;

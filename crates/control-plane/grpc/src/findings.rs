@@ -1,4 +1,4 @@
-//! `FindingService`: what is wrong with the cluster.
+//! Implements `FindingService`, which reports the problems that the health checks have found.
 
 use std::sync::Arc;
 

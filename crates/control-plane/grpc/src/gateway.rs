@@ -78,7 +78,7 @@ impl Service {
                 Err(to_tonic(&Status::new(Reason::Forbidden, message)))
             }
             (Some(_), None) => {
-                let message = "the certificate is out of date or has no user name";
+                let message = "the certificate is expired or not yet valid, or has no user name";
                 Err(to_tonic(&Status::new(Reason::Forbidden, message)))
             }
             (None, _) => Err(to_tonic(&Status::new(Reason::Unauthorized, "Unauthorized"))),

@@ -96,8 +96,8 @@ fn reject_certificate(
     status.into_http()
 }
 
-/// Whether a certificate is that of a node which has been revoked and deleted. A revocation alone
-/// leaves the node's pods running, because the node may join again.
+/// Whether a certificate belongs to a node that has been both revoked and deleted. A node that is
+/// only revoked keeps its pods running, because it may join again.
 fn is_retired(api: &ApiServer, cert: &PeerCert) -> bool {
     let snapshot = api.store().snapshot();
     let revocation = voiding_record(&snapshot, &cert.0).filter(|it| it.joined.is_none());

@@ -201,8 +201,8 @@ impl CallInterceptor {
         response
     }
 
-    /// Opens a stream under flow control, whose seat is only held until then. The audit record is
-    /// completed when the stream is dropped.
+    /// Opens a stream under flow control. The call holds its flow control seat only until the
+    /// stream is open. The audit record is completed when the stream is dropped.
     pub async fn open_stream<T: Send + 'static>(
         &self,
         context: &Context,
@@ -231,7 +231,8 @@ impl CallInterceptor {
         let _seat = self.take_seat(context, attributes).await?;
         let timeout = context.timeout.unwrap_or(TIMEOUT).min(TIMEOUT);
         tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| {
-            let message = "the call did not complete within its deadline; a write may still happen";
+            let message = "the call did not complete within its deadline. If it was a write, \
+                           the write may still be applied.";
             Err(Status::new(Reason::Timeout, message))
         })
     }
@@ -246,7 +247,10 @@ fn text<'a, T>(request: &'a Request<T>, name: &str) -> Option<&'a str> {
 fn timeout(metadata: &MetadataMap) -> Option<Duration> {
     let text = metadata.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let number: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
+    if digits.len() > 8 {
+        return None;
+    }
+    let number: u64 = digits.parse().ok()?;
     match unit {
         "H" => Some(Duration::from_secs(number * 3600)),
         "M" => Some(Duration::from_secs(number * 60)),

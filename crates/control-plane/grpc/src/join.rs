@@ -249,13 +249,13 @@ impl Service {
             return Err(status.with_retry_after(1));
         };
         let result = tokio::time::timeout(TIMEOUT, join).await;
-        let message = "timed out joining the cluster; try again";
+        let message = "timed out joining the cluster. Try again.";
         result.unwrap_or_else(|_| Err(Status::new(Reason::Timeout, message)))
     }
 }
 
 fn throttled(wait: Duration) -> Status {
-    let message = "too many wrong join tokens came from this address; try again later";
+    let message = "too many wrong join tokens came from this address. Try again later.";
     let seconds = u32::try_from(wait.as_secs()).unwrap_or(u32::MAX).max(1);
     Status::new(Reason::TooManyRequests, message).with_retry_after(seconds)
 }

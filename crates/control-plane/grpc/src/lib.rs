@@ -107,7 +107,7 @@ pub fn routes(
     )
 }
 
-/// Only the services for objects and pods, which work without consensus.
+/// Returns the routes of the object and pod services. These services work without consensus.
 fn object_routes(api: ApiServer) -> Routes {
     let interceptor = CallInterceptor::new(api);
     let objects = public!(ObjectServiceServer::new(object::Service::new(interceptor.clone())));
@@ -137,7 +137,7 @@ fn add_reflection(routes: Routes) -> Routes {
     let builder = || {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(kontiki_proto::FILE_DESCRIPTOR_SET)
-            // With these, tools can show the details of errors.
+            // These descriptors let tools decode the details of errors.
             .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
         PUBLIC_SERVICES
@@ -151,7 +151,7 @@ fn add_reflection(routes: Routes) -> Routes {
             .add_service(v1.max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES))
             .add_service(alpha.max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES)),
         (Err(error), _) | (_, Err(error)) => {
-            tracing::error!(%error, "failed to load the proto descriptors; reflection is disabled");
+            tracing::error!(%error, "gRPC reflection is disabled because the proto descriptors could not be loaded");
             routes
         }
     }

@@ -131,8 +131,8 @@ macro_rules! method {
     };
 }
 
-/// Serves a unary method on one resource with the handler `$serve`, which gets the message after
-/// `$wrap`. `$verb` is its verb for authorization and flow control.
+/// Serves a unary method on one resource. `$serve` is the handler. If `$wrap` is given, it converts
+/// the message before the handler gets it. `$verb` is the verb for authorization and flow control.
 macro_rules! unary {
     ($self:ident, $request:ident, $method:literal, $verb:literal, $serve:path $(, $wrap:path)?) => {{
         let method = method!($request, $method);

@@ -67,7 +67,7 @@ impl PodService for Service {
         let (metadata, extensions, mut requests) = request.into_parts();
         let context =
             self.0.context(method, &Request::from_parts(metadata, extensions, ())).await?;
-        // Before flow control, so that a silent client holds no seat.
+        // Read the first request before flow control, so that a silent client holds no seat.
         let first =
             tokio::time::timeout(START_TIMEOUT, requests.message()).await.unwrap_or(Ok(None))?;
         let opening = self.start(&context, first.and_then(|it| it.input), requests);
@@ -164,7 +164,10 @@ fn relay(
 }
 
 fn node_lost() -> Status {
-    Status::new(Reason::ServiceUnavailable, "lost the node before the command had ended")
+    Status::new(
+        Reason::ServiceUnavailable,
+        "the connection to the node was lost before the command ended",
+    )
 }
 
 async fn send_input(
@@ -172,7 +175,8 @@ async fn send_input(
     mut requests: Streaming<proto::ExecRequest>,
     to_node: &mpsc::Sender<Frame>,
 ) -> Result<(), Status> {
-    // Sending only fails if the command has ended, which its output reports.
+    // Sending only fails if the command has ended. The output stream reports that, so the error is
+    // ignored here.
     let send = |frame| async move { drop(to_node.send(frame).await) };
     while let Some(request) = requests.message().await.map_err(|error| from_tonic(&error))? {
         match request.input {
@@ -187,7 +191,8 @@ async fn send_input(
                 send(Frame::data(channel::RESIZE, size.to_string())).await;
             }
             _ => {
-                let message = "expected `stdin` if start.stdin is set, or `resize` if start.tty is";
+                let message = "unexpected request: `stdin` requires start.stdin, and \
+                               `resize` requires start.tty";
                 return Err(Status::bad_request(message));
             }
         }

@@ -216,7 +216,8 @@ fn no_replica() -> Status {
 
 /// This is not the client's fault, so it is a 503 and not a 403.
 fn gateway_rejected() -> Status {
-    let message = "the replicas refuse this gateway's certificate; join it to the cluster again";
+    let message =
+        "the replicas refuse this gateway's certificate. Join the gateway to the cluster again.";
     Status::new(Reason::ServiceUnavailable, message)
 }
 

@@ -86,11 +86,12 @@ impl ReplicaService for Service {
         request: Request<WatchReplicasRequest>,
     ) -> Result<Response<Self::WatchReplicasStream>, Status> {
         let counts_session = request.get_ref().counts_session;
-        let activity = request.extensions().get::<SessionActivity>();
+        let activity =
+            if counts_session { request.extensions().get::<SessionActivity>() } else { None };
         let subscriber = Subscriber {
             list: self.list.clone(),
             streams: Arc::clone(&self.streams),
-            activity: activity.filter(|_| counts_session).cloned().unwrap_or_default(),
+            activity: activity.cloned().unwrap_or_default(),
             changed: Instant::now(),
             announced: None,
         };

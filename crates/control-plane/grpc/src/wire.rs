@@ -1,5 +1,5 @@
-//! Adjusts calls before they reach the generated servers: for the first version of the object
-//! service, and for compression.
+//! Middleware in front of the generated gRPC servers. It serves version 1 of the object service,
+//! and decides which responses are compressed.
 
 use std::task::{Context, Poll};
 
@@ -7,7 +7,8 @@ use http::{Request, Uri};
 use tonic::server::NamedService;
 use tower::Service;
 
-/// A request extension, by which audit records and flow control get the method that was called.
+/// A request extension that marks a call of version 1. Audit records and flow control use it to
+/// name the method that the client called.
 #[derive(Clone, Copy)]
 pub struct CalledAsV1;
 
@@ -38,8 +39,8 @@ impl<B, S: Service<Request<B>> + NamedService> Service<Request<B>> for ObjectsV1
     }
 }
 
-/// Only compresses the response to a compressed request. Most clients always accept gzip, and would
-/// otherwise pay for it without having asked.
+/// Compresses a response only if the request was compressed. Most clients always accept gzip, so
+/// they would otherwise pay for compression that they did not ask for.
 #[derive(Clone)]
 pub struct CompressOnRequest<S>(pub S);
 

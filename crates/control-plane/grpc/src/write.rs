@@ -1,5 +1,5 @@
-//! Writes, as single calls and as the operations of a batch. A response that is too large would
-//! fail a call that has already written, so every response is made to fit.
+//! Handles writes, both single calls and the operations of a batch. Every response is shrunk to fit
+//! the message limit. An oversized response would report a failure although the write has happened.
 
 use kontiki_apimachinery::field_error::truncated;
 use kontiki_apiserver::{

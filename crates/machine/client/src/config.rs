@@ -123,7 +123,7 @@ impl ClientConfig {
             None if self.is_local() && has_own_authority(&self.ca_pem) => {
                 let name = self.options.local_name.as_ref();
                 let flag = name.map_or_else(String::new, |name| format!(" --name {name}"));
-                format!("; run `kontiki start{flag}` to restart a local cluster")
+                format!(" (run `kontiki start{flag}` to restart a local cluster)")
             }
             None => String::new(),
         };
@@ -178,7 +178,7 @@ impl ClientConfig {
         });
         let plugin = match run.await {
             Ok(plugin) => plugin.map_err(sanitize),
-            Err(_panic) => Err(anyhow!("its token is not a valid HTTP header value")),
+            Err(_panic) => Err(anyhow!("the plugin's token is not a valid HTTP header value")),
         };
         self.options.plugin = Some(Arc::new(plugin.with_context(failed)?));
         let request = self.authorize(Request::new(String::new())).await?;
@@ -227,10 +227,10 @@ where
 pub(crate) fn sanitize(error: kube_client::Error) -> anyhow::Error {
     match error {
         kube_client::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
-            anyhow!("it ended with {}", out.status)
+            anyhow!("the plugin ended with {}", out.status)
         }
         kube_client::Error::Auth(AuthError::AuthExecParse(_)) => {
-            anyhow!("its output is not an ExecCredential")
+            anyhow!("the plugin's output is not an ExecCredential")
         }
         // The text of each error already includes its cause.
         kube_client::Error::Auth(other) => anyhow!("{other}"),

@@ -1,5 +1,6 @@
-//! What a CustomResourceDefinition says about its kind. Unlike the type in `k8s-openapi`, this one
-//! leaves out the schemas, which can take megabytes and are slow to decode.
+//! The parts of a CustomResourceDefinition that describe its kind. Unlike the type in
+//! `k8s-openapi`, this type leaves out the schemas, which can take megabytes and are slow to
+//! decode.
 
 use anyhow::{Context as _, Result};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{

@@ -35,7 +35,7 @@ pub(crate) fn from_code(code: u16, message: String) -> anyhow::Error {
     with_reason(reason, message)
 }
 
-/// The error in a response whose body has not been read.
+/// Reads the body of a failed response, and converts it to an error.
 pub async fn refusal<B>(response: http::Response<B>) -> anyhow::Error
 where
     B: hyper::body::Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>>,

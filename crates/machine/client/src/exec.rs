@@ -18,7 +18,7 @@ use self::websocket::Message;
 use crate::api::ApiClient;
 use crate::typed::Decode as _;
 
-/// The channels of the protocols. The first byte of a message names one.
+/// The channel numbers of the protocols. The first byte of each message is a channel number.
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
@@ -58,14 +58,15 @@ pub enum Input {
 pub enum Output {
     Stdout(Vec<u8>),
     Stderr(Vec<u8>),
-    /// Needs an [`Input::Pong`] with the same data, or a proxy may close the connection.
+    /// The caller must answer with an [`Input::Pong`] with the same data, or a proxy may close the
+    /// connection.
     Ping(Vec<u8>),
     /// The command has ended. This is the last message.
     Ended(Status),
 }
 
-/// `path` is that of a pod's `exec`, or of its `attach`, which takes no command. Its query must
-/// name the container.
+/// Opens a connection. `path` is the path of a pod's `exec` or `attach` subresource, and its query
+/// must name the container. `attach` takes no command.
 pub async fn connect(
     api: &ApiClient,
     path: &str,

@@ -49,8 +49,9 @@ impl fmt::Display for Quorum {
     }
 }
 
-/// Whether a member answers, but has stored none of the leader's entries since that leader was
-/// elected or found that the member had lost entries. It cannot help to commit a write yet.
+/// Whether a member is reachable, but cannot help to commit a write yet. That is the case if the
+/// member has stored none of the leader's entries since the election, or since the leader found
+/// that the member had lost entries.
 pub fn is_catching_up(member: &Member, members: &[Member]) -> bool {
     let has_leader_reported = members.iter().any(|it| it.matched_index.is_some());
     has_leader_reported && !member.away && member.matched_index.is_none()

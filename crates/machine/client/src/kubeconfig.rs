@@ -89,7 +89,8 @@ impl KubeconfigArgs {
             let selection = DefaultFiles::of_user().select(context)?;
             if let Some(name) = &selection.passed_over {
                 note(&format!(
-                    "kubectl's current context {name:?} is not a Kontiki cluster; using the local cluster instead"
+                    "kubectl's current context {name:?} is not a Kontiki cluster, so this command \
+                     is using the local cluster instead"
                 ));
             }
             return Ok(selection);
@@ -115,7 +116,7 @@ impl KubeconfigArgs {
         Ok(self.anonymous_config()?.server)
     }
 
-    /// The selected context's server and authorities, without its credentials.
+    /// The server and the CAs of the selected context, without the credentials.
     pub fn anonymous_config(&self) -> Result<ClientConfig> {
         self.read()?.anonymous_config()
     }
@@ -191,7 +192,10 @@ pub fn current_kontiki_context(home: &Path) -> Option<(String, ClientConfig)> {
     }
     let merged = MergedKubeconfig::read(&files, None).ok()?;
     let is_foreign = recognize::from_kubeconfig(&merged).ok()? == Some(false);
-    let server = merged.anonymous_config().ok().filter(|_| !is_foreign)?;
+    if is_foreign {
+        return None;
+    }
+    let server = merged.anonymous_config().ok()?;
     Some((merged.name().to_owned(), server))
 }
 

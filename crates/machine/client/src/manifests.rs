@@ -37,7 +37,8 @@ impl Manifests {
             }
             if document.has_ignored_rest {
                 self.warnings.push(format!(
-                    "{place}: the text after the end of this document is ignored; begin each document with a line `---`"
+                    "{place}: the text after the end of this document is ignored. Begin each \
+                     document with a line `---`."
                 ));
             }
             if !document.value.is_null() {
@@ -62,7 +63,9 @@ impl Manifests {
         };
         for (mut item, number) in items.into_iter().zip(1..) {
             // The items of a typed list, such as a SecretList, leave out their kind.
-            if let Some(fields) = item.as_object_mut().filter(|_| !item_kind.is_empty()) {
+            if let Some(fields) = item.as_object_mut()
+                && !item_kind.is_empty()
+            {
                 fields.entry("kind").or_insert(item_kind.as_str().into());
                 fields.entry("apiVersion").or_insert(api_version.clone());
             }
@@ -78,13 +81,13 @@ fn check_type(document: &Value) -> Result<()> {
     ensure!(document.is_object(), "expected an object with apiVersion and kind");
     match (text(&document["apiVersion"]), text(&document["kind"])) {
         (version, _) if version.starts_with("kustomize.config.k8s.io/") => {
-            bail!("this is a kustomization; pass its directory to `kontiki apply -k`")
+            bail!("this file is a kustomization. Pass its directory to `kontiki apply -k`.")
         }
         ("", "") if document.get("services").is_some() => {
-            bail!("apiVersion and kind are missing; for a Compose file, use `kontiki compose up`")
+            bail!("apiVersion and kind are missing. For a Compose file, use `kontiki compose up`.")
         }
         ("", "") if document.get("resources").is_some_and(Value::is_array) => {
-            bail!("apiVersion and kind are missing; for a kustomization, use `kontiki apply -k`")
+            bail!("apiVersion and kind are missing. For a kustomization, use `kontiki apply -k`.")
         }
         ("", "") => bail!("apiVersion and kind are missing"),
         ("", _) => bail!("apiVersion is missing"),

@@ -103,7 +103,12 @@ impl ObjectClient {
     /// Finds a resource by any name that kubectl accepts.
     pub fn resource_named(&self, word: &str) -> Result<Resource> {
         self.resources.iter().find(|resource| resource.matches_name(word)).cloned().with_context(
-            || format!("the server has no resource type {word:?}; see `kubectl api-resources`"),
+            || {
+                format!(
+                    "the server has no resource type {word:?}. Run `kubectl api-resources` to \
+                        see the available types."
+                )
+            },
         )
     }
 

@@ -14,7 +14,8 @@ const HIDDEN: &str = "(hidden)";
 /// The fields of a Secret that may be shown. All others are hidden, so that a misspelled
 /// `stringData` is hidden too.
 const PUBLIC_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
-/// This annotation has a digest of the data, from which a weak password could be guessed.
+/// This annotation contains a digest of the Secret's data, from which a weak password could be
+/// guessed.
 pub const RESTORED_VERSION: &str = "kontiki.io/restored-version";
 
 pub fn is_secret(object: &Value) -> bool {

@@ -53,7 +53,8 @@ pub struct Setting {
 #[serde(rename_all = "lowercase")]
 pub enum ReplicaState {
     Reported,
-    /// Its release takes backups, OIDC and the like only from its file.
+    /// The replica runs an earlier release, which reads the settings for backups, OIDC and the like
+    /// only from its config file.
     Outdated,
     Unreachable,
 }
@@ -66,7 +67,7 @@ pub struct Replica {
     pub state: ReplicaState,
     /// The keys on which all replicas should agree.
     pub cluster: Vec<Setting>,
-    /// The other keys of its config.
+    /// The remaining keys of the replica's config, which are specific to its machine.
     pub machine: Vec<Setting>,
 }
 
@@ -75,7 +76,7 @@ pub struct Settings {
     pub replicas: Vec<Replica>,
 }
 
-/// A setting, and the replicas that have reported exactly that.
+/// A setting, and the replicas that have reported it identically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Row<'a> {
     #[serde(flatten)]
@@ -88,7 +89,8 @@ impl Settings {
         let response = connection.send("GET", PATH, Bytes::new()).await?;
         ensure!(
             response.code != 404,
-            "the replica's release does not report its settings; upgrade the cluster first"
+            "the replica runs an earlier release, which does not report its settings. Upgrade the \
+             cluster first."
         );
         response.check()?;
         serde_json::from_slice(&response.body).context("cannot decode the cluster's settings")

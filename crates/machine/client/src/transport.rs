@@ -28,7 +28,7 @@ pub(crate) async fn connect_tcp(config: &ClientConfig) -> Result<TcpStream> {
     let server = config.server.parse()?;
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
-    // The time is divided among the addresses of the proxy.
+    // The connector divides this timeout among the addresses of the proxy.
     connector.set_connect_timeout(Some(kontiki_base::limits::HANDSHAKE_TIMEOUT));
     if proxy.scheme_str() != Some("http") {
         let socks = SocksV5::new(proxy.clone(), connector);

@@ -225,9 +225,9 @@ impl Authority {
     }
 
     pub fn from_pair(pair: CertKeyPair) -> Result<Self> {
-        let key = KeyPair::from_pem(&pair.key_pem).context("the authority's key is unreadable")?;
+        let key = KeyPair::from_pem(&pair.key_pem).context("the CA's key is unreadable")?;
         let issuer = Issuer::from_ca_cert_pem(&pair.cert_pem, key)
-            .context("the authority's certificate is unreadable")?;
+            .context("the CA's certificate is unreadable")?;
         Ok(Self { pair, issuer })
     }
 
@@ -456,7 +456,8 @@ impl CertKeyPair {
             }
             (false, false) => Ok(None),
             _ => bail!(
-                "{} has only one of {name}.crt and {name}.key; restore the other or remove both",
+                "{} has only one of {name}.crt and {name}.key. Restore the missing file, or \
+                 remove the remaining one.",
                 dir.display()
             ),
         }

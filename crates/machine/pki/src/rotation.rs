@@ -87,7 +87,7 @@ impl Rotation {
         }
         for (file, common_name) in AUTHORITIES {
             let new = Authority::generate(common_name)?;
-            let old = files.get_mut(&format!("{file}.crt")).context("an authority is missing")?;
+            let old = files.get_mut(&format!("{file}.crt")).context("a CA is missing")?;
             *old = format!("{}{}", first_pem(old), new.cert_pem());
             next.insert(format!("{file}.key"), new.pair().key_pem.clone());
         }
@@ -99,8 +99,7 @@ impl Rotation {
         let certs = |change: fn(&str) -> String| {
             let mut files = self.files.clone();
             for (file, _) in AUTHORITIES {
-                let pem =
-                    files.get_mut(&format!("{file}.crt")).context("an authority is missing")?;
+                let pem = files.get_mut(&format!("{file}.crt")).context("a CA is missing")?;
                 *pem = change(pem);
             }
             anyhow::Ok(files)
@@ -128,12 +127,12 @@ impl Rotation {
     pub fn redate(last: Option<&Self>, mut files: BTreeMap<String, String>) -> Result<Self> {
         ensure!(
             last.is_none_or(|last| last.step == Step::Retire),
-            "a rotation is in progress; finish it with `kontiki certificates rotate`"
+            "a rotation is in progress. Finish it with `kontiki certificates rotate`."
         );
         for (file, _) in AUTHORITIES {
             let cert = format!("{file}.crt");
             let key = format!("{file}.key");
-            let read = |name| files.get(name).cloned().context("an authority is missing");
+            let read = |name| files.get(name).cloned().context("a CA is missing");
             let pair = CertKeyPair { cert_pem: read(&cert)?, key_pem: read(&key)? };
             files.insert(cert, Authority::from_pair(pair)?.redated()?.cert_pem);
         }

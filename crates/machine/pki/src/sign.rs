@@ -113,8 +113,7 @@ fn signature_algorithm(key: &KeyPair) -> Result<&'static [u8]> {
         (&rcgen::PKCS_ED25519, &[SEQUENCE, 5, 0x06, 3, 0x2b, 0x65, 0x70]),
     ];
     let own = supported.iter().find(|(algorithm, _)| *algorithm == key.algorithm());
-    own.map(|(_, identifier)| *identifier)
-        .context("the authority's key is neither ECDSA nor Ed25519")
+    own.map(|(_, identifier)| *identifier).context("the CA's key is neither ECDSA nor Ed25519")
 }
 
 /// The requested validity period, capped at the authority's expiry.

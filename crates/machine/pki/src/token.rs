@@ -42,7 +42,7 @@ impl Token {
                 })
             }
             _ => {
-                bail!("invalid join token; copy the first line that `kontiki token create` prints")
+                bail!("invalid join token. Copy the first line that `kontiki token create` prints.")
             }
         }
     }

@@ -70,8 +70,9 @@ pub fn check_dates(cert_pem: &str) -> Result<()> {
 pub fn check_kubeconfig_dates(cert_pem: &str) -> Result<()> {
     match check_dates(cert_pem) {
         Err(problem) if super::expires_unix_s(cert_pem).is_ok() => bail!(
-            "the kubeconfig's certificate {problem}; correct the clock if it is wrong, or else get a new kubeconfig: each \
-             replica keeps a valid one in its data directory, and `kontiki start` renews its own"
+            "the kubeconfig's certificate {problem}. If the clock is wrong, correct it. \
+             Otherwise, get a new kubeconfig: each replica keeps a valid one in its data \
+             directory, and `kontiki start` renews the kubeconfig of a local cluster."
         ),
         _ => Ok(()),
     }
@@ -92,7 +93,7 @@ impl Authority {
             .subject()
             .iter_common_name()
             .next()
-            .context("the authority has no common name")?
+            .context("the CA has no common name")?
             .as_str()?;
         let mut params = super::authority_params(name);
         params.not_after = params.not_after.max(old.validity().not_after.to_datetime());
@@ -100,7 +101,7 @@ impl Authority {
         let (_, new) = parse_x509_certificate(cert.der())?;
         ensure!(
             new.subject().as_raw() == old.subject().as_raw(),
-            "the authority was not created by Kontiki; replace it with `kontiki certificates rotate`"
+            "the CA was not created by Kontiki. Replace it with `kontiki certificates rotate`."
         );
         Ok(CertKeyPair { cert_pem: cert.pem(), key_pem: self.pair.key_pem.clone() })
     }
@@ -127,7 +128,7 @@ impl ClockSteps {
             tokio::time::sleep(STEP_POLL).await;
         }
         self.offset_ms = offset_ms(&self.clock);
-        tracing::info!("the clock has been set; checking the certificates");
+        tracing::info!("checking the certificates because the system clock was changed");
     }
 }
 

@@ -71,9 +71,9 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// For replicas that share one machine, where idle ones should use little CPU time. A killed
-    /// leader is replaced as fast as with the default, but a paused one only after five to six
-    /// seconds.
+    /// The timing for replicas that share one machine, where idle replicas should use little CPU
+    /// time. A killed leader is replaced as fast as with the default timing. Replacing a paused
+    /// leader takes five to six seconds.
     pub fn relaxed() -> Self {
         Self {
             heartbeat: Duration::from_secs(1),

@@ -12,10 +12,11 @@ use openraft::raft::TransferLeaderRequest;
 use crate::replica::Replica;
 use crate::types::Vote;
 
-/// Ends the lease of the leader of `vote` on this replica, unless its vote has changed since.
+/// Makes this replica stop honouring the lease of the leader in `vote`. Does nothing if the
+/// replica's vote has changed since.
 async fn end_lease(replica: &Replica, vote: Vote) {
-    // A request to transfer leadership to another replica has just this one effect here.
+    // On a replica that is not the target, a request to transfer leadership only ends the lease.
     let request = TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None);
-    // It only fails if Raft has stopped.
+    // The call only fails if Raft has stopped.
     let _ = replica.raft.handle_transfer_leader(request).await;
 }

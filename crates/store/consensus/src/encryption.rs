@@ -26,7 +26,8 @@ use crate::replica::Replica;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Delay after a failed pass.
 const RETRY: Duration = Duration::from_secs(30);
-/// The number of the requested rotation. Counting from zero again would not rotate any key.
+/// The sequence number of the requested key rotation. An undecodable record is an error, because
+/// counting from zero again would not rotate any key.
 const ROTATION: Record<u64> = Record::new("encryption-rotation", IfUndecodable::Refuse);
 
 /// The status of encryption at rest on a replica.

@@ -19,8 +19,9 @@ pub enum StartError {
     Config(String),
     /// An initial member has lost its data.
     #[error(
-        "it took part in this cluster and has lost its data, so it must not vote again under its id; remove it \
-         (`kontiki member remove {0}`) and let this machine join as a new replica (`kontiki token create --role server`)"
+        "replica {0} was a member of this cluster and has lost its data, so it must not vote \
+         again under the same ID. Remove it with `kontiki member remove {0}`. Then let this \
+         machine join as a new replica, with a token from `kontiki token create --role server`."
     )]
     DataLost(ReplicaId),
     #[error("raft: {0}")]
@@ -48,7 +49,7 @@ pub enum MembershipError {
 pub enum FormatError {
     #[error("replica {0} runs an older version, or its upgrade is not finished")]
     NotOffered(ReplicaId),
-    #[error("replica {0} does not answer ({1}); start it, or remove it from the cluster")]
+    #[error("replica {0} does not answer ({1}). Start it, or remove it from the cluster.")]
     Unreachable(ReplicaId, String),
     #[error("replica {0} cannot record the format: {1}")]
     Storage(ReplicaId, String),

@@ -93,7 +93,8 @@ pub(crate) fn serve(replica: &Arc<Replica>) {
 /// Records a format if this replica offers it.
 fn respond(replica: &Replica, to: Format) -> Response {
     let offered = replica.offered_format.load(Ordering::Acquire).max(disk_format(replica));
-    if let Some(files) = replica.files.as_ref().filter(|_| to <= offered)
+    if to <= offered
+        && let Some(files) = &replica.files
         && let Err(error) = files.dir.raise_format(to)
     {
         return Response::Failed(error.to_string());
@@ -155,8 +156,8 @@ pub(crate) async fn check_joiner(
         && readable < needed
     {
         return Err(MembershipError::Refused(format!(
-            "the cluster's data is of format {needed}, but replica {} only reads up to format {readable}; install the \
-             cluster's version of Kontiki there",
+            "the cluster's data is of format {needed}, but replica {} only reads up to format \
+             {readable}. Install the cluster's version of Kontiki on that replica.",
             member.id
         )));
     }

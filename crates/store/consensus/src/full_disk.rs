@@ -1,5 +1,5 @@
-//! What keeps deletions working on a full disk: the writes that a leader still accepts, and the
-//! upkeep of the space that is reserved for them.
+//! Keeps deletions working when the disk is full. This module decides which writes a leader still
+//! accepts, and maintains the disk space that is reserved for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ pub(crate) fn accepts(proposal: &Proposal, lane: Lane, snapshot: &Snapshot) -> b
     let creates = ops.iter().any(|op| matches!(op, Op::Create { .. }));
     match lane {
         Lane::System => true,
-        // Only the leader's own tasks fence their proposals. Controllers bundle unrelated writes,
-        // so a creation must not hold up the deletion beside it.
+        // A fenced proposal comes from one of the leader's own tasks. Controllers bundle unrelated
+        // writes, so a bundle with a deletion is accepted even if it also creates an object.
         Lane::User if proposal.fence.is_some() => {
             deletes || !creates || ops.iter().any(|op| op.key().resource == PERSISTENT_VOLUMES)
         }
@@ -32,8 +32,8 @@ pub(crate) fn accepts(proposal: &Proposal, lane: Lane, snapshot: &Snapshot) -> b
     }
 }
 
-/// Whether an operation removes an object, marks it as deleted, or shrinks a marked one, as the
-/// removal of a finalizer does.
+/// Whether an operation removes an object, marks it as deleted, or shrinks an object that is marked
+/// as deleted. Removing a finalizer is an example of the last case.
 fn is_deletion(op: &Op, snapshot: &Snapshot) -> bool {
     match op {
         Op::Delete { .. } => true,
@@ -53,7 +53,7 @@ pub(crate) async fn maintain_reserve(replica: Arc<Replica>) {
         if let Ok(Err(error)) = replica.machine.host.blocking(move || reserve::adjust(&dir)).await
             && !std::mem::replace(&mut has_warned, true)
         {
-            tracing::warn!(%error, "failed to reserve disk space; this replica will stop if its disk fills up");
+            tracing::warn!(%error, "failed to reserve disk space. This replica will stop if its disk fills up.");
         }
     }
 }

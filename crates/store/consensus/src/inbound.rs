@@ -127,7 +127,8 @@ async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Reques
             replica.required_log.observe(&rpc);
             let is_heartbeat = rpc.entries.is_empty();
             let response = AppendResponse::new(&raft.append_entries(rpc).await.map_err(refused)?);
-            // A heartbeat names the last entry that this replica has acknowledged.
+            // A heartbeat names the last entry that this replica has acknowledged, so a conflict
+            // means that the replica has lost that entry.
             if is_heartbeat && response == AppendResponse::Conflict {
                 replica.required_log.report_loss(from);
             }
@@ -182,8 +183,9 @@ fn vote_request(
     wire::decode_vote_request(payload, replica.log.vote().map(types::vote)).map_err(refused)
 }
 
-/// Whether a candidate must be refused although this replica's own log would admit it. Raft refuses
-/// the other candidates itself, with a response that tells them its term and its last entry.
+/// Whether a candidate must be refused because of `required_log`, although its log is not behind
+/// this replica's log. A candidate that is behind is left to Raft, because Raft's refusal also
+/// tells the candidate this replica's term and last entry.
 async fn lacks_required_log(replica: &Replica, candidate: &VoteRequest<TypeConfig>) -> bool {
     !replica.required_log.is_met_by(candidate).await
         && candidate.last_log_id >= replica.log.last().map(types::log_id)

@@ -27,9 +27,9 @@ const SNAPSHOT_BYTES: u64 = 256 << 20;
 /// must not be deleted sooner, because a follower that is receiving a snapshot needs the entries
 /// after it.
 const LOG_RETENTION_SNAPSHOTS: usize = 4;
-/// A disk counts as nearly full when less than this is free, and until twice as much is. Its
-/// replica then hands leadership over if it can, and otherwise rejects most writes (see
-/// `full_disk`).
+/// A disk counts as nearly full when less than this is free, and stays so until twice as much is
+/// free. A leader with such a disk hands leadership over if it can. Otherwise it rejects most
+/// writes (see `full_disk`).
 pub(crate) const DISK_RESERVE_BYTES: u64 = 128 << 20;
 /// A sync of the log that takes longer than this is logged, at most once per
 /// `SLOW_SYNC_LOG_PERIOD`.
@@ -145,7 +145,8 @@ pub(crate) async fn monitor_disk(replica: Arc<Replica>) {
         {
             warned_at = Some(Instant::now());
             let path = replica.config.data_dir.display();
-            tracing::warn!(%path, ?running_for, "a sync of the log is slow, which delays writes and elections; if this lasts, put data-dir on a faster or less busy disk");
+            tracing::warn!(%path, ?running_for, "a sync of the log is slow, which delays writes and elections. If this continues, \
+                 put data-dir on a faster or less busy disk.");
         }
     }
 }
@@ -163,7 +164,8 @@ fn check_disk(replica: &Replica) {
     let full = replica.disk_full.load(Ordering::Relaxed);
     if !full && free < DISK_RESERVE_BYTES {
         let path = replica.config.data_dir.display();
-        tracing::error!(%path, free, "the disk is nearly full; as the leader, this replica accepts only deletions from users until space is freed");
+        tracing::error!(%path, free, "the disk is nearly full. This replica is the leader, and accepts only deletions from \
+             users until space is freed.");
         replica.disk_full.store(true, Ordering::Relaxed);
     } else if full && free > 2 * DISK_RESERVE_BYTES {
         tracing::warn!(free, "the disk has room again");
@@ -174,14 +176,15 @@ fn check_disk(replica: &Replica) {
 /// If Raft stops by itself, it has hit a storage error or a bug. The process then aborts instead of
 /// continuing with possibly wrong data.
 pub(crate) async fn abort_on_failure(replica: Arc<Replica>) {
-    // This channel closes when Raft stops. The full metrics, which contain the reason, change more
-    // often.
+    // Wait on the server metrics, whose channel closes when Raft stops. The full metrics contain
+    // the reason for the stop, but would wake this task more often.
     let mut server = replica.raft.server_metrics();
     while server.changed().await.is_ok() {}
     let state = replica.raft.metrics().borrow_watched().running_state.clone();
     // After a panic there is no recorded error.
     let error = state.err().unwrap_or(Fatal::Panicked);
-    // `Fatal::Stopped` is no sign of a shutdown: Raft also reports it if the state machine fails.
+    // Check our own flag, because `Fatal::Stopped` does not prove a shutdown. Raft also reports
+    // that error if the state machine fails.
     if *replica.stopping.borrow() {
         return;
     }

@@ -151,7 +151,8 @@ async fn add_learner(replica: &Replica, member: &Member) -> Result<(), Membershi
     let node = PeerNode::from(member);
     if let Some((id, _)) = nodes.iter().find(|(id, n)| **id != member.id && n.peer == node.peer) {
         return Err(MembershipError::Refused(format!(
-            "{} is the address of replica {id}; if that replica is gone, run `kontiki member remove {id}`",
+            "{} is the address of replica {id}. If that replica is gone, run `kontiki member \
+             remove {id}`.",
             node.peer
         )));
     }
@@ -247,7 +248,7 @@ fn not_a_member(id: ReplicaId) -> MembershipError {
 async fn promote(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
     if !replica.nodes().contains_key(&id) {
         return Err(MembershipError::Refused(format!(
-            "replica {id} is not a member; add it first"
+            "replica {id} is not a member. Add it to the cluster first."
         )));
     }
     let change = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
@@ -346,7 +347,8 @@ pub(crate) fn members(replica: &Replica) -> Vec<Member> {
     let server = replica.raft.server_metrics().borrow_watched().clone();
     let data = replica.raft.data_metrics().borrow_watched().clone();
     let is_leader = server.state == ServerState::Leader;
-    let replication = data.replication.filter(|_| is_leader).unwrap_or_default();
+    let replication =
+        if is_leader { data.replication.unwrap_or_default() } else { Default::default() };
     let mut members = types::members(&server.membership_config);
     for member in &mut members {
         member.leader = server.current_leader == Some(member.id);

@@ -184,7 +184,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let request = wire::encode_vote_request(&rpc);
         let mut response: VoteResponse<TypeConfig> =
             self.send_request(RequestKind::PreVote, request, REQUEST_TIMEOUT).await?;
-        // The request is sent in any case, because the response may report a later term.
+        // The request is sent even if this replica lacks the required log, because the response may
+        // report a later term.
         response.vote_granted &= self.network.required_log.is_met_by(&rpc).await;
         response.vote_granted &= !pre_votes.has_yielded_since(sent_at);
         Ok(response)

@@ -19,11 +19,12 @@ use crate::types::{self, Membership, Payload, PeerNode, wire};
 /// Bytes of log that a recovery reads at a time.
 const REPLAY_BYTES: usize = 16 << 20;
 
-/// Added to the revision by a restore, so that no client ever sees revisions go backwards; clients'
-/// caches would otherwise ignore all changes until the old revision is reached again. This covers
-/// more than three years of 10,000 writes per second between archive and restore. After eight
-/// thousand restores, revisions would leave the range of integers that JSON numbers represent
-/// exactly. `kontiki_volume_copies::epoch` counts restores by this step.
+/// A restore adds this to the revision, so that no client ever sees revisions go backwards.
+/// Clients' caches would otherwise ignore all changes until the old revision is reached again.
+///
+/// The step covers more than three years of 10,000 writes per second between archive and restore.
+/// After eight thousand restores, revisions would leave the range of integers that JSON numbers
+/// represent exactly. `kontiki_volume_copies::epoch` uses this step to count restores.
 pub const REVISION_STEP: u64 = 1 << 40;
 
 /// Restores an archive into an empty directory, as the data directory of a new cluster's only

@@ -43,7 +43,8 @@ const BATCH_PROPOSALS: usize = 4096;
 pub(crate) const BATCH_BYTES: usize = limits::ENTRY_SOFT_BYTES + limits::PROPOSAL_BYTES;
 /// Each lane's share of a batch in eighths, while other lanes have proposals too.
 const SHARES: [usize; 3] = [5, 2, 1];
-/// A proposal takes at least this much of its lane, which limits the number of proposals too.
+/// Each proposal counts as at least this many bytes of its lane, so the limit on bytes also limits
+/// the number of proposals.
 const MIN_QUEUED_BYTES: usize = limits::LANE_BYTES / limits::LANE_PROPOSALS;
 /// How long a client should wait before it retries a full lane.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -71,7 +72,7 @@ pub(crate) enum Outcome {
 pub(crate) struct EncodedProposal {
     bytes: Bytes,
     resources: Vec<ResourceId>,
-    /// The namespace against whose share of a lane it counts.
+    /// The namespace whose share of the lane this proposal uses.
     namespace: Option<Arc<str>>,
 }
 
@@ -87,7 +88,7 @@ impl EncodedProposal {
     }
 
     fn with_bytes(proposal: &Proposal, bytes: Bytes) -> Self {
-        // A controller's batch for several namespaces belongs to none of them.
+        // A controller's batch that spans several namespaces is not counted against any of them.
         let all = proposal.ops.iter().map(|op| &op.key().namespace);
         let mut namespaces = all.filter(|namespace| !namespace.is_empty());
         let namespace = namespaces.next().filter(|first| namespaces.all(|it| it == *first));
@@ -120,7 +121,7 @@ pub(crate) struct Lanes {
 struct Queue {
     items: VecDeque<(Item, Share)>,
     bytes: usize,
-    /// The room in the lane, of which one namespace cannot take all.
+    /// The capacity of the lane. A single namespace cannot use all of it.
     quota: Arc<Quota>,
 }
 

@@ -123,8 +123,8 @@ pub(crate) async fn answer(replica: &Replica, from: ReplicaId, request: &[u8]) -
     types::encode(&next).into()
 }
 
-/// Whether a replica can confirm that it leads in this replica's `term`; `None` if it does not
-/// answer.
+/// Asks replica `id` to confirm that it is the leader in `term`. Returns `None` if that replica
+/// does not answer.
 pub(crate) async fn is_leading(replica: &Replica, id: ReplicaId, term: Term) -> Option<bool> {
     let answer = ask(replica, id, Some(term)).await?;
     Some(types::decode::<Option<u64>>(&answer).ok()?.is_some())

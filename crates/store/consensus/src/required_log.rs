@@ -1,9 +1,9 @@
-//! Keeps a replica whose disk was put back to an older state from electing a leader that lacks
+//! Keeps a replica whose disk was restored to an older state from electing a leader that lacks
 //! committed entries.
 //!
-//! A voter refuses a candidate whose log is behind its own, which protects nothing once its own log
-//! has lost entries. A replica cannot tell from its disk whether that has happened. So it also
-//! compares each candidate, including itself, with what the other replicas report:
+//! In Raft, a voter refuses a candidate whose log is behind the voter's log. That rule fails once
+//! the voter's log has lost entries, and a replica cannot detect such a loss from its disk. So a
+//! replica also compares each candidate, including itself, with what the other replicas report:
 //!
 //! - A candidate must have the newest entry that is known to be committed. Raft would not elect any
 //!   other candidate, so this rule always applies.
@@ -33,9 +33,11 @@ use crate::types::{self, TypeConfig};
 
 /// The method that returns a replica's `Position`. Older versions do not implement it.
 const POSITION_METHOD: PeerMethod<(), Position> = probe::method("log-position");
-/// A silent voter delays the first vote after a start by this long.
+/// The time limit for asking one voter. A voter that does not answer delays the first vote after a
+/// start by this long.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a vote waits for the first round, which never ends if the replica stops meanwhile.
+/// How long a vote waits for the first round of `poll_voters`. The limit is needed because that
+/// round never ends if the replica stops meanwhile.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// How long a quorum waits for the voter with the newest log to win an election. That voter may
@@ -111,7 +113,9 @@ impl RequiredLog {
         if !self.has_reported_loss.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 leader,
-                "the log lacks entries that this replica has acknowledged, so its disk was probably put back to an older state; the leader sends them again, but a leader of an older version must be restarted first"
+                "the log lacks entries that this replica has acknowledged. Its disk was probably \
+                 restored to an older state. The leader will send the entries again. If the \
+                 leader runs an older version, restart the leader first."
             );
         }
     }
@@ -131,7 +135,8 @@ pub(crate) async fn poll_voters(replica: Arc<Replica>) {
     let is_running = replica.raft.with_raft_state(|_| ()).await.is_ok();
     // When a quorum began to answer without interruption.
     let mut quorum_since = None;
-    // A replica without entries is either new, or kept out by `replica_ids`.
+    // A replica without entries need not ask. It is either new, or `replica_ids` keeps it out of
+    // the cluster.
     let mut should_ask = is_running && !replica.is_new();
     while should_ask {
         let mut answered = vec![replica.config.replica_id];

@@ -1,4 +1,5 @@
-//! openraft's async runtime: tokio's, except for the two parts whose randomness cannot be seeded.
+//! The async runtime for openraft. It is tokio's runtime, with replacements for the two parts whose
+//! randomness cannot be seeded.
 
 pub(crate) mod random;
 pub(crate) mod watch;

@@ -192,10 +192,12 @@ fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
         // `lease_release` stops the heartbeats of a leader without a quorum.
         quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
-        // Without this, a leader never sends entries again that a follower has lost, as when its
-        // disk was put back to an older state. `required_log` guards that follower's vote.
+        // Lets a leader resend entries that a follower has lost, for example because the follower's
+        // disk was restored to an older state. `required_log` keeps that follower from voting for
+        // an outdated candidate.
         allow_log_reversion: Some(true),
-        // A restarted leader would become a candidate at once, without a pre-vote.
+        // If this were enabled, a restarted leader would become a candidate at once, without a
+        // pre-vote.
         enable_leader_restore: Some(false),
         // `reads` confirms reads itself, and expects followers to apply all committed entries.
         enable_local_lease_read: Some(false),

@@ -54,7 +54,8 @@ const SAMPLES: u32 = 120;
 /// After the last rollout, outstanding Events and endpoints count as lost once none has arrived for
 /// this long.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Below this fraction of the requested rate of starts, the report says that it was not reached.
+/// The report warns if the measured rate of pod starts is below this fraction of the requested
+/// rate.
 const MIN_REACHED_FRACTION: f64 = 0.95;
 
 struct Cluster<'a> {
@@ -336,7 +337,8 @@ impl<'a> Cluster<'a> {
         };
         let n_in_time = n_starts();
         let mut results = meter.finish(n_in_time as usize);
-        // An election or an earlier release costs this row only.
+        // This fails after an election, or with an earlier release. Omit the row then, and keep the
+        // other results.
         match async { checks?.cost_since().await }.await {
             Ok(row) => results = results.with("health checks", row),
             Err(error) => eprintln!("the cost of the health checks is unknown: {error:#}"),

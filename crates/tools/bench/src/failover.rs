@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use kontiki_base::retry::Policy;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
@@ -19,7 +20,7 @@ use kontiki_proto::cluster::GetStatusRequest;
 use nix::sys::signal::{Signal, kill};
 use serde_json::json;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::load::json_bytes;
 use super::operations::Worker;
@@ -88,14 +89,15 @@ impl Cluster {
         for id in self.ids() {
             self.process(id).ensure("server")?;
         }
-        let deadline = Instant::now() + ROUND_TIMEOUT;
+        // All replicas share one time limit.
+        let mut attempts = Policy::within(ROUND_TIMEOUT, POLL_INTERVAL).start();
+        attempts.next().await;
         for id in self.ids() {
             while let Err(error) = self.write_through(id, namespace).await {
                 self.process(id).check_running()?;
-                if Instant::now() > deadline {
+                if !attempts.next().await {
                     return Err(error.context(format!("replica {id} did not come back")));
                 }
-                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())

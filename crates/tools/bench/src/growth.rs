@@ -197,7 +197,8 @@ impl Growth<'_> {
         Ok(())
     }
 
-    /// Definitions have no namespace with which they would be deleted.
+    /// Deletes the definitions explicitly. They are cluster-scoped, so deleting a namespace does
+    /// not remove them.
     async fn delete_definitions(&self) -> Result<()> {
         if self.load.keeps_objects {
             return Ok(());

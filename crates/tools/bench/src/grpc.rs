@@ -18,7 +18,8 @@ pub const CREATE_PODS: Bench =
     Bench::new("grpc-create-pods", 20_000, |load| Box::pin(run_bench(load, Verb::Create)));
 pub const GET: Bench = Bench::new("grpc-get", 20_000, |load| Box::pin(run_bench(load, Verb::Get)));
 
-/// One task serves each connection, so a single one would leave cores idle.
+/// Calls are spread over several connections. Each connection is served by one task, so a single
+/// connection would leave cores idle.
 const CALLS_PER_CONNECTION: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

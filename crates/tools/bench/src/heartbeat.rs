@@ -33,7 +33,10 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let (_, n_before) = counters(&replicas).await?;
     sleep(Duration::from_secs(load.count as u64)).await;
     let (n_sessions, n_after) = counters(&replicas).await?;
-    ensure!(n_after > n_before, "no node sends heartbeats; run `kontiki agent --hollow N`");
+    ensure!(
+        n_after > n_before,
+        "no node sends heartbeats. Start simulated nodes with `kontiki agent --hollow N`."
+    );
     let n_heartbeats = n_after - n_before;
     let results = meter.finish(n_heartbeats as usize);
     let cpu_ms = results.sum("cpuMsPerOperation", |name| name.starts_with("server"));

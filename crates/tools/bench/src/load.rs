@@ -11,10 +11,10 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use kontiki_base::backoff::Backoff;
-use kontiki_base::random::SystemRandom;
+use kontiki_base::retry::Policy;
 use kontiki_client::https::Response;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::operations::{Caller, RequestFn, Worker, run_callers, workers};
 use super::params::BenchParams;
@@ -29,7 +29,7 @@ pub const OWNER_LABEL: &str = "kontiki.io/bench";
 /// object.
 const FILL_CONNECTIONS: usize = 256;
 /// Attempts of a request that is not measured, and the time limit of each.
-const ATTEMPTS: usize = 8;
+const ATTEMPTS: u32 = 8;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -77,17 +77,15 @@ pub async fn send_with_retries(
     path: &str,
     body: Bytes,
 ) -> Result<Response> {
-    let mut backoff = RETRY;
-    let mut n_attempts = 0;
+    let mut attempts = Policy::attempts(ATTEMPTS).with_backoff(RETRY).start();
+    attempts.next().await;
     loop {
         let response = timeout(ATTEMPT_TIMEOUT, worker.send(method, path, body.clone())).await;
         let response = response.context("timed out").flatten();
         let is_final = matches!(&response, Ok(it) if it.code != 429 && it.code < 500);
-        n_attempts += 1;
-        if is_final || n_attempts == ATTEMPTS {
+        if is_final || !attempts.next().await {
             return response.with_context(|| format!("{method} {path} failed"));
         }
-        sleep(backoff.next_delay(&SystemRandom)).await;
     }
 }
 
@@ -109,8 +107,8 @@ async fn create_or_reuse(load: &BenchParams, name: &str) -> Result<()> {
     });
     let path = format!("/api/v1/namespaces/{name}");
     let mut connection = load.client.connect().await?;
-    let deadline = Instant::now() + NAMESPACE_TIMEOUT;
-    loop {
+    let mut attempts = Policy::within(NAMESPACE_TIMEOUT, POLL_INTERVAL).start();
+    while attempts.next().await {
         let created = connection.send("POST", "/api/v1/namespaces", json_bytes(&body)).await?;
         if created.code != 409 {
             return created.check();
@@ -120,18 +118,16 @@ async fn create_or_reuse(load: &BenchParams, name: &str) -> Result<()> {
             let found = found.json()?;
             if found["metadata"]["labels"][OWNER_LABEL].is_null() {
                 bail!(
-                    "namespace {name} was not created by a benchmark, and would be deleted by this one; choose another with --namespace"
+                    "namespace {name} was not created by a benchmark, and this benchmark would \
+                     delete it. Choose another namespace with --namespace."
                 );
             }
             if found["status"]["phase"] != "Terminating" {
                 return Ok(());
             }
         }
-        if Instant::now() > deadline {
-            bail!("namespace {name} is stuck terminating; choose another with --namespace");
-        }
-        sleep(POLL_INTERVAL).await;
     }
+    bail!("namespace {name} is stuck terminating. Choose another namespace with --namespace.")
 }
 
 /// Starts the deletion of a namespace. Without controllers it would never finish terminating, so in

@@ -66,7 +66,7 @@ pub async fn workers(servers: &[Client], count: usize) -> Result<Vec<Worker>> {
 
 /// Performs one operation at a time.
 pub trait Caller: Send + 'static {
-    /// Returns false if the server has throttled the operation with this index.
+    /// Performs operation number `idx`. Returns false if the server throttled it.
     fn call(&mut self, idx: usize) -> impl Future<Output = Result<bool>> + Send;
 }
 
@@ -244,7 +244,7 @@ impl Outcome {
     pub fn check(&self) -> Result<()> {
         match &self.first_failure {
             Some(failure) => {
-                bail!("{} operations failed; the first error: {failure}", self.n_failed)
+                bail!("{} operations failed. The first error was: {failure}", self.n_failed)
             }
             None if self.n_throttled > 0 => {
                 bail!("the server throttled {} operations", self.n_throttled)

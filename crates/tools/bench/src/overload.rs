@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_base::retry::Policy;
 use kontiki_client::https::{Client, Http2Connection};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::create_pods::{creates, pod};
 use super::load::json_bytes;
@@ -63,8 +63,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let target = f64::from(rate) / capacity.rate();
     ensure!(
         offered >= MIN_OFFERED_FRACTION * target,
-        "this run is invalid: the client offered {offered:.1} times the capacity, not {target:.1}; \
-         it needs more CPU time or more --connections"
+        "this run is invalid: the client offered {offered:.1} times the capacity, not \
+         {target:.1}. Give the client more CPU time or more --connections."
     );
     let relative = vec![("offered", offered), ("taken", overload.rate() / capacity.rate())];
     Ok(Results::default()
@@ -117,12 +117,12 @@ async fn account(load: &BenchParams) -> Result<Client> {
     // The new account and its binding take a moment to become effective.
     let mut connection = client.connect().await?;
     let path = format!("/api/v1/{namespace_path}/pods?dryRun=All");
-    let deadline = Instant::now() + RBAC_TIMEOUT;
+    let mut attempts = Policy::within(RBAC_TIMEOUT, POLL_INTERVAL).start();
+    attempts.next().await;
     loop {
         let result = connection.send("POST", &path, pod(0)).await?.check();
-        match result {
-            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            result => return result.map(|()| client),
+        if result.is_ok() || !attempts.next().await {
+            return result.map(|()| client);
         }
     }
 }

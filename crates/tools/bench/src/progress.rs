@@ -59,9 +59,12 @@ pub async fn wait_for<F: Future<Output = Result<u64>>>(
     loop {
         match count().await {
             Ok(now) if now >= target => return Ok(()),
-            Ok(now) if now != last => (last, changed_at) = (now, Instant::now()),
+            Ok(now) if now != last => {
+                last = now;
+                changed_at = Instant::now();
+            }
             Ok(_) => {}
-            Err(error) => problem = format!("; the last error: {error:#}"),
+            Err(error) => problem = format!(". The last error was: {error:#}"),
         }
         if changed_at.elapsed() > STALL_TIMEOUT {
             bail!("{what}: stuck at {last} of {target} for {STALL_TIMEOUT:?}{problem}");
@@ -78,7 +81,8 @@ pub async fn drain(patience: Duration, remaining: impl Fn() -> u64) -> u64 {
         sleep(POLL_INTERVAL).await;
         let now = remaining();
         if now != last {
-            (last, changed_at) = (now, Instant::now());
+            last = now;
+            changed_at = Instant::now();
         }
     }
     last

@@ -45,7 +45,7 @@ impl Replica {
         self.sample(&format!("kontiki_{name}")).await
     }
 
-    /// A metric without labels, by its full name.
+    /// Reads the value of a metric without labels. `name` is the metric's full name.
     pub async fn sample<T: FromStr>(&self, name: &str) -> Result<T> {
         let response = timeout(RESPONSE_TIMEOUT, self.client.get("/metrics")).await;
         let response = response.context("timed out waiting for metrics")??;

@@ -93,7 +93,8 @@ async fn wait_until_available(
             last = (status.clone(), Instant::now());
         } else if last.1.elapsed() > STALL_TIMEOUT {
             bail!(
-                "the Deployment makes no progress; does the cluster have nodes? Status: {status}"
+                "the Deployment makes no progress. Check that the cluster has nodes. The \
+                 Deployment's status is: {status}"
             );
         }
         sleep(POLL_INTERVAL).await;

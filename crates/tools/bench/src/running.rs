@@ -50,7 +50,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     if !is_any_bound {
         created.check()?;
     }
-    ensure!(is_any_bound, "no pod was bound; add nodes with --nodes N");
+    ensure!(is_any_bound, "no pod was bound. Add nodes with --nodes N.");
     let results = meter.finish(created.done.len());
     let events = events::of_starts(load, seen.n_running).await?;
     let reached = |instants: &[Option<Instant>]| {

@@ -27,8 +27,8 @@ pub fn runtime(name: &str) -> io::Result<Runtime> {
     builder.enable_all().build()
 }
 
-/// Samples how late a task of this process runs. Simulated nodes read their messages as late, so
-/// that much of a measured latency is not the cluster's.
+/// Samples how long tasks of this process wait to be scheduled. Simulated nodes read their messages
+/// with the same delay, so this part of a measured latency is not caused by the cluster.
 pub(crate) async fn scheduling_delays(duration: Duration) -> Result<Vec<Duration>, JoinError> {
     let sampling = spawn(TaskKind::Command, async move {
         let started = Instant::now();

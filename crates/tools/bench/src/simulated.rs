@@ -128,7 +128,8 @@ pub fn raise_file_limit(n_connections: usize) -> Result<()> {
     let needed = n_connections.saturating_add(RESERVED_FILES) as u64;
     ensure!(
         needed <= limit,
-        "{n_connections} nodes need {needed} open files, but the hard limit is {limit}; raise it with `ulimit -Hn`"
+        "{n_connections} nodes need {needed} open files, but the hard limit is {limit}. Raise the \
+         limit with `ulimit -Hn`."
     );
     setrlimit(Resource::RLIMIT_NOFILE, limit, limit)
         .context("failed to raise the limit of open files")

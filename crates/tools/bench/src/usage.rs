@@ -72,7 +72,8 @@ impl Processes {
     pub fn check(&self) -> Result<()> {
         ensure!(
             self.all().len() > 1,
-            "this benchmark measures server processes: pass the --data-dir of a local cluster, or each process with --pid"
+            "this benchmark measures server processes. Pass the --data-dir of a local cluster, or \
+             each process with --pid."
         );
         Ok(())
     }
@@ -121,7 +122,9 @@ impl Processes {
                 return;
             }
         }
-        eprintln!("the servers are still busy after {QUIET_TIMEOUT:?}; continuing anyway");
+        eprintln!(
+            "the servers are still busy after {QUIET_TIMEOUT:?}. The benchmark continues anyway."
+        );
     }
 
     pub(crate) fn cpu_gauge(&self) -> CpuGauge<'_> {
@@ -231,7 +234,8 @@ fn traffic_of(agent: i32, traffic: &[i32]) -> impl Iterator<Item = i32> {
         file.is_file().then(|| (file.dev(), file.ino()))
     };
     let command = fs::read_to_string(format!("/proc/{agent}/cmdline")).unwrap_or_default();
-    let agents_log = log(agent).filter(|_| command.split('\0').any(|word| word == "agent"));
+    let is_agent = command.split('\0').any(|word| word == "agent");
+    let agents_log = if is_agent { log(agent) } else { None };
     traffic.iter().copied().filter(move |id| {
         parent(*id) == Some(agent) || agents_log.is_some_and(|it| log(*id) == Some(it))
     })

@@ -1,4 +1,5 @@
-//! Faults after which a machine keeps running, and keeps its link to the clients.
+//! Partial network faults: the machine keeps running and stays connected to the clients, but loses
+//! another connection.
 
 use std::time::Duration;
 
@@ -12,16 +13,17 @@ use crate::chaos::switch::API;
 
 /// The address of a client behind a router, within the range that is reserved for tests.
 const REMOTE_CLIENT: &str = "198.19.0.1";
-/// Longer than any timer after which a node might trust a silent neighbour again.
+/// How long a partition lasts. This exceeds every timer after which a node might trust a silent
+/// neighbour again.
 const LONG_PARTITION: Duration = Duration::from_secs(70);
 
-/// What the holder of an address loses.
+/// The connection that is lost by the node that holds the tested address.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Lost {
     /// The link to the other machines and to the replicas.
     PrivateCable,
     DefaultRoute,
-    /// The way to one other node.
+    /// The path to one other node.
     Neighbour,
 }
 
@@ -29,13 +31,15 @@ fn ip(machine: &Machine, args: &str) {
     run_checked(machine.command("ip").args(args.split(' ')));
 }
 
-/// The fault has one load, in which requests may fail, and its duration and repair have another.
+/// Injects a fault and repairs it. Two loads run in turn: the first covers the start of the fault,
+/// when requests may fail. The second covers the rest of the fault and the repair.
 pub async fn inject(cluster: &Cluster, report: &mut Report, name: &str, lost: Lost) {
     let target = if lost == Lost::DefaultRoute { INGRESS } else { LOAD_BALANCER };
     let idx = cluster.holder(target).await;
     match lost {
         Lost::PrivateCable => {
-            // A holder with a pod of its own would still serve.
+            // Take the holder's pod out of the Services. With a local pod, the holder could keep
+            // serving.
             cluster.set_pod_selected(idx, false).await;
             let moved = || async { (cluster.holder(LOCAL).await != idx).then_some(()) };
             eventually("the address that follows pods is elsewhere", moved).await;
@@ -85,8 +89,8 @@ fn break_machine(cluster: &Cluster, idx: usize, lost: Lost) {
     let machine = |offset: usize| &cluster.replicas.all[(idx + offset) % MACHINES].machine;
     let (peers, exception) = match lost {
         Lost::DefaultRoute => return ip(machine(0), "route delete default"),
-        // The machines have one link, so a filter stands in for the second cable. The replicas
-        // reach each other through the hub.
+        // The machines have only one link, so a packet filter simulates the loss of a second cable.
+        // The replicas reach each other through the hub.
         Lost::PrivateCable => {
             let hub = cluster.replicas.switch.hub();
             (format!("{}, {}, {hub}", machine(1).ip, machine(2).ip), String::new())
@@ -104,8 +108,8 @@ fn break_machine(cluster: &Cluster, idx: usize, lost: Lost) {
     )));
 }
 
-/// Makes the client's machine the router of all others, and sends its requests from an address
-/// behind it; or undoes that.
+/// If `is_routed` is true, makes the client's machine the router of all other machines, and sends
+/// the client's requests from an address behind that router. Otherwise undoes this setup.
 fn route_client(cluster: &Cluster, is_routed: bool) {
     let client = &cluster.client;
     let router = if is_routed { client.ip } else { cluster.replicas.switch.hub() };

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::load::{Attempt, Client, Load};
 
-/// A request that takes this long has had to repeat a packet, and a less patient client would have
-/// given up.
+/// A request that takes this long needed a retransmission. A less patient client would have given
+/// up.
 const DELAYED: Duration = Duration::from_secs(1);
 
 /// The failures that a fault may cause.

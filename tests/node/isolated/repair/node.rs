@@ -1,4 +1,5 @@
-//! A node on the built-in runtime, in a mount namespace of its own, and what it has on the machine.
+//! A test fixture: runs a node with the built-in runtime in a separate mount namespace, and
+//! inspects the node's files and processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ pub const PODS: &str = "/api/v1/namespaces/default/pods";
 pub const TIMEOUT: Duration = Duration::from_secs(240);
 /// Each pod has this directory at `/volume`.
 pub const VOLUME: &str = "/run/volume";
-/// A script that keeps appending the id of its run to its pod's file in the volume.
+/// A script that picks a random ID for each run, and keeps appending the ID to its pod's file in
+/// the volume.
 pub const WRITER: &str = "trap exit TERM; read run </proc/sys/kernel/random/uuid
     while :; do echo $run >>/volume/$HOSTNAME; /bin/busybox sleep 0.2; done";
 const IMAGE: &str = "repair:v1";
@@ -28,18 +30,19 @@ const IMAGE: &str = "repair:v1";
 pub struct Node {
     pub cluster: LocalCluster,
     pub data: PathBuf,
-    /// containerd's folder in `/run`.
+    /// containerd's directory in `/run`.
     pub run: PathBuf,
 }
 
 impl Node {
-    /// Moves the calling thread into the namespace, so the test must not use other threads.
+    /// Starts the node. This moves the calling thread into a new mount namespace, so the test must
+    /// not use other threads.
     pub fn start() -> Self {
         unshare(CloneFlags::CLONE_NEWNS).expect("the test runs as root");
         let none = None::<&str>;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
         ["/run", "/var/lib", "/var/log"].iter().for_each(|dir| mount_tmpfs(dir, "mode=755"));
-        // The agent then uses CNI directories of its own.
+        // With these directories read-only, the agent uses its own CNI directories.
         ["/etc/cni", "/opt/cni"].iter().for_each(|dir| mount_tmpfs(dir, "ro"));
         mount_tmpfs(VOLUME, "mode=777");
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SHARED, none).unwrap();
@@ -118,8 +121,7 @@ pub fn written(pod: &str) -> String {
     fs::read_to_string(Path::new(VOLUME).join(pod)).unwrap_or_default()
 }
 
-/// How often a [`WRITER`] has been started. Panics if a run has written after the start of the
-/// next.
+/// Returns how often a [`WRITER`] has been started. Panics if two runs overlap.
 pub fn count_runs(pod: &str) -> usize {
     let text = written(pod);
     let mut runs: Vec<&str> = text.lines().collect();

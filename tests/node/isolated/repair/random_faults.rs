@@ -1,5 +1,5 @@
-//! Shims, containerd and the agent are killed at random moments, and the node's disk fills up,
-//! while pods are created and deleted.
+//! Kills shims, containerd and the agent at random moments, and fills the node's disk, while pods
+//! are created and deleted.
 //!
 //! `KONTIKI_NODE_KILLS` sets the number of kills, and `KONTIKI_NODE_KILLS_SEED` repeats the faults
 //! and pauses of a run.
@@ -23,7 +23,7 @@ use super::node::{
 
 const MAX_PODS: usize = 6;
 const MAX_PAUSE_MS: u64 = 1000;
-/// After this many kills, the node must run its pods again.
+/// After each series of this many kills, the test checks that the node runs its pods again.
 const CHECK_EVERY: u64 = 10;
 const DISK: &str = "/run/disk";
 const FILLER: &str = "/run/disk/filler";
@@ -78,7 +78,7 @@ async fn wait_until_empty(node: &Node) {
     .await;
 }
 
-/// Returns whether the chosen process was running.
+/// Kills a randomly chosen process. Returns whether that process was running.
 fn kill_one(node: &Node, random: &SeededRandom) -> bool {
     let choice = random.below(3);
     let idx = random.bits() as usize;
@@ -91,8 +91,8 @@ fn kill_one(node: &Node, random: &SeededRandom) -> bool {
     !pids.is_empty() && kill(pids[idx % pids.len()], Signal::SIGKILL).is_ok()
 }
 
-/// Starts the agent whenever it has ended, as its systemd unit does. It also exits by itself if
-/// containerd is killed in each of its first starts.
+/// Restarts the agent whenever it has ended, as its systemd unit does. The agent also exits by
+/// itself if containerd is killed during each of its first starts.
 async fn supervise_agent(node: &Node) -> Infallible {
     loop {
         if node.cluster.process(NAME).pid().is_none() {
@@ -119,7 +119,7 @@ async fn churn_with_faults(node: &Node) {
     let random = SeededRandom::new(seed);
     let pause = || sleep(Duration::from_millis(random.below(MAX_PAUSE_MS)));
     let script = format!("{WRITER} # {}", node.run.display());
-    // The first pod creates what all later ones share.
+    // The first pod creates the resources that all later pods share.
     node.create("first", "Always", &script).await;
     wait_for_runs("first", 1).await;
     node.delete("first").await;
@@ -139,7 +139,8 @@ async fn churn_with_faults(node: &Node) {
         if current.len() > MAX_PODS {
             node.delete(&current.pop_front().unwrap().0).await;
         }
-        // Checked here too, so that the end of the agent's log still names the cause.
+        // Check in every round, so that on a failure the end of the agent's log still shows the
+        // cause.
         assert_store_is_kept(node);
         pause().await;
         let fills_disk = random.below(6) == 0;

@@ -13,7 +13,8 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 /// Label combinations per family. Further ones share one series, whose label values are all
 /// `others`.
 const MAX_SERIES: usize = 2048;
-/// Further series, for the namespaces that have fewer than `NAMESPACE_SHARE`.
+/// Extra series beyond `MAX_SERIES`. Only namespaces with fewer than `NAMESPACE_SHARE` series may
+/// use them.
 const RESERVED_SERIES: usize = 1024;
 const NAMESPACE_SHARE: usize = 128;
 

@@ -1,6 +1,5 @@
-//! Which certificates a bundle makes us trust.
-//! `scripts/checks/differential` asks kube-apiserver about the
-//! same cases.
+//! Tests which server certificates are trusted with a given CA bundle.
+//! `scripts/checks/differential` runs the same cases against kube-apiserver.
 
 use std::time::Duration;
 
@@ -146,6 +145,6 @@ fn unusable_entries_of_a_bundle_leave_the_others_usable() {
     let bundle = format!("a comment\n{broken}{previous}{}", root.pem());
     assert_eq!(verify(&bundle, &[&server]), Ok(()));
     assert_eq!(verify(&bundle.replace('\n', "\r\n"), &[&server]), Ok(()));
-    // An operator's own configuration is checked when it is set.
+    // A bundle from the operator's own configuration is rejected as soon as it is set.
     assert!(Trust::from_pem(&bundle).is_err());
 }

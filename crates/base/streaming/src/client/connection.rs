@@ -20,8 +20,9 @@ use crate::spdy::{self, Disconnected, Event, Reader, Sender, StreamId};
 
 /// How long the server may take to accept the streams.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Servers close idle connections, and a ping counts as activity. None is sent while output is
-/// waiting to be read: the server may have closed its socket, and would discard the rest.
+/// How often the client pings the server, which would otherwise close an idle connection. No ping
+/// is sent while output is waiting to be read. The server may have closed its socket by then, and a
+/// ping would make it discard the remaining output.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The pings of a client have odd IDs.
 const PING_ID: u32 = 1;
@@ -172,7 +173,7 @@ impl<'a> Receiver<'a> {
             };
             let event = event
                 .map_err(|error| failure(format!("failed to read the streams: {error}")))?
-                .ok_or_else(|| failure("the connection was closed before its streams had ended"))?;
+                .ok_or_else(|| failure("the connection was closed before all streams had ended"))?;
             match event {
                 Event::Reply(stream) => self.accept(stream),
                 Event::Data { stream, data, is_last } => {

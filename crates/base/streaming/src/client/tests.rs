@@ -119,7 +119,7 @@ async fn lost_connection_and_refused_stream_are_errors() {
     server.accept(4).await;
     server.write(1, &EXIT_STATUS[..9]).await;
     drop(server);
-    let lost = "the connection was closed before its streams had ended";
+    let lost = "the connection was closed before all streams had ended";
     assert_eq!(collect(tunnel).await, [Err(lost.into())]);
 
     let (io, server) = Server::start();

@@ -152,7 +152,8 @@ impl Connection {
                     None => break None,
                 }
             };
-            // The tunnel counts against its limits for as long as it carries input.
+            // Keep the tunnel's output, so that the tunnel still counts against the limit of
+            // tunnels while it carries input.
             self.finish(failure).await.map(|()| from_node)
         };
         forward_input(from_client, to_node, outbound).await;

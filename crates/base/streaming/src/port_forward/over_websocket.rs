@@ -101,7 +101,8 @@ async fn connection(
     let error = data + 1;
     for channel in [data, error] {
         let port_bytes = Bytes::copy_from_slice(&port.to_le_bytes());
-        // If this fails, the client has closed the WebSocket, but may have sent data before.
+        // If this fails, the client has closed the WebSocket. Continue anyway, because the client
+        // may have sent data before closing.
         let _ = message_tx.send((channel, port_bytes)).await;
     }
     let (to_node, mut from_node) = match pod.dial(port).await {
@@ -120,7 +121,8 @@ async fn connection(
             };
             message_tx.send(message).await.ok()?;
         }
-        // The tunnel counts against its limits for as long as it carries input.
+        // Keep the tunnel's output, so that the tunnel still counts against the limit of tunnels
+        // while it carries input.
         Some(from_node)
     };
     forward_input(from_client, to_node, outbound).await;

@@ -33,7 +33,8 @@ pub async fn run(
         let Some(streams) = wait_for_streams(dialect, streams).await else {
             return tracing::debug!("timed out waiting for a SPDY client to open its streams");
         };
-        // An ended tunnel is kept, because the connection counts against the limit of tunnels.
+        // Keep the tunnel after its output has ended, so that the client's connection still counts
+        // against the limit of tunnels.
         let sent = to_client(sender, dialect, &mut from_node, streams).await;
         let _kept = sent.is_ok().then_some(from_node);
         std::future::pending().await

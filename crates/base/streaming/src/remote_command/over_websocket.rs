@@ -16,10 +16,12 @@ use crate::resize::ResizeDecoder;
 use crate::websocket::channels::{self, ChannelEvent};
 use crate::websocket::{ChannelReader, ControlFrame, Reader, Writer, code};
 
-/// kubectl gives up when it has read no pong for a minute. But its pings wait behind input that the
-/// process has not read, and the replies behind output that the user has not read. So clients of v5
-/// get unsolicited pongs (RFC 6455, 5.5.3): at this interval, and after each `PONG_BYTES` of
-/// output.
+/// Clients of protocol v5 get an unsolicited pong (RFC 6455, 5.5.3) at this interval, and after
+/// each `PONG_BYTES` of output.
+///
+/// kubectl gives up when it has read no pong for a minute, and replies to its pings can take
+/// longer. A ping waits behind input that the process has not read, and the reply waits behind
+/// output that the user has not read.
 const PONG_INTERVAL: Duration = Duration::from_secs(20);
 const PONG_BYTES: usize = 128 << 10;
 
@@ -75,8 +77,9 @@ async fn from_client<R: AsyncRead + Unpin>(
     let _ = control_tx.send(ControlFrame::Close(close)).await;
 }
 
-/// Returns the tunnel unless a write has failed, because the connection has to count against the
-/// limit of tunnels until the client closes it.
+/// Sends the command's output to the client. Returns the tunnel unless a write has failed. The
+/// caller keeps the tunnel, so that the connection counts against the limit of tunnels until the
+/// client closes it.
 async fn to_client<W: AsyncWrite + Unpin>(
     mut writer: Writer<W>,
     dialect: Dialect,

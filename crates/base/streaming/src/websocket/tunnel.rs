@@ -65,7 +65,7 @@ async fn wrap_in_messages<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
     }
     writer.shutdown().await;
-    // The inner protocol may still have input to pass on.
+    // Keep reading, because the inner protocol may still be forwarding the client's input.
     let _ = discard(inner).await;
 }
 

@@ -1,6 +1,7 @@
 //! `kontiki config`: shows and changes the settings of the cluster.
 //!
-//! The replicas validate the values and report their sources, so this command knows neither.
+//! The replicas validate the values, and report where each value comes from. This command only
+//! sends the changes and prints the reports.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +19,7 @@ use kontiki_io::{files, output};
 use kontiki_settings::{BACKUP_CREDENTIALS, NAME, NAMESPACE, secret_keys, trimmed};
 use serde_json::{Value, json};
 
-/// A table shows this many characters of a value. `get` prints all of it.
+/// The maximum number of characters of a value in a table. `get` prints the whole value.
 const MAX_SHOWN_CHARS: usize = 64;
 
 #[derive(Debug, clap::Args)]
@@ -33,7 +34,7 @@ pub struct Args {
 enum Action {
     /// List the value in effect and the source of each setting
     List {
-        /// Show this replica only, including the keys of its machine
+        /// Show only this replica, including its machine-specific settings
         #[arg(long, value_name = "NAME")]
         replica: Option<String>,
         #[command(flatten)]
@@ -43,13 +44,13 @@ enum Action {
     Get {
         /// Name of the setting
         key: String,
-        /// Show this replica only, including the keys of its machine
+        /// Show only this replica, including its machine-specific settings
         #[arg(long, value_name = "NAME")]
         replica: Option<String>,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Set values for the whole cluster, which apply without a restart
+    /// Set values for the whole cluster, without restarting the replicas
     Set {
         /// Settings and their values
         #[arg(value_name = "KEY=VALUE", required_unless_present = "from_file")]
@@ -60,7 +61,7 @@ enum Action {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Remove values, so that the replicas' files or the defaults apply again
+    /// Remove values, so that the replicas' config files or the defaults apply again
     Unset {
         /// Names of settings; `backup` stands for all keys that begin with `backup.`
         #[arg(value_name = "KEY", required = true)]
@@ -75,8 +76,8 @@ type Changes = BTreeMap<String, Option<String>>;
 
 pub async fn run(args: Args) -> Result<()> {
     let client = Client::new(args.kubeconfig.load_with_failover().await?)?;
-    // All requests share one connection, so writes go to a replica that has reported its settings.
-    // One of an earlier release could accept a key without knowing it.
+    // Use one connection for all requests, so that writes go to the replica that has just reported
+    // its settings. A replica of an earlier release could accept a key that it does not know.
     let mut connection = client.connect().await?;
     let settings = Settings::get(&mut connection).await?;
     let (changes, format) = match args.action {
@@ -94,21 +95,26 @@ pub async fn run(args: Args) -> Result<()> {
     }
     write(&mut connection, changes.clone()).await?;
     let settings = Settings::get(&mut connection).await;
-    let settings = settings.context("the change is stored, but its effect cannot be shown")?;
+    let settings =
+        settings.context("the change was stored, but reading the new settings failed")?;
     print_keys(&settings, |key| changes.contains_key(key), format)
 }
 
-/// Leaves only one replica, with its machine's keys among the others.
+/// Keeps only the replica `name`, if one is given, and adds that replica's machine-specific
+/// settings to its list of cluster settings.
 fn select(mut settings: Settings, name: Option<&str>) -> Result<Settings> {
     let Some(name) = name else {
         return Ok(settings);
     };
     settings.replicas.retain(|replica| replica.name == name);
-    let unknown = || format!("there is no replica {name:?}; `kontiki member list` shows them");
+    let unknown =
+        || format!("there is no replica {name:?}. Run `kontiki member list` to see the replicas.");
     let replica = settings.replicas.first_mut().with_context(unknown)?;
     match replica.state {
         ReplicaState::Reported => replica.cluster.append(&mut replica.machine),
-        ReplicaState::Outdated => bail!("the release of {name} does not report its settings"),
+        ReplicaState::Outdated => {
+            bail!("replica {name} runs an earlier release, which does not report its settings")
+        }
         ReplicaState::Unreachable => bail!("the replica {name} does not answer"),
     }
     Ok(settings)
@@ -122,19 +128,22 @@ fn assignments(values: &[String], from_files: &[String]) -> Result<Changes> {
             .context("expected KEY=VALUE or --from-file KEY=FILE, with an equals sign")?;
         ensure!(
             is_file || key != BACKUP_CREDENTIALS,
-            "other users of this machine can read arguments; use --from-file {key}=FILE"
+            "other users of this machine can read command-line arguments. Use --from-file \
+             {key}=FILE to keep this value secret."
         );
         let value = if is_file { files::read(Path::new(text))? } else { text.to_owned() };
         ensure!(
             !trimmed(&value).is_empty(),
-            "the value of {key} is empty; to remove it, run `kontiki config unset {key}`"
+            "the value of {key} is empty. To remove the setting, run `kontiki config unset \
+             {key}`."
         );
         ensure!(changes.insert(key.to_owned(), Some(value)).is_none(), "{key} is given twice");
     }
     Ok(changes)
 }
 
-/// Expands each name to the keys below it. An unknown name stays, so that it is reported.
+/// Expands each name to the keys that it is a prefix of, such as `backup` to `backup.to`. An
+/// unknown name is kept, so that it is later reported as an error.
 fn removals(settings: &Settings, names: &[String]) -> Changes {
     let known = settings.by_key();
     let mut changes = Changes::new();
@@ -155,28 +164,29 @@ fn is_machine_key(settings: &Settings, key: &str) -> bool {
 }
 
 fn unknown_key(key: &str) -> String {
-    format!("unknown setting {key:?}; `kontiki config list` shows them all")
+    format!("unknown setting {key:?}. Run `kontiki config list` to see all settings.")
 }
 
 fn ensure_settable(settings: &Settings, key: &str) -> Result<()> {
     ensure!(
         !is_machine_key(settings, key) && !ServerConfig::default().shared().contains_key(key),
-        "{key} can only be set in a replica's config file (docs/operate/settings.md)"
+        "{key} can only be set in a replica's config file. See `kontiki help operate/settings`."
     );
     ensure!(settings.by_key().contains_key(key), unknown_key(key));
     Ok(())
 }
 
-/// A merge of `data` into the ConfigMap or into a Secret.
+/// One write request: merges `data` into the settings' ConfigMap or into a Secret.
 struct Write {
-    /// The settings that it changes, for messages.
+    /// The names of the settings that this write changes, for use in messages.
     keys: String,
     resource: &'static str,
     name: &'static str,
     data: Value,
 }
 
-/// A Secret exists as long as the ConfigMap may need it: it is written first and deleted last.
+/// Stores the changes. Secrets are written before the ConfigMap and deleted after it, so that the
+/// ConfigMap never depends on a missing Secret.
 async fn write(connection: &mut Connection, mut changes: Changes) -> Result<()> {
     let mut writes = Vec::new();
     let mut deleted = Vec::new();
@@ -203,17 +213,19 @@ async fn write(connection: &mut Connection, mut changes: Changes) -> Result<()> 
     Ok(())
 }
 
-/// Writes all objects, or none if one of them is refused. Dry runs find that out first.
+/// Writes all objects. Dry runs come first, so that nothing is written if any object would be
+/// refused.
 async fn write_all(connection: &mut Connection, writes: &[Write]) -> Result<()> {
-    // A bucket is refused without an access key, so the first one must precede the dry runs. It is
-    // removed again if they fail.
+    // The dry run of a backup bucket is refused if no access key is stored. So if there is no key
+    // yet, the new key is stored before the remaining dry runs, and is removed again if one of them
+    // fails.
     let mut first_key = None;
     if writes.len() > 1 {
         for write in writes {
             let response = merge(connection, write, "?dryRun=All").await?;
             if let Err(error) = response.check() {
                 if let Some(name) = first_key {
-                    let left = || format!("{error:#}; only {BACKUP_CREDENTIALS} was set");
+                    let left = || format!("only {BACKUP_CREDENTIALS} was set ({error:#})");
                     delete_secret(connection, name).await.with_context(left)?;
                 }
                 return Err(error);
@@ -251,12 +263,12 @@ async fn merge(connection: &mut Connection, write: &Write, query: &str) -> Resul
     let mut response = connection.send("PATCH", &path, patch.clone().into()).await?;
     if response.code == 404 {
         if data.as_object().is_some_and(|it| it.values().all(Value::is_null)) {
-            // The keys to remove are absent already.
+            // The object does not exist, so the keys to remove are already absent.
             return Ok(Response { code: 200, ..response });
         }
         let object = json!({ "metadata": { "name": name }, "data": data }).to_string();
         response = connection.send("POST", &format!("{collection}{query}"), object.into()).await?;
-        // Somebody else has just created it.
+        // Another client has just created the object, so patch it.
         if response.code == 409 {
             response = connection.send("PATCH", &path, patch.into()).await?;
         }
@@ -272,7 +284,10 @@ fn finish(response: &Response) -> Result<()> {
 fn print_value(settings: &Settings, key: &str, format: FormatArgs) -> Result<()> {
     let keys = settings.by_key();
     let Some(rows) = keys.get(key) else {
-        ensure!(!is_machine_key(settings, key), "{key} belongs to a machine; add --replica NAME");
+        ensure!(
+            !is_machine_key(settings, key),
+            "{key} is set separately on each machine. Add --replica NAME to select a replica."
+        );
         bail!(unknown_key(key));
     };
     let value = &rows[0].setting.value;
@@ -333,7 +348,8 @@ fn source(row: &Row<'_>, names_replicas: bool) -> String {
     text
 }
 
-/// A change can cause a problem at another key, so those of all keys are printed.
+/// Prints the problems of all keys, because a change of one key can cause a problem with another
+/// key.
 fn warn_of_problems(settings: &Settings, is_shown: impl Fn(&str) -> bool) {
     for (key, rows) in settings.by_key() {
         for row in &rows {

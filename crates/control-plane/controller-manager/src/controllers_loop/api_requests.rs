@@ -15,8 +15,8 @@ use crate::ApiClient;
 
 /// The maximum number of requests in flight.
 const MAX_IN_FLIGHT: usize = 256;
-/// A namespace may have this many requests in flight for each free slot, which is three quarters of
-/// what the others leave.
+/// A namespace may have this many requests in flight for each free slot. One namespace can
+/// therefore use three quarters of the slots that the other namespaces leave.
 const MAX_HELD_PER_FREE: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long responses are cached. This is longer than any controller considers them fresh.

@@ -1,8 +1,8 @@
-//! Keeps a rollout from outrunning its endpoints.
+//! Keeps a rollout from deleting old pods before the new pods receive traffic.
 //!
-//! A plan that deletes pods waits until their Services have been reconciled once more. The pods
-//! that the plan counts on are then in the EndpointSlices before any old pod is told to stop. A
-//! failed reconcile ends the wait too, so that a rejected slice does not stop rollouts for ever.
+//! A plan that deletes pods waits until the Services of those pods have been reconciled once more.
+//! The replacement pods are then in the EndpointSlices before any old pod is told to stop. A failed
+//! reconcile also ends the wait, so that a rejected EndpointSlice does not block rollouts forever.
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -14,7 +14,8 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 use super::WorkItem;
 use super::pipeline::Priority;
 
-/// Dropping a sender ends the wait of its receiver.
+/// The waiting plans, by the key that they wait for. Dropping a sender wakes the plan that holds
+/// its receiver.
 #[derive(Default)]
 pub(super) struct Barriers {
     queued: HashMap<WorkItem, Vec<Sender<Infallible>>>,
@@ -22,8 +23,8 @@ pub(super) struct Barriers {
 }
 
 impl Barriers {
-    /// Completes when the next reconcile of a key has ended. One that is in progress does not
-    /// count, because it has read an older snapshot.
+    /// Returns a receiver that completes when the next reconcile of `item` has ended. A reconcile
+    /// that is already running does not count, because it uses an older snapshot.
     pub(super) fn after_next(&mut self, item: WorkItem) -> Receiver<Infallible> {
         let (sender, receiver) = oneshot::channel();
         self.queued.entry(item).or_default().push(sender);
@@ -39,7 +40,7 @@ impl Barriers {
     }
 }
 
-/// The keys for which the plan of `item` has to wait.
+/// Returns the keys that must be reconciled before the plan of `item` is proposed.
 pub(super) fn prerequisites(view: &View<'_>, item: &WorkItem, plan: &Plan) -> BTreeSet<WorkItem> {
     if Priority::of(item) == Priority::Routing {
         return BTreeSet::new();

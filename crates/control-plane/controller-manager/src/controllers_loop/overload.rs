@@ -1,8 +1,8 @@
-//! What the loop does when it has more work than time: new rollouts wait, Events give way, and a
-//! metric tells the health checks.
+//! Handles overload of the controllers: delays new rollouts, throttles Events, and exports the
+//! queue delay as a metric for the health checks.
 //!
-//! Each step of a rollout waits for its pods, so the number of rollouts in progress bounds the work
-//! in every queue, also those of the scheduler and the nodes.
+//! Each step of a rollout waits for its pods. Limiting the number of rollouts in progress therefore
+//! limits the work in every queue, including the queues of the scheduler and the nodes.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -18,20 +18,20 @@ use crate::queue::WorkQueue;
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// New rollouts wait while the oldest key of a queue has waited for longer than this.
 const MAX_QUEUE_DELAY: Duration = Duration::from_millis(500);
-/// How many rollouts may begin between two checks. Most of their work only comes later, so the
-/// delay cannot stop a burst in time.
+/// How many rollouts may begin between two checks. A rollout causes most of its work later, so the
+/// queue delay alone would rise too late to stop a burst.
 const ROLLOUTS_PER_CHECK: usize = 16;
-/// One rollout begins in each such period, however long the queues are.
+/// At least one rollout begins in each period of this length, however long the queues are.
 const STARVATION_PERIOD: Duration = Duration::from_secs(1);
-/// Events give way while any work has waited for this long. A short burst loses none.
+/// Events are throttled while any work has waited for this long, so a short burst loses no Events.
 const THROTTLE_DELAY: Duration = Duration::from_secs(10);
 
-/// Times are readings of the loop's monotonic clock.
+/// Limits how fast new rollouts begin. All times are readings of the loop's monotonic clock.
 pub(super) struct Rollouts {
     waiting: WorkQueue<WorkItem>,
-    /// The keys whose turn has come, until they are reconciled.
+    /// The keys that may now begin their rollouts, but have not been reconciled yet.
     released: HashSet<WorkItem>,
-    /// How many more may begin before the next check.
+    /// How many more rollouts may begin before the next check.
     n_allowed: usize,
     released_at: Duration,
     next_check: Duration,
@@ -51,7 +51,8 @@ impl Rollouts {
         }
     }
 
-    /// Whether a plan has to be dropped. Its key is then queued again when its turn has come.
+    /// Whether the plan begins a rollout that has to wait. If so, the caller drops the plan, and
+    /// the key is queued again when the rollout may begin.
     pub(super) fn defers(&mut self, item: &WorkItem, plan: &Plan) -> bool {
         if self.released.remove(item) || !plan.begins_rollout {
             return false;
@@ -68,7 +69,7 @@ impl Rollouts {
         (self.was_behind || self.waiting.has_ready()).then_some(self.next_check)
     }
 
-    /// The keys whose turn has come.
+    /// Returns the waiting keys whose rollouts may begin now.
     fn release(&mut self, queue_delay: Duration, now: Duration) -> Vec<WorkItem> {
         let n_allowed = if queue_delay <= MAX_QUEUE_DELAY {
             ROLLOUTS_PER_CHECK
@@ -88,7 +89,7 @@ impl Rollouts {
     }
 }
 
-/// A replica that no longer leads is not behind.
+/// Resets the metrics, because a replica that is no longer the leader has no backlog.
 impl Drop for Rollouts {
     fn drop(&mut self) {
         METRICS.controller_delay_seconds.set(0);

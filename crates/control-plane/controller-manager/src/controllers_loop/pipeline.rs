@@ -1,5 +1,6 @@
-//! The work of one priority, from its queue to its proposals. The controllers that route traffic
-//! have a pipeline of their own, so that they never wait for room behind rollouts.
+//! A pipeline holds the work of one priority, from its queue to its proposals in flight. The
+//! controllers that route traffic have a separate pipeline, so that they never wait behind
+//! rollouts.
 
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
@@ -14,7 +15,7 @@ use crate::queue::{MAX_BLOCKED_PER_NAMESPACE, WorkQueue};
 /// The maximum number of proposals in flight.
 const MAX_IN_FLIGHT: usize = 4;
 /// The maximum number of plans that wait for admission, which may call slow webhooks. One namespace
-/// can take half of them, because its last batch may exceed its limit.
+/// can fill at most half of this: its own limit, plus one batch by which it may exceed that limit.
 pub(super) const MAX_ADMITTING: usize = 2 * (MAX_BLOCKED_PER_NAMESPACE + BATCH_SIZE);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,9 +32,10 @@ impl Priority {
 
 pub(super) struct Pipeline {
     pub(super) queue: WorkQueue<WorkItem>,
-    /// The plans that wait for a webhook, or for the endpoints of the pods that they delete.
+    /// The plans that wait for a webhook, or for the Services of the pods that they delete (see
+    /// `barriers`).
     pub(super) admitting: FuturesUnordered<BoxFuture<'static, Prepared>>,
-    /// The plans that have waited, and are yet to be proposed.
+    /// The plans that have finished waiting, but have not been proposed yet.
     pub(super) admitted: VecDeque<Prepared>,
     pub(super) in_flight: FuturesUnordered<BoxFuture<'static, Outcome>>,
 }
@@ -91,8 +93,8 @@ impl Pipelines {
         self.0.iter().map(|it| &it.queue)
     }
 
-    /// Waits until a plan has been admitted or a proposal has finished, and returns the outcome of
-    /// the latter. It is safe to cancel.
+    /// Waits until a plan has been admitted or a proposal has finished. Returns the outcome if a
+    /// proposal has finished. This method is cancel safe.
     pub(super) async fn advance(&mut self) -> Option<Outcome> {
         let [routing, normal] = &mut self.0;
         tokio::select! {

@@ -1,4 +1,4 @@
-//! Proposes prepared plans, and ends the processing of their keys by the results.
+//! Proposes prepared plans. When the results arrive, marks the key of each plan as done or failed.
 
 use std::time::Duration;
 
@@ -36,11 +36,12 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let item = prepared.item;
         let mut committed = prepared.committed;
         let component = CONTROLLERS[item.0].name();
-        // Rejected creates are reported by events. Other rejections would go unnoticed.
+        // A rejected create is reported by an Event. Log the other rejections, which would go
+        // unnoticed otherwise.
         if let Some(status) = committed.rejections.first()
             && committed.failure_events.is_empty()
         {
-            tracing::warn!(controller = component, key = ?item.1, error = status.message, "write rejected; it will be retried");
+            tracing::warn!(controller = component, key = ?item.1, error = status.message, "a controller's write was rejected and will be retried");
         }
         std::mem::take(&mut committed.failure_events)
             .into_iter()
@@ -88,7 +89,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let results = match outcome.results {
             Ok(results) => results,
             Err(error) => {
-                tracing::debug!(%error, "failed to commit the writes of controllers; they will be retried");
+                tracing::debug!(%error, "failed to commit the controllers' writes. They will be retried.");
                 for plan_ops in outcome.members {
                     self.finish(&plan_ops.item, false, now);
                 }

@@ -51,8 +51,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
     }
 
-    /// Sleeps until something changes, a deadline is reached, or a proposal is finished, unless the
-    /// relist or a pipeline can continue.
+    /// Sleeps until something changes, a deadline is reached, or a proposal finishes. Does not
+    /// sleep if the relist or a pipeline has work to do.
     async fn wait_for_change(&mut self) -> Option<Ended> {
         let now = self.options.clock.monotonic();
         let resumes_at = Some(self.relist.resumes_at).filter(|at| *at > now);
@@ -63,7 +63,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             self.can_relist(now) || self.pipelines.0.iter().any(Pipeline::can_proceed);
         tokio::select! {
             biased;
-            // A busy pipeline is always ready, so it must not come before these two.
+            // These two branches come first. A busy pipeline is always ready, and would starve
+            // them.
             Some((request, body)) = self.api_requests.next() => self.handle_response(request, body),
             () = self.events.settled() => {}
             outcome = self.pipelines.advance() => return self.handle_results(outcome?),

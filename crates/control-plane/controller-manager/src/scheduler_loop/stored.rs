@@ -54,7 +54,7 @@ impl kontiki_scheduler::Object for StoredObject<'_> {
     fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         let typed = self.0.typed();
         if let Err(error) = &typed {
-            tracing::warn!(%error, key = ?self.0.key, "an object cannot be decoded; the scheduler uses its previous state");
+            tracing::warn!(%error, key = ?self.0.key, "an object cannot be decoded, so the scheduler uses the object's previous state");
         }
         typed.ok()
     }
@@ -73,7 +73,7 @@ impl PodSource for StoredPod {
         match kontiki_base::json::from_slice::<PartialPod>(&self.0.json_without_managed_fields()) {
             Ok(pod) => Some(pod.shared()),
             Err(error) => {
-                tracing::warn!(%error, key = ?self.0.key, "a pod cannot be decoded; the scheduler skips this revision");
+                tracing::warn!(%error, key = ?self.0.key, "a pod cannot be decoded, so the scheduler skips this revision of the pod");
                 None
             }
         }

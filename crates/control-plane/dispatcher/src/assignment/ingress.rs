@@ -1,13 +1,13 @@
-//! Routes and certificates that nodes need to serve Ingresses and Gateways. They are computed once
-//! for all sessions.
+//! Computes the routes and certificates that nodes need to serve Ingresses and Gateways. They are
+//! computed once for all sessions.
 //!
-//! A node gets derived objects under pseudo-resources, not the Ingresses and Secrets themselves. A
-//! Secret that one of its pods also refers to is therefore assigned and removed independently. Of a
-//! Secret for basic authentication, which must be in the namespace of its Ingress, a node gets only
-//! the password hashes, as part of the routes.
+//! A node gets derived objects under pseudo-resources, not the Ingresses and Secrets themselves. If
+//! a pod on the node uses the same Secret, that Secret is assigned and removed independently. A
+//! Secret for basic authentication must be in the namespace of its Ingress. The node gets only the
+//! password hashes from that Secret, as part of the routes.
 //!
-//! A change of Ingresses or Secrets only recomputes what follows from them. After any other
-//! relevant change, everything is collected again and compared with the previous result.
+//! When Ingresses or Secrets change, only the objects derived from them are recomputed. After any
+//! other relevant change, everything is recomputed and compared with the previous result.
 
 mod desired;
 
@@ -117,7 +117,7 @@ impl IngressRoutes {
         let snapshot = self.store.snapshot();
         let ingresses = state.ingresses.update(&snapshot);
         let has_changed = state.gateway_api.update(&snapshot) || self.other_inputs_changed(state);
-        let secrets = self.changed_since(SECRETS, state.revision).filter(|_| !has_changed);
+        let secrets = if has_changed { None } else { self.changed_since(SECRETS, state.revision) };
         let desired = &mut state.desired;
         let changes = secrets
             .and_then(|secrets| desired.update(&snapshot, &state.ingresses, &ingresses, secrets))
@@ -129,8 +129,8 @@ impl IngressRoutes {
         }
     }
 
-    /// Whether an IngressClass or the settings have changed, or a ConfigMap that nodes get a part
-    /// of.
+    /// Whether an IngressClass, the settings, or a ConfigMap whose content is sent to nodes has
+    /// changed.
     fn other_inputs_changed(&self, state: &RouteState) -> bool {
         let is_relevant = |key: &Key| {
             key.resource == INGRESS_CLASSES
@@ -142,7 +142,8 @@ impl IngressRoutes {
         })
     }
 
-    /// `None` if there were too many changes to tell.
+    /// Returns the keys of `resource` that have changed since `revision`, or `None` if there were
+    /// too many changes to list.
     fn changed_since(&self, resource: &ResourceId, revision: Revision) -> Option<Vec<Key>> {
         let events = self.store.events_since(resource, revision, limits::WATCH_BATCH).ok()?;
         let keys = events.iter().map(|event| event.object.key.clone());

@@ -6,7 +6,8 @@ use kontiki_base::resources::PERSISTENT_VOLUMES;
 use kontiki_state::{Object, Snapshot};
 use kontiki_volume_copies::{UNCHECKED, awaits_check};
 
-/// The JSON of an assigned object, with a mark if it is such a volume.
+/// Returns the JSON of an assigned object. A local volume that must not be mounted yet gets the
+/// annotation `UNCHECKED`.
 pub(super) fn marked_json(object: &Object, snapshot: &Snapshot) -> Bytes {
     if object.key.resource == PERSISTENT_VOLUMES
         && let Ok(volume) = object.typed::<PersistentVolume>()

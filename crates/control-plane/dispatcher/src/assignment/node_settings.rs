@@ -40,7 +40,9 @@ impl SentSettings {
     pub(crate) fn diff(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
         let [settings, addresses, secret] = keys().map(|key| snapshot.get(&key));
         let mut settings = settings.map_or_else(Bytes::new, |object| node_json(&object));
-        if let Some(addresses) = addresses.filter(|_| !settings.is_empty()) {
+        if let Some(addresses) = addresses
+            && !settings.is_empty()
+        {
             settings = with_addresses(&settings, &addresses);
         }
         let credentials = secret.map_or_else(Bytes::new, |object| credentials_json(&object));

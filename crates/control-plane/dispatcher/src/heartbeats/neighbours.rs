@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use crate::replica::ReplicaState;
 
-/// Passes the reports that a follower has received on to the leader. It has no response.
+/// Forwards the neighbour reports that a follower has received to the leader. The method has no
+/// response.
 const FORWARD: PeerMethod<Vec<Forwarded>, ()> =
     PeerMethod::new("neighbour-reports", Codec::JSON, Codec::EMPTY);
 /// Further names of a report are ignored. Agents send at most a quarter of this.
@@ -185,7 +186,7 @@ pub(super) async fn report_to(replica: &ReplicaState, leader: ReplicaId) {
     let reports = replica.heartbeats.neighbours.take_unreported(replica.monotonic_ms());
     for chunk in reports.chunks(REPORTS_PER_CALL) {
         if let Err(error) = FORWARD.call_streaming(&*replica.peers, leader, &chunk.to_vec()).await {
-            tracing::debug!(leader, %error, "failed to pass on the reports about neighbours");
+            tracing::debug!(leader, %error, "failed to forward the nodes' reports about their neighbours to the leader");
             return;
         }
     }

@@ -55,7 +55,7 @@ pub(crate) async fn admit(replica: &ReplicaState, node: &str, machine: &str) -> 
     };
     let Ok(permit) = replica.tunnels.limiter.try_acquire(None) else {
         return Err(Status::resource_exhausted(
-            "this replica has reached its tunnel limit; try another one",
+            "this replica has reached its tunnel limit. Try another replica.",
         ));
     };
     let probe =
@@ -77,8 +77,8 @@ pub(crate) fn check(snapshot: &Snapshot, node: &str, machine: &str) -> Result<()
     });
     match &holder.0 {
         Some(holder) if holder != machine => Err(Status::already_exists(format!(
-            "the node name {node:?} is in use by another machine, {holder}; to keep this machine in the cluster, give it \
-             another --node-name and a new join token"
+            "the node name {node:?} is in use by another machine, {holder}. To keep this machine \
+             in the cluster, give it another --node-name and a new join token."
         ))),
         _ => Ok(()),
     }

@@ -43,7 +43,7 @@ fn report(writer: &NodeWriter, change: &AssignmentChange) {
     );
     let message = format!(
         "{resource} {namespace}/{name} is not in effect on nodes, because it expands to more than \
-         {} MiB; split it into smaller objects",
+         {} MiB. Split it into smaller objects.",
         RPC_MESSAGE_BYTES >> 20
     );
     events::warn(writer, involved_object(node, change), "FailedDelivery", &message);

@@ -1,9 +1,9 @@
-//! The events of all nodes that wait to be written, and the limits beyond which they are dropped.
+//! Queues the events of all nodes until they are written, and drops events when the queue is full.
 //!
-//! Slow commits are no reason to drop events: they make the
-//! next proposal larger, and so cheaper per event. `Normal` events are dropped first, so that there
-//! is still room for warnings. Beyond each limit there is a reserve, of which a namespace can only
-//! use a little, so that its flood does not silence the others.
+//! Slow commits alone do not cause drops: they make the next proposal larger, and so cheaper per
+//! event. `Normal` events are dropped first, so that there is still room for warnings. Beyond each
+//! limit there is a reserve. Each namespace can use only a small part of the reserve, so that a
+//! flood from one namespace does not silence the others.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -23,9 +23,9 @@ const MAX_NORMAL_BYTES: usize = 16 << 20;
 const MAX_BYTES: usize = 24 << 20;
 /// The limit for one node, so that a node cannot displace the events of the others.
 const MAX_NODE_BYTES: usize = 2 << 20;
-/// The size of the reserve beyond a limit is the limit divided by this.
+/// The reserve beyond a limit has the size `limit / RESERVE_DIVISOR`.
 const RESERVE_DIVISOR: usize = 8;
-/// What a namespace may add to the reserves while one batch is written.
+/// How many bytes a namespace may add to the reserves while one batch is written.
 const NAMESPACE_RESERVE_BYTES: usize = 16 * MIN_EVENT_BYTES;
 /// A batch is closed when it reaches this size.
 const BATCH_BYTES: usize = 512 * MIN_EVENT_BYTES;
@@ -42,7 +42,7 @@ pub(crate) struct EventQueue {
     reports: VecDeque<NodeEvents>,
     bytes: usize,
     bytes_by_node: HashMap<Arc<str>, usize>,
-    /// What each namespace has added to the reserves since the last batch was taken.
+    /// How many bytes each namespace has added to the reserves since the last batch was taken.
     reserve_by_namespace: HashMap<String, usize>,
     /// Whether a task is emptying the queue. Only one does, so that the repetitions of an event
     /// stay in order.

@@ -80,7 +80,7 @@ pub(crate) async fn flush(replica: &ReplicaState) {
     let idle = replica.events_idle.notified();
     let is_idle = replica.events.lock().is_idle();
     if !is_idle && timeout(FLUSH_TIMEOUT, idle).await.is_err() {
-        tracing::warn!("stopping before all events of nodes are written");
+        tracing::warn!("this replica is stopping before it has written all events from nodes");
     }
 }
 

@@ -63,7 +63,7 @@ fn find(snapshot: &Snapshot, node: &str, update: &PodStatusUpdate) -> Option<Arc
         return None;
     }
     if pod.header.field("spec.nodeName") != Some(node) {
-        tracing::warn!(node, pod = %key, "a node reported the status of another node's pod; ignoring it");
+        tracing::warn!(node, pod = %key, "ignoring a status that a node reported for another node's pod");
         return None;
     }
     Some(pod)
@@ -88,7 +88,9 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
     // values that the pod had when it arrived, which may be outdated.
     fields.retain(|field, _| !PROTECTED_POD_STATUS_FIELDS.contains(&field.as_str()));
     for kept in ["qosClass", "nominatedNodeName"].into_iter().chain(PROTECTED_POD_STATUS_FIELDS) {
-        if let Some(value) = old.get(kept).filter(|_| !fields.contains_key(kept)) {
+        if let Some(value) = old.get(kept)
+            && !fields.contains_key(kept)
+        {
             fields.insert(kept.to_owned(), value.clone());
         }
     }

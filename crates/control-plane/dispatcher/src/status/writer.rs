@@ -53,7 +53,7 @@ impl ReplicaState {
             match self.backend.propose(proposal.clone(), lane).await {
                 Ok(results) => return Some(results),
                 Err(error @ ProposeError::TooLarge) => {
-                    tracing::error!(%error, n_ops = proposal.ops.len(), "failed to write for a node");
+                    tracing::error!(%error, n_ops = proposal.ops.len(), "failed to commit the updates that a node reported");
                     return None;
                 }
                 Err(ProposeError::Stopping) => return None,

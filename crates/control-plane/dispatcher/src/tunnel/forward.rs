@@ -17,12 +17,16 @@ type Request = (String, OpenTunnel);
 const REQUEST: Codec<Request> = Codec {
     encode: |(node, message)| [node.as_bytes(), &[0], &message.encode_to_vec()].concat().into(),
     decode: |bytes| {
-        let end = bytes.iter().position(|byte| *byte == 0).ok_or("the node's name has no end")?;
+        let end = bytes
+            .iter()
+            .position(|byte| *byte == 0)
+            .ok_or("the node name in the request is not terminated by a NUL byte")?;
         let node = String::from_utf8_lossy(&bytes[..end]).into_owned();
         Ok((node, OpenTunnel::decode(&bytes[end + 1..])?))
     },
 };
-/// It has no response. A callee without the node's session refuses the call.
+/// Asks another replica to send a tunnel request to a node. The method has no response. A replica
+/// without the node's session refuses the call.
 const OPEN_TUNNEL: PeerMethod<Request, ()> = PeerMethod::new("open-tunnel", REQUEST, Codec::EMPTY);
 
 pub(crate) enum Outcome {
@@ -33,7 +37,8 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
-/// Tries the other replicas in turn.
+/// Offers the request to the other replicas in turn, to find the replica that has the node's
+/// session.
 pub(crate) async fn forward_request(
     replica: &ReplicaState,
     node: &str,

@@ -1,4 +1,4 @@
-//! Decodes an agent's messages on a tunnel, up to the one that ends it.
+//! Decodes the messages that an agent sends on a tunnel, until a message ends the tunnel.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -40,12 +40,16 @@ impl Stream for Frames {
             let message = match ready!(incoming.poll_next_unpin(cx)) {
                 Some(Ok(request)) => request.message,
                 Some(Err(error)) => break broken(error.message()),
-                None => break broken("the node's agent closed the stream before its end"),
+                None => {
+                    break broken(
+                        "the node's agent closed the stream before the stream was complete",
+                    );
+                }
             };
             let frame = match message {
                 Some(Message::Data(data)) => Frame::data(0, data),
                 Some(Message::Channel(ChannelData { channel, data, end })) => Frame {
-                    // Unknown channels are mapped to one that nobody uses.
+                    // Map an out-of-range channel to 255, which is unused.
                     channel: u8::try_from(channel).unwrap_or(u8::MAX),
                     data,
                     is_end: end,
@@ -61,10 +65,10 @@ impl Stream for Frames {
 }
 
 impl Drop for Frames {
-    /// Discards the output until the agent closes the tunnel. A process that cannot write would
-    /// never read the input that is still on its way.
+    /// Keeps discarding the output until the agent closes the tunnel. Otherwise the process could
+    /// block on a write, and never read the input that is still on its way.
     fn drop(&mut self) {
-        // Without an executor, the replica itself is ending.
+        // If there is no tokio runtime, the replica itself is shutting down.
         if let Some((mut incoming, permit)) = self.open.take()
             && tokio::runtime::Handle::try_current().is_ok()
         {

@@ -68,7 +68,8 @@ impl Service {
             let revoked = || Record::all(&snapshot).filter(|record| record.revoked.is_some());
             if is_new && revoked().count() >= MAX_REVOKED_NAMES {
                 return Err(Status::bad_request(format!(
-                    "{MAX_REVOKED_NAMES} names are revoked already; use `kontiki certificates rotate` instead"
+                    "the limit of {MAX_REVOKED_NAMES} revoked names has been reached. Use \
+                     `kontiki certificates rotate` instead."
                 )));
             }
             let record = Record {
@@ -90,7 +91,8 @@ impl Service {
                 });
             }
         }
-        let message = format!("{name:?} is being joined or revoked concurrently; try again");
+        let message =
+            format!("another request is joining or revoking {name:?} at the same time. Try again.");
         Err(Status::new(Reason::Conflict, message))
     }
 }
@@ -116,7 +118,8 @@ impl RevocationService for Service {
             }
             if own_key.is_some() && !keep_own_key {
                 return Err(Status::bad_request(format!(
-                    "revoking {name:?} would lock out the caller; set keep_own_key"
+                    "revoking {name:?} would lock out the caller. Set keep_own_key to keep your \
+                     access."
                 )));
             }
             let response = self.write(name, &context.user.name, own_key).await?;
@@ -174,7 +177,9 @@ async fn unconfirmed(consensus: &Consensus, revision: Revision) -> Vec<String> {
                 "replica {id} runs an earlier release and ignores revocations until it is upgraded"
             )
         }
-        error => format!("replica {id} enforces the revocation once it has caught up ({error})"),
+        error => {
+            format!("replica {id} will enforce the revocation once it has caught up ({error})")
+        }
     };
     confirm(consensus, revision).await.into_iter().map(describe).collect()
 }

@@ -43,7 +43,7 @@ const LIST: PeerMethod<ListProcessesRequest, ListProcessesResponse> =
     PeerMethod::new("upgrade-list", Codec::PROTOBUF, Codec::PROTOBUF);
 const CALL: PeerMethod<CallProcessRequest, ProcessResponse> =
     PeerMethod::new("upgrade-call", Codec::PROTOBUF, Codec::PROTOBUF);
-/// A last resort. `kontiki upgrade` has a shorter time limit for each of its requests.
+/// A fallback limit. `kontiki upgrade` sets a shorter time limit for each of its requests.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A replica that takes longer to list its processes is reported as `Away`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -109,7 +109,8 @@ impl Local {
         let request = call.request.unwrap_or_default();
         if process.role() != ProcessRole::Replica {
             let response = self.streams.call((process.role(), process.name), request).await;
-            return response.ok_or_else(|| CallError::Refused("it is not connected".into()));
+            return response
+                .ok_or_else(|| CallError::Refused("the process is not connected".into()));
         }
         let own = self.own.as_ref().ok_or_else(|| CallError::UnknownMethod(CALL.name().into()))?;
         let is_ready = matches!(request.action, Some(Action::GetStatus(_)))
@@ -134,8 +135,10 @@ impl Service {
     ) -> Result<Context, tonic::Status> {
         let context = self.interceptor.admin_context(method, request).await?;
         if request.metadata().contains_key("impersonate-user") {
-            let status =
-                Status::new(Reason::Forbidden, "an upgrade cannot be run by impersonation");
+            let status = Status::new(
+                Reason::Forbidden,
+                "an upgrade cannot be run while impersonating another user",
+            );
             context.audit.complete_with(Err(&status));
             return Err(to_tonic(&status));
         }
@@ -171,7 +174,7 @@ impl Service {
         let process = call
             .process
             .as_ref()
-            .ok_or_else(|| Status::bad_request("the request names no process"))?;
+            .ok_or_else(|| Status::bad_request("the request does not specify a process"))?;
         let response = CALL.call(&self.consensus, process.replica_id, call, CALL_TIMEOUT).await;
         let response: ProcessResponse = response.map_err(unavailable)?;
         if response.error.is_empty() {
@@ -199,7 +202,10 @@ fn process_of(user: &User) -> Option<(ProcessRole, String)> {
     let kinds =
         [(ProcessRole::Node, NODES, NODE_PREFIX), (ProcessRole::Gateway, GATEWAYS, GATEWAY_PREFIX)];
     kinds.into_iter().find_map(|(role, group, prefix)| {
-        let name = user.name.strip_prefix(prefix).filter(|_| user.is_in(group))?;
+        if !user.is_in(group) {
+            return None;
+        }
+        let name = user.name.strip_prefix(prefix)?;
         Some((role, name.to_owned()))
     })
 }

@@ -109,7 +109,7 @@ async fn logs_and_exec_need_the_rights_of_their_subresources() {
     assert!(error.message().contains(r#"cannot create resource "pods/exec""#), "{error}");
 }
 
-/// As many findings, with texts as long, as a leader keeps.
+/// A source whose report has the most findings and the longest texts that a leader keeps.
 struct FullReport;
 
 impl FindingsSource for FullReport {

@@ -12,8 +12,9 @@ use crate::json::text;
 use crate::objects::ObjectClient;
 
 /// The message for a cluster that supports the history but has not enabled it yet.
-pub const NOT_KEPT: &str = "this cluster keeps no history until all its replicas run a version that can, and their upgrade is \
-    finished; the leader's log names the replica that it waits for";
+pub const NOT_KEPT: &str = "this cluster keeps no history yet. History starts when all replicas \
+    run a version that supports it and their upgrade is finished. The leader's log names the \
+    replica that is not ready.";
 
 /// One change of an object, with its author and time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -140,7 +141,8 @@ async fn list_changes(objects: &ObjectClient, query: &str) -> Result<Recent> {
     // users.
     if matches!(response.code, 403 | 404) {
         bail!(
-            "this server cannot list the changes of all objects; upgrade it, or name an object as KIND/NAME"
+            "this server cannot list the changes of all objects. Upgrade the server, or name one \
+             object as KIND/NAME."
         );
     }
     let mut list = response.json()?;

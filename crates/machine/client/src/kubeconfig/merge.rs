@@ -40,7 +40,7 @@ impl MergedKubeconfig {
         }
         let name =
             context.map(str::to_owned).or(kubeconfig.current_context).with_context(|| {
-                format!("{files} has no current context; select one with --context")
+                format!("{files} has no current context. Select a context with --context.")
             })?;
         let contexts = &kubeconfig.contexts;
         let entry = contexts.iter().find(|entry| entry.name == name);
@@ -210,9 +210,13 @@ impl MergedKubeconfig {
         let problem = format!("{files}: user {name:?} has unsupported fields ({fields})");
         ensure!(
             (config.identity.is_some() || is_set("token")) && !is_set("exec"),
-            "{problem}; remove them, and use a client certificate, a token or an exec plugin"
+            "{problem}. Remove these fields, and use a client certificate, a token or an exec \
+             plugin."
         );
-        let warning = format!("{problem}; using its certificate or token instead");
+        let warning = format!(
+            "{problem}. These fields are ignored, and the user's certificate or token is used \
+             instead."
+        );
         WARNING.call_once(|| output::warn(&warning));
         Ok(())
     }

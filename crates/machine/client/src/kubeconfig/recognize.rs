@@ -62,7 +62,9 @@ fn probe_server(config: ClientConfig) -> Result<bool> {
         runtime.shutdown_background();
         from_report(&response.with_context(|| format!("no API server answers at {endpoint}"))??)
     };
-    std::thread::spawn(probe).join().map_err(|_| anyhow!("the request to its server failed"))?
+    std::thread::spawn(probe)
+        .join()
+        .map_err(|_| anyhow!("the request to the context's server failed"))?
 }
 
 fn from_report(response: &Response) -> Result<bool> {
@@ -75,7 +77,7 @@ fn from_report(response: &Response) -> Result<bool> {
     // These status codes come from an overloaded server, or from a proxy whose server is down.
     let code = response.code;
     let is_unavailable = checks.is_empty() && (code == 429 || code >= 500);
-    ensure!(!is_unavailable, "its server answers with status {code}");
+    ensure!(!is_unavailable, "the context's server answers with status {code}");
     Ok(checks.iter().any(|name| OWN_CHECKS.contains(name)))
 }
 

@@ -103,7 +103,8 @@ impl DefaultFiles {
             .and_then(|merged| recognize::is_kontiki(&merged))
             .with_context(|| {
                 format!(
-                    "cannot tell whether kubectl's current context is a Kontiki cluster; `--context {context}` uses it anyway"
+                    "cannot tell whether kubectl's current context is a Kontiki cluster \
+                     (add `--context {context}` to use it anyway)"
                 )
             })
             .map_err(|error| self.with_local_cluster_hint(error))
@@ -116,7 +117,7 @@ impl DefaultFiles {
             return error;
         }
         let local = self.local.display();
-        anyhow::anyhow!("{error:#}; for the local cluster, add `--kubeconfig {local}`")
+        anyhow::anyhow!("{error:#}. For the local cluster, add `--kubeconfig {local}`.")
     }
 
     /// Selects a context of kubectl's file. The local cluster's own file is added second if it has
@@ -159,7 +160,8 @@ impl DefaultFiles {
         files.retain(|path| may_exist(path));
         anyhow::ensure!(
             !files.is_empty(),
-            "there is no context {context:?}, because {} does not exist; run `kontiki start`, or specify a file with --kubeconfig",
+            "there is no context {context:?}, because {} does not exist. Run `kontiki start`, or \
+             specify a file with --kubeconfig.",
             self.kubectl.display()
         );
         Ok(Selection::new(files, Some(context)))

@@ -1,9 +1,10 @@
-//! Maintains a kubeconfig such as `~/.kube/config`: `up` adds its cluster to the existing
-//! ones, and `down --purge` removes it.
+//! Maintains a kubeconfig such as `~/.kube/config`: `up` adds its cluster to the existing ones, and
+//! `down --purge` removes it.
 //!
-//! This only applies to the default cluster and to named ones. Every Kontiki cluster calls its
-//! entries `kontiki`, so a name does not tell whose an entry is. Neither does a loopback address,
-//! which may be a tunnel or a gateway. Entries of other clusters are never changed.
+//! This only applies to the default cluster and to named clusters. Entries of other clusters are
+//! never changed. The name of an entry does not show which cluster it belongs to, because every
+//! Kontiki cluster calls its entries `kontiki`. A loopback address does not show it either, because
+//! the address may be a tunnel or a gateway.
 
 use std::path::Path;
 
@@ -18,11 +19,13 @@ use crate::json::{items, text};
 
 const CURRENT: &str = "current-context";
 const AUTHORITIES: &str = "certificate-authority-data";
-/// The extension that marks a cluster entry as written by `up`, so that the next cluster of that
-/// name may replace it. It repeats the address, and so expires if the user changes that.
+/// The extension that marks a cluster entry as written by `up`. The next cluster of that name may
+/// replace a marked entry. The extension repeats the server's address, so the mark becomes invalid
+/// if the user changes the address.
 const LOCAL_EXTENSION: &str = "kontiki.io/local-cluster";
-/// Appended to the name of a local cluster's context if another cluster has that name. The name of
-/// a local cluster has no dot, so the result is not the usual context of another one.
+/// Appended to the name of a local cluster's context if another cluster has that name. Names of
+/// local clusters contain no dot, so the result cannot clash with the usual context of another
+/// local cluster.
 pub(super) const FALLBACK_SUFFIX: &str = ".local";
 
 /// The names that a local cluster's context may have: the usual one, and then the fallback.
@@ -137,8 +140,9 @@ pub fn contains(file: &Path, own: &Path, context: &str) -> Result<bool> {
     Ok(has_context && has_own_cluster(&all, &own, context))
 }
 
-/// Whether another cluster than that of `own` uses one of the entries that `context` needs. kubectl
-/// merges the files, so a context may use the entries of another file.
+/// Whether an entry that `context` needs is used by a different cluster than the one in the
+/// kubeconfig `own`. All files are checked together, because kubectl merges them, and a context may
+/// use entries of another file.
 pub fn is_taken(files: &[&Path], own: &Path, context: &str) -> Result<bool> {
     let configs: Vec<Value> = files.iter().map(|file| read(file)).collect::<Result<_>>()?;
     Ok(is_taken_in(&configs, &read(own)?, context))
@@ -167,8 +171,8 @@ fn is_context_taken(config: &Value, name: &str) -> bool {
     !cluster.is_empty() && cluster != name
 }
 
-/// Whether a context of another cluster has the user that belongs to the context `name`. Entries
-/// with the same authorities, such as those for single replicas, are the same cluster.
+/// Whether a context of another cluster uses the user entry of the context `name`. Cluster entries
+/// that share a CA, such as the entries for single replicas, count as the same cluster.
 fn is_user_taken(configs: &[Value], name: &str) -> bool {
     let user = USER.replace(CONTEXT, name);
     let merged_cluster = |name: &str| {
@@ -182,8 +186,9 @@ fn is_user_taken(configs: &[Value], name: &str) -> bool {
         .any(|other| other != name && !share_authority(merged_cluster(other), merged_cluster(name)))
 }
 
-/// Whether the cluster `name` is that of `own`. The mark stands in for the authorities, because a
-/// rotation only updates the kubeconfig with which it is run.
+/// Whether the cluster entry `name` describes the same cluster as the kubeconfig `own`. An entry
+/// that is marked as local need not share a CA with `own`, because a CA rotation only updates the
+/// kubeconfig that it is run with.
 fn has_own_cluster(config: &Value, own: &Value, name: &str) -> bool {
     let entry = cluster(config, name);
     server(own, CONTEXT).is_some_and(|own| entry["server"] == own)
@@ -192,7 +197,7 @@ fn has_own_cluster(config: &Value, own: &Value, name: &str) -> bool {
 
 fn share_authority(first: &Value, second: &Value) -> bool {
     let pem = |cluster: &Value| {
-        // An entry that cannot be decoded has no authority.
+        // An entry that cannot be decoded counts as having no CA.
         let bytes = STANDARD.decode(text(&cluster[AUTHORITIES])).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     };
@@ -318,7 +323,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config");
         let own = own(dir.path(), 1);
-        // The address is that of the local cluster, as with a tunnel.
+        // The other cluster has the same address as the local cluster, as it might behind a tunnel.
         let other = |cluster: &str, context: &str, user: &str| {
             json!({
                 "current-context": context,
@@ -366,7 +371,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config");
         let own = own(dir.path(), 1);
-        // Earlier releases wrote these entries too.
+        // A plain copy has the unmarked entries that earlier releases wrote.
         std::fs::copy(&own, &file).unwrap();
         assert!(!is_taken(&[&file], &own, CONTEXT).unwrap());
         remove(&file, &own).unwrap();

@@ -43,7 +43,10 @@ impl ManifestArgs {
                     manifests.read_file(&file)?;
                 }
             } else if path.starts_with("http:") || path.starts_with("https:") {
-                bail!("-f takes no URL; use `curl -fsSL URL` and pass its output to `-f -`");
+                bail!(
+                    "-f takes no URL. Download the file with `curl -fsSL URL`, and pipe the \
+                     output to `-f -`."
+                );
             } else {
                 manifests.read_file(path)?;
             }
@@ -51,10 +54,11 @@ impl ManifestArgs {
         if manifests.objects.is_empty() {
             if !self.recursive && self.filename.iter().any(|it| it.is_dir()) {
                 bail!(
-                    "no objects found in files that end in .yaml, .yml or .json; -R also reads subdirectories"
+                    "no objects found in files that end in .yaml, .yml or .json. Add -R to read \
+                     subdirectories too."
                 );
             }
-            bail!("no objects found; specify a manifest with -f");
+            bail!("no objects found. Specify a manifest with -f.");
         }
         Ok(manifests)
     }
@@ -79,7 +83,10 @@ impl Manifests {
         let n_bytes =
             source.and_then(|it| it.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes));
         if n_bytes.with_context(|| format!("cannot read {name}"))? > MAX_FILE_BYTES {
-            bail!("{name} is larger than {} MiB; split it", MAX_FILE_BYTES >> 20);
+            bail!(
+                "{name} is larger than {} MiB. Split it into smaller files.",
+                MAX_FILE_BYTES >> 20
+            );
         }
         self.parse(&bytes, name, Limits::FILE)
     }

@@ -34,7 +34,7 @@ fn build_with(
         warnings.extend(messages.lines().map(|it| it.trim_start_matches("# Warning: ").to_owned()));
         return Ok(output.stdout);
     }
-    bail!("-k needs kubectl or kustomize, and neither is in PATH; install one of them")
+    bail!("-k needs kubectl or kustomize, and neither is in PATH. Install one of them.")
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) fn open(config: &Config) -> Result<(Disk, DataDir), StartError> {
     let open_dir = || {
         let encryptor = Encryptor::open(&config.encryption)?;
         let dir = DataDir::open(&config.data_dir, &identity)?.with_encryptor(encryptor);
-        // `maintain_reserve` tries again, and logs a failure.
+        // The error can be ignored here, because `maintain_reserve` tries again and logs a failure.
         let _ = kontiki_storage::reserve::adjust(dir.root());
         load(dir.clone()).map(|disk| (disk, dir))
     };

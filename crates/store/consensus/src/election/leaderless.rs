@@ -41,7 +41,8 @@ impl VoteState {
         reading.await.ok()
     }
 
-    /// How long the leader's lease still runs. `restart` has dealt with that of `at_start`.
+    /// How long the leader's lease still runs. A lease that has not been renewed since `at_start`
+    /// counts as expired, because the module `restart` has already handled it.
     fn remaining_lease(&self, at_start: &Self, lease: Duration) -> Duration {
         match self.updated_at {
             _ if self.is_leader => lease,

@@ -1,11 +1,11 @@
 //! Ends the lease that a restarted follower grants to a leader that no longer leads.
 //!
-//! Leases are not stored, so after a start openraft honours a whole new lease of the leader that
-//! the replica followed last. When a whole cluster restarts, that would delay its first election.
-//! The lease cannot simply be dropped, because openraft would not renew it for the rest of the
-//! term. So the replica first asks that leader whether it still leads.
+//! Leases are not stored. After a start, openraft therefore grants a full new lease to the leader
+//! that the replica followed last. When a whole cluster restarts, that lease would delay the first
+//! election. The lease cannot simply be dropped, because openraft would not renew it for the rest
+//! of the term. So the replica first asks that leader whether it still leads.
 //!
-//! Not here: anything that safety depends on. Reads do not rely on leases.
+//! Safety does not depend on this module, because reads do not rely on leases.
 
 use std::time::Duration;
 

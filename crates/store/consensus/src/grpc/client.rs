@@ -233,7 +233,9 @@ impl Transport for Client {
             match response {
                 Ok(Ok(response)) => Ok(response.into_inner().payload),
                 Ok(Err(status)) => Err(transport_error(&status)),
-                Err(_) => Err(TransportError::Lost(format!("not installed in {limit:?}"))),
+                Err(_) => Err(TransportError::Lost(format!(
+                    "the snapshot was not installed in {limit:?}"
+                ))),
             }
         }
         .boxed()

@@ -70,9 +70,10 @@ impl HandshakeFailureLog {
         tracing::warn!(
             %address,
             %error,
-            "refused a peer connection: the caller has another cluster's certificate authority and expects one of its replicas \
-             here. If this machine was reinstalled, stop this replica, empty its data directory and join that cluster again \
-             (docs/operate/replace-replica.md)"
+            "refused a peer connection: the caller has another cluster's certificate authority, \
+             and expects a replica of that cluster at this address. If this machine was \
+             reinstalled, stop this replica, empty its data directory and join that cluster \
+             again. See `kontiki help operate/replace-replica`."
         );
     }
 }

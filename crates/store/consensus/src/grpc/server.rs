@@ -49,7 +49,7 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, StartError>
     bound.map_err(|error| {
         let advice = match error.kind() {
             std::io::ErrorKind::AddrNotAvailable => {
-                "; this machine does not have that address, so correct peer-listen"
+                ". This machine does not have that address, so correct peer-listen."
             }
             _ => "",
         };

@@ -141,8 +141,9 @@ impl Addresses {
                 record(replica, announcement).await
             }
             _ => Err(MoveError::Failed(
-                "no leader has answered. A majority of the replicas must be running; if the leader is of an earlier version, \
-                 upgrade it or run `kontiki member transfer ID` with the id of an upgraded replica"
+                "no leader has answered. A majority of the replicas must be running. If the \
+                 leader runs an earlier version, upgrade it, or run `kontiki member transfer ID` \
+                 with the ID of an upgraded replica."
                     .to_owned(),
             )),
         }
@@ -209,13 +210,14 @@ impl Addresses {
             Ok(Some(health)) if health.instance == instance => match acknowledged {
                 Some(index) if health.last_index < index => {
                     return Err(MoveError::Copy(format!(
-                        "its log ends at entry {}, but replica {id} has acknowledged entry {index}",
+                        "this process's log ends at entry {}, but replica {id} has acknowledged \
+                         entry {index}",
                         health.last_index
                     )));
                 }
                 _ => return Ok(Some(old)),
             },
-            Ok(_) => "another process answers there".to_owned(),
+            Ok(_) => "another process answers at that address".to_owned(),
             Err(_) if !must_be_reachable => return Ok(Some(old)),
             Err(reason) => reason,
         };

@@ -35,7 +35,7 @@ pub(super) async fn check(replica: &Replica, change: &Change) -> Result<(), Memb
             connections(replica, &learner, &running).await?;
             if !keeps_up(replica, id).await {
                 return Err(MembershipError::Refused(format!(
-                    "replica {id} has not caught up with the leader yet; try again later"
+                    "replica {id} has not caught up with the leader yet. Try again later."
                 )));
             }
             voters.insert(id);
@@ -101,7 +101,7 @@ pub(super) async fn check_reachable_with_free_space(
     match probe::member(replica, id).await {
         Err(reason) => Err(unreachable(replica.config.replica_id, &member, &reason)),
         Ok(Some(health)) if health.is_disk_full => Err(MembershipError::Refused(format!(
-            "the disk of replica {id} is nearly full; free space there first"
+            "the disk of replica {id} is nearly full. Free some space on it first."
         ))),
         Ok(_) => Ok(()),
     }
@@ -137,7 +137,8 @@ pub(super) fn unreachable(from: ReplicaId, to: &Peer, reason: &str) -> Membershi
     let Peer { id, endpoint } = to;
     let port = endpoint.rsplit(':').next().unwrap_or_default();
     MembershipError::Refused(format!(
-        "replica {from} cannot reach replica {id} at {endpoint} ({reason}); check that replica {id} is running, that its \
-         advertise-peer is right, and that firewalls allow port {port}/tcp between the replicas"
+        "replica {from} cannot reach replica {id} at {endpoint} ({reason}). Check that replica \
+         {id} is running, that its advertise-peer is correct, and that firewalls allow port \
+         {port}/tcp between the replicas."
     ))
 }

@@ -26,9 +26,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         let Ok(term) = leading.map(|now| now.term) else {
             return;
         };
-        // The joint configuration needs majorities of the old and the new voters, so it survives
-        // fewer failures than either. Only leaders of older versions use it to add or remove one
-        // voter, and it remains if they fail between the two steps.
+        // Leave a joint configuration, which needs majorities of both the old and the new voters,
+        // and so survives fewer failures than either set. Only leaders of older versions use a
+        // joint configuration to add or remove one voter. It is left behind if such a leader fails
+        // between the two steps.
         if voter_sets(&replica).len() > 1
             && let Ok(Ok(())) = timeout(ATTEMPT_TIMEOUT, leave_joint_configuration(&replica)).await
         {
@@ -40,7 +41,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             let handover = timeout(ATTEMPT_TIMEOUT, transfer(&replica, None)).await;
             match handover.map_err(timed_out).and_then(|result| result) {
                 Ok(leader) => {
-                    tracing::warn!(leader, "handed leadership over: the disk is nearly full");
+                    tracing::warn!(
+                        leader,
+                        "handed leadership over because the disk is nearly full"
+                    );
                 }
                 Err(error) => {
                     if warned_in_term.replace(term) != Some(term) {

@@ -69,7 +69,7 @@ pub(crate) async fn member(replica: &Replica, id: ReplicaId) -> ProbeResult {
     if id == replica.config.replica_id {
         return Ok(Some(health(replica, 0)));
     }
-    let member = replica.peer(id).ok_or("it is not a member")?;
+    let member = replica.peer(id).ok_or("the replica is not a member")?;
     peer(&*replica.transport, &member).await
 }
 
@@ -90,7 +90,8 @@ pub(super) async fn relayed(
     call(transport, from, &RELAY, &target, RELAY_TIMEOUT).await
 }
 
-/// Declares one of consensus's own methods. Their messages are encoded like Raft's.
+/// Declares a peer method of the consensus crate itself. Its messages are encoded like Raft's
+/// messages.
 pub(crate) const fn method<Q, A>(name: &'static str) -> PeerMethod<Q, A>
 where
     Q: Serialize + DeserializeOwned + Send + Sync + 'static,

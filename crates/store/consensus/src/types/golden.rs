@@ -1,7 +1,8 @@
-//! The bytes of every message, log entry and membership of Raft.
+//! Golden tests for the encoding of every Raft message, log entry and membership.
 //!
-//! Older versions read and write exactly these. If an update of openraft changes its types, do not
-//! change the bytes here: adapt the conversions in `wire`, or rolling upgrades and rollbacks break.
+//! Older versions read and write exactly these bytes. If an update of openraft changes its types,
+//! adapt the conversions in `wire`. Do not change the bytes here, because that would break rolling
+//! upgrades and rollbacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{EntryData, PeerNode, TypeConfig, invalid, log_id, next, stored_id};
 use crate::types;
 
-/// A type of openraft, and its conversion to and from the type that is serialized in its place.
+/// Converts an openraft type to and from the wire type that is serialized in its place.
 pub(crate) trait Message: Sized {
     type Wire: Serialize + DeserializeOwned;
 
@@ -99,7 +99,7 @@ impl Message for types::Membership {
 #[derive(Serialize, Deserialize)]
 enum Payload<'a> {
     Blank,
-    /// Only decoded: `EntryData` holds this variant in its encoded form.
+    /// This variant is only used for decoding. `EntryData` already holds a command in encoded form.
     Normal(&'a [u8]),
     Membership(Membership),
 }
@@ -114,8 +114,8 @@ pub(super) fn encode_payload(payload: &types::Payload) -> Bytes {
     types::encode(&payload).into()
 }
 
-/// Decodes the payload at the beginning of `rest`, which must be a part of `bytes`. A command
-/// shares those bytes.
+/// Decodes the payload at the beginning of `rest`, which must be a slice of `bytes`. A decoded
+/// command points into `bytes` instead of being copied.
 pub(super) fn next_payload(bytes: &Bytes, rest: &mut &[u8]) -> io::Result<types::Payload> {
     let from_here = *rest;
     Ok(match next(rest)? {
@@ -182,8 +182,8 @@ pub(crate) fn decode_append(message: &Bytes) -> io::Result<AppendEntriesRequest<
     })
 }
 
-/// The response to an append request outside of a stream. It names no log position, so it only has
-/// a meaning together with its request.
+/// The response to an append request outside of a stream. The response names no log position, so it
+/// can only be interpreted together with its request.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
@@ -219,8 +219,8 @@ impl AppendResponse {
     }
 }
 
-/// Why a request in a replication stream was rejected. There is no room for openraft's conflict
-/// hint, so the leader finds the last matching entry by binary search.
+/// Why a request in a replication stream was rejected. The format has no field for openraft's
+/// conflict hint, so the leader finds the last matching entry by binary search.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum StreamError {
     Conflict(LogId),
@@ -286,9 +286,12 @@ pub(crate) fn encode_vote_request(request: &raft::VoteRequest<TypeConfig>) -> By
     types::encode(&request).into()
 }
 
-/// openraft lets a transfer override only the lease of the leader that has ordered it, to protect
-/// lease reads. The message does not name that leader, and our reads rely on no lease, so a
-/// transfer counts as ordered by the leader in the receiver's `own_vote`.
+/// Decodes a request for a vote or a pre-vote.
+///
+/// To protect lease reads, openraft lets a leadership transfer override only the lease of the
+/// leader that ordered the transfer. Our message does not name that leader, and our reads do not
+/// rely on leases. So a transfer is treated as if the leader in the receiver's `own_vote` had
+/// ordered it.
 pub(crate) fn decode_vote_request(
     bytes: &[u8],
     own_vote: Option<types::Vote>,
@@ -297,7 +300,7 @@ pub(crate) fn decode_vote_request(
     Ok(raft::VoteRequest {
         vote: Message::from_wire(vote)?,
         last_log_id: last_log_id.map(log_id),
-        leadership_transfer_from: own_vote.filter(|_| leadership_transfer),
+        leadership_transfer_from: if leadership_transfer { own_vote } else { None },
     })
 }
 

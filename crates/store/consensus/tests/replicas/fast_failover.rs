@@ -66,7 +66,8 @@ async fn restarted_cluster_elects_a_leader_without_an_election_timeout() {
     restart_cluster([1, 2, 3]).await;
 }
 
-/// The followers find their former leader running, so only its answer can end its lease.
+/// The former leader is running again when the followers start. They can only end its lease after
+/// it has answered that it no longer leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_followers_do_not_wait_for_the_lease_of_a_restarted_leader() {
     restart_cluster([3, 2, 1]).await;

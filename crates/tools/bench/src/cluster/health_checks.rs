@@ -1,4 +1,4 @@
-//! What the health checks cost the leader.
+//! Measures how much of the leader's CPU time the health checks use.
 
 use anyhow::Result;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
-//! Measures the removal of endpoints with canaries: pods without an owner that join an
-//! application's Service, and are then deleted or fail their probe. Doing that to the pods of
-//! Deployments would change the rate of starts.
+//! Measures how long the removal of an endpoint takes. It uses canaries: pods without an owner that
+//! join an application's Service, and are then deleted or fail their probe. Using the pods of
+//! Deployments instead would change the rate of pod starts.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -20,7 +20,8 @@ use crate::simulated::{CANARY_LABEL, Change, FAILING_LABEL, SAMPLE_TIMEOUT, node
 use crate::workloads;
 
 const CANARIES_PER_SECOND: u32 = 2;
-/// A canary waits for two samples, so there cannot be more than these at a time.
+/// The most canaries that can exist at once. Each canary waits for two samples, and each wait ends
+/// after `SAMPLE_TIMEOUT`.
 const MAX_CANARIES: usize = 2 * (SAMPLE_TIMEOUT.as_secs() as usize) * CANARIES_PER_SECOND as usize;
 /// A prime, which spreads the canaries over applications and namespaces.
 const STRIDE: usize = 7907;
@@ -80,7 +81,8 @@ impl Cluster<'_> {
         send(worker, "DELETE", &path, &json!({ "gracePeriodSeconds": 0 })).await
     }
 
-    /// Tells the samples when their EndpointSlices are stored, until it is dropped.
+    /// Watches EndpointSlices, and records for each sample when its slice was stored. Runs until
+    /// the future is dropped.
     pub(super) async fn follow_slices(&self) -> Infallible {
         loop {
             let Err(error) = self.watch_slices().await;
@@ -96,7 +98,7 @@ impl Cluster<'_> {
         let mut connection = self.load.client.connect().await?;
         let mut lines = connection.stream(&path).await?;
         loop {
-            let line = lines.next_line().await?.context("the server has ended it")?;
+            let line = lines.next_line().await?.context("the server ended the watch")?;
             self.fleet.propagation().slice_stored(str::from_utf8(&line)?);
         }
     }

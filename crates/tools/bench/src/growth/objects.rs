@@ -1,4 +1,5 @@
-//! The objects that only the growth benchmark creates, each with the path of its collection.
+//! Builds the objects that only the growth benchmark creates. Each object is returned with the path
+//! of its collection.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,8 @@ use crate::workloads::Workloads;
 
 pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// It has the size of a certificate with its key. Replicas pass it on, although it is unusable.
+/// A TLS Secret of the size of a real certificate and key. The content is not a usable certificate,
+/// but replicas pass it on anyway.
 pub fn secret(workloads: &Workloads, idx: usize) -> (String, Value) {
     let secret = json!({
         "metadata": { "name": format!("site-{idx}") }, "type": "kubernetes.io/tls",

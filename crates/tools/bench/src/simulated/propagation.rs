@@ -1,9 +1,9 @@
-//! Hands out the addresses of pods, and measures for a sample of them the time from a change of
-//! the pod until the last node has received the change of its endpoint.
+//! Assigns addresses to pods, and measures endpoint propagation for a sample of the pods. The
+//! measured time runs from a change of the pod until the last node has received the changed
+//! endpoint.
 //!
 //! Decoding the feed for each of thousands of nodes would cost more than sending it. So sampled
-//! pods get addresses from a range of their own, and nodes only search the encoded feed for that
-//! range.
+//! pods get addresses from a separate range, and nodes only search the encoded feed for that range.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -27,7 +27,8 @@ const SAMPLED_NETWORK: [u8; 2] = [241, 0];
 const ENDPOINT_START: [u8; 4] = [0x0a, 4, SAMPLED_NETWORK[0], SAMPLED_NETWORK[1]];
 /// The field `ready`, which follows the address of a ready endpoint.
 const READY: [u8; 2] = [0x20, 1];
-/// The same two in the JSON of an EndpointSlice, whose keys are sorted.
+/// The equivalents of `ENDPOINT_START` and `READY` in the JSON of an EndpointSlice, whose keys are
+/// sorted.
 const JSON_ENDPOINT_START: &str = r#"{"addresses":["241.0."#;
 const JSON_READY: &str = r#"],"conditions":{"ready":true"#;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(250);
@@ -77,14 +78,14 @@ struct Sample {
     arrival: oneshot::Sender<()>,
 }
 
-/// The ended samples of one change.
+/// The finished samples of one kind of change.
 #[derive(Default)]
 struct Series {
     /// For a missed sample, the latency is the time until it was given up.
     latencies: Vec<Duration>,
     n_missed: usize,
-    /// The total time until the pod was stored, from then until its slice was, and from then until
-    /// the last node had it.
+    /// The summed durations of three stages: until the pod was stored, until its EndpointSlice was
+    /// stored, and until the last node had received the change.
     stages: [Duration; 3],
 }
 
@@ -135,10 +136,11 @@ impl Propagation {
         receiver
     }
 
-    /// Restarts the clock of a sample whose node reports the change only now.
+    /// Restarts the clock of a sample, because the pod's node is only now reporting the change.
     pub(super) fn reported(&self, address: Ipv4Addr) {
         if let Some(sample) = self.0.lock().pending.get_mut(&address) {
-            (sample.reported_at, sample.pod_stored_at) = (Instant::now(), None);
+            sample.reported_at = Instant::now();
+            sample.pod_stored_at = None;
         }
     }
 
@@ -218,7 +220,7 @@ impl State {
             && let Some(sample) = self.pending.remove(&address)
         {
             self.ended.entry(sample.change).or_default().add(&sample);
-            // Nobody waits for the samples of the rollouts' pods.
+            // Sending fails for the pods of rollouts, because nobody waits for their samples.
             let _ = sample.arrival.send(());
         }
     }

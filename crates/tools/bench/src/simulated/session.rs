@@ -270,8 +270,11 @@ impl Node {
             now: &rfc3339(self.shared.clock.unix_ms()),
             with_events: behaviour == Behaviour::Complete,
         };
-        if let Some(address) = pod.canary_address().filter(|_| behaviour == Behaviour::Complete) {
-            // A deleted canary stays, as in its grace period, so that its slice still names it.
+        if let Some(address) = pod.canary_address()
+            && behaviour == Behaviour::Complete
+        {
+            // A deleted canary keeps running, like a pod in its grace period, so that its
+            // EndpointSlice still lists it.
             if action != Action::Stop {
                 self.shared.propagation.reported(address);
                 batch.pods.push(reporter.status(&pod, action, Some(&address.to_string())));

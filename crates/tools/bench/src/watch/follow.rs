@@ -120,8 +120,8 @@ async fn follow(mut body: Incoming, latencies: Arc<Latencies>) {
     }
 }
 
-/// Reports the sequence numbers that end in a chunk. `tail` keeps the last bytes of the stream,
-/// because a number may span several chunks.
+/// Calls `found` for each sequence number that ends in `chunk`. `tail` keeps the last bytes of the
+/// stream, because a number may span several chunks.
 fn scan(key: &Finder<'_>, tail: &mut Vec<u8>, chunk: &[u8], mut found: impl FnMut(usize)) {
     let n_kept = key.needle().len() + DIGITS;
     let cut = tail.len();

@@ -1,4 +1,4 @@
-//! The controllers, while they cannot keep up with their work.
+//! Tests of the controllers when they cannot keep up with their work.
 
 use kontiki_base::resources::ENDPOINT_SLICES;
 use kontiki_scheme::kind::Subresource;

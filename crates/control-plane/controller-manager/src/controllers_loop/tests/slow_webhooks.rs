@@ -1,4 +1,4 @@
-//! The controllers, while a webhook does not answer for one namespace.
+//! Tests of the controllers when a webhook does not answer for one namespace.
 
 use kontiki_base::status::Status;
 use kontiki_registry::{Admission, Attributes, LazyObject};
@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::*;
 use crate::controllers_loop::pipeline::MAX_ADMITTING;
 
-/// Holds back the pods of the namespace `red` until the value is true.
+/// A webhook that blocks the pods of the namespace `red` until the channel holds `true`.
 struct SlowWebhook(watch::Receiver<bool>);
 
 impl Admission for SlowWebhook {

@@ -39,7 +39,8 @@ pub(super) struct Desired {
     pub(super) config_maps: BTreeSet<Key>,
     /// The part of `Collector::certificates` that comes from Gateways.
     gateway_certificates: BTreeMap<Key, Vec<Host>>,
-    /// The Secret of each certificate, by the key of its stand-in.
+    /// Maps the key of a stand-in Secret to the key of the TLS Secret that it replaces while that
+    /// Secret is missing.
     stand_ins: BTreeMap<Key, Key>,
 }
 
@@ -258,7 +259,8 @@ fn routes_key(kind: &str, source: &Key) -> Key {
     Key::new(ROUTES, Arc::clone(&source.namespace), format!("{kind}/{}", source.name))
 }
 
-/// The key of a Secret's certificate with the chunk `idx` of its hosts.
+/// Returns the key of the object that holds a Secret's certificate and chunk number `idx` of the
+/// certificate's hosts.
 fn certificate_key(secret: &Key, idx: usize) -> Key {
     let name = match idx {
         0 => secret.name.to_string(),

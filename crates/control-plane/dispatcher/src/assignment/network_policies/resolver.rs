@@ -128,7 +128,8 @@ impl Builder<'_> {
         let mut spec = object.typed::<NetworkPolicy>().ok()?.spec.clone().unwrap_or_default();
         let mut excess = policy_excess(&spec);
         if excess.is_some() {
-            (spec.ingress, spec.egress) = (None, None);
+            spec.ingress = None;
+            spec.egress = None;
         }
         let proxy_rules = self.proxy.admitting_rules(&self.key.namespace, &spec);
         let mut policy = self.policy(spec);

@@ -254,7 +254,7 @@ fn named_port(pod: &Object, protocol: &str, name: &str) -> Option<u16> {
     let Ok(ports) = pod.project(|object| {
         let pod: Pod = kontiki_base::json::from_slice(&object.json_without_managed_fields())
             .unwrap_or_else(|error| {
-                tracing::warn!(pod = %object.key, %error, "network policies skip the ports of a malformed pod");
+                tracing::warn!(pod = %object.key, %error, "skipping the ports of a malformed pod while resolving network policies");
                 Pod::default()
             });
         let named = pod.spec.iter().flat_map(long_running_ports).filter_map(|port| {

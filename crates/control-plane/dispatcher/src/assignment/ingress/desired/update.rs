@@ -1,4 +1,4 @@
-//! Brings the desired routes and certificates up to date, and returns what nodes have to be sent.
+//! Updates the desired routes and certificates, and returns the changes to send to nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +21,9 @@ impl Desired {
         changes(snapshot, &old.objects, &self.objects)
     }
 
-    /// Recomputes what follows from the changed `ingresses`, in their old and new states, and from
-    /// the changed `secrets`. Returns `None`, without a change, if that needs a rebuild.
+    /// Recomputes the objects that derive from the changed `ingresses` and `secrets`. `ingresses`
+    /// holds both the old and the new state of each Ingress. Returns `None` and changes nothing if
+    /// a full rebuild is needed.
     pub fn update(
         &mut self,
         snapshot: &Snapshot,
@@ -42,8 +43,9 @@ impl Desired {
             return Some(Vec::new());
         }
         let old = self.objects_of(&users, &secrets);
-        // The reservations depend on who uses wildcards, and on whether there is any other object.
-        // There are no objects either if Ingresses are disabled.
+        // Host reservations depend on which Ingresses use wildcards, and on whether any other
+        // object exists. A change of either needs a rebuild. The second test also covers disabled
+        // Ingresses, because there are no objects then.
         let changes_wildcards =
             !collector.reserved.is_empty() && ingresses.iter().any(has_wildcard);
         if changes_wildcards || self.objects.len() <= old.len() + 1 {
@@ -52,7 +54,8 @@ impl Desired {
         for object in users.iter().filter_map(|key| snapshot.get(key)) {
             collector.add_ingress(&object);
         }
-        // The other certificates of these Ingresses lack the hosts of their other users.
+        // Drop the certificates of unchanged Secrets. Their host lists are incomplete here, because
+        // other Ingresses may use the same Secrets.
         collector.certificates.retain(|secret, _| secrets.contains(secret));
         collector.add_certificates();
         let new = collector.desired;

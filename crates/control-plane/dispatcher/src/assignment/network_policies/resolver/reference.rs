@@ -121,7 +121,10 @@ impl Resolver<'_> {
             Some(selector) => parsed(selector),
             None => Some(LabelSelector::everything()),
         };
-        let Some(pods) = pods.filter(|_| peer.ip_block.is_none()) else {
+        if peer.ip_block.is_some() {
+            return Vec::new();
+        }
+        let Some(pods) = pods else {
             return Vec::new();
         };
         let Some(namespaces) = &peer.namespace_selector else {
@@ -165,13 +168,13 @@ fn address(pod: &Object) -> Arc<PodEndpoint> {
     let Ok(address) = pod.project(|object| {
         let pod: Pod = kontiki_base::json::from_slice(&object.json_without_managed_fields())
             .unwrap_or_else(|error| {
-                tracing::warn!(pod = %object.key, %error, "network policies skip a malformed pod");
+                tracing::warn!(pod = %object.key, %error, "skipping a malformed pod while resolving network policies");
                 Pod::default()
             });
         let is_terminal = pod.phase().is_terminal();
         let spec = pod.spec.unwrap_or_default();
         let status = pod.status.unwrap_or_default();
-        let ip = status.pod_ip.filter(|_| !is_terminal && spec.host_network != Some(true));
+        let ip = if is_terminal || spec.host_network == Some(true) { None } else { status.pod_ip };
         let named = long_running_ports(&spec).filter_map(|port| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             let number = u16::try_from(port.container_port).ok()?;
