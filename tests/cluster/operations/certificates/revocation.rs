@@ -119,7 +119,7 @@ async fn node_name_belongs_to_the_last_joiner_until_revoked() {
     assert_ends(second_session).await;
     assert_unauthorized(&second, "was revoked").await;
     let error = join_node(&cluster, "n", &token).await.unwrap_err();
-    assert!(format!("{error:#}").contains("create a new token"));
+    assert!(format!("{error:#}").contains("Create a new token"));
 
     let token = cluster.join_token("node");
     let third = join_node(&cluster, "n", &token).await.unwrap();
