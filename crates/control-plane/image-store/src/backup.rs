@@ -73,7 +73,9 @@ impl ImageStore {
         let config = export.has_config.then_some(image.id());
         let blobs = config.into_iter().chain(export.layers.iter().map(|it| hex_of(it)));
         let blobs: Vec<_> = blobs.map(str::to_owned).collect();
-        destination.read(&self.backups.last_snapshot()?.series, image.namespace(), blobs).await
+        // The series only tells where to look first, so a restore does not depend on it.
+        let series = self.backups.last_snapshot().unwrap_or_default().series;
+        destination.read(&series, image.namespace(), blobs).await
     }
 
     /// Runs one round of uploads and maintenance. It contacts the destination only for a new image,
@@ -252,7 +254,10 @@ impl ImageStore {
             return Ok(());
         }
         self.store.read_barrier().await?;
-        let records = record::in_namespace(&self.snapshot(), namespace);
+        // An image whose record cannot be decoded may share any layer with the expired images.
+        let Some(records) = record::complete_namespace(&self.snapshot(), namespace) else {
+            return Ok(());
+        };
         let (unneeded, needed): (Vec<_>, Vec<_>) = records.into_iter().partition(is_unneeded);
         let kept: BTreeSet<_> = needed.iter().flat_map(|it| it.blobs()).collect();
         for record in unneeded {

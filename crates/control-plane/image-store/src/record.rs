@@ -135,19 +135,25 @@ pub(crate) fn find(snapshot: &Snapshot, image: &ClusterImage) -> Option<Arc<Reco
     decode(&*snapshot.find(CONFIGURATIONS, "", &name_of(image))?)
 }
 
-fn with_prefix(snapshot: &Snapshot, prefix: &str) -> Vec<Arc<Record>> {
+/// The records whose names begin with `prefix`, with `None` for each that cannot be decoded.
+fn with_prefix(snapshot: &Snapshot, prefix: &str) -> Vec<Option<Arc<Record>>> {
     let objects = snapshot.list(CONFIGURATIONS, None, Some(("", prefix)));
-    objects.take_while(|it| it.key.name.starts_with(prefix)).filter_map(|it| decode(&it)).collect()
+    objects.take_while(|it| it.key.name.starts_with(prefix)).map(|it| decode(&it)).collect()
 }
 
 /// All records. Those of a namespace are adjacent.
 pub(crate) fn all(snapshot: &Snapshot) -> Vec<Arc<Record>> {
-    with_prefix(snapshot, PREFIX)
+    with_prefix(snapshot, PREFIX).into_iter().flatten().collect()
 }
 
 /// The records of a namespace, including those of deleted namespaces with the same name.
 pub(crate) fn in_namespace(snapshot: &Snapshot, namespace: &str) -> Vec<Arc<Record>> {
-    with_prefix(snapshot, &format!("{PREFIX}{namespace}."))
+    with_prefix(snapshot, &format!("{PREFIX}{namespace}.")).into_iter().flatten().collect()
+}
+
+/// Like [`in_namespace`], but `None` if any of the records cannot be decoded.
+pub(crate) fn complete_namespace(snapshot: &Snapshot, namespace: &str) -> Option<Vec<Arc<Record>>> {
+    with_prefix(snapshot, &format!("{PREFIX}{namespace}.")).into_iter().collect()
 }
 
 /// The records that the users of a namespace may see: its own images that have not expired.

@@ -130,7 +130,11 @@ impl ImageStore {
 
     async fn expire(&self, now_unix_ms: u64) -> Result<()> {
         let snapshot = self.snapshot();
-        let last = self.backups.last_snapshot()?;
+        // No image expires while it is unknown which snapshots may need it. The health checks
+        // report that error.
+        let Ok(last) = self.backups.last_snapshot() else {
+            return Ok(());
+        };
         let records = record::all(&snapshot);
         let is_full = |node: &str| self.nodes(&snapshot).get(node).is_some_and(|it| !it.has_room);
         for records in record::by_namespace(&records) {

@@ -87,6 +87,19 @@ async fn expired_image_stays_while_a_snapshot_may_need_it() {
 }
 
 #[tokio::test]
+async fn no_layer_is_pruned_while_a_record_cannot_be_decoded() {
+    let (mut it, mut uploader) = Fixture::with_backups().await;
+    it.fake.run_pod("a", 1);
+    it.settle(GRACE_PERIOD).await;
+    let name = format!("image.shop.web.{}", image(1).id());
+    let later_format = serde_json::json!({"image": 7});
+    it.fake.put(kontiki_base::resources::CONFIGURATIONS, "", &name, &later_format);
+    it.take_snapshot("s", 8, Some(6));
+    it.store.back_up(&mut uploader).await.unwrap();
+    assert_eq!(it.has_layers("s"), [true; 3]);
+}
+
+#[tokio::test]
 async fn lost_and_damaged_files_are_uploaded_again() {
     let (it, mut uploader) = Fixture::with_backups().await;
     fs::remove_file(it.file("s", 2)).unwrap();
