@@ -7,6 +7,7 @@
 //! overwritten. [`IfUndecodable`] says what a write does instead.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,10 +95,17 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Record<T> {
     /// Like `read`, for a caller that has to go on in any case. If the record cannot be decoded,
     /// this logs the error and returns `None`.
     pub fn read_or_log(&self, snapshot: &Snapshot) -> Option<Arc<T>> {
-        self.read(snapshot).unwrap_or_else(|error| {
-            tracing::error!(cause = %error.source, "{error}");
-            None
-        })
+        /// Marks a revision of the record whose error is already in the log.
+        struct Logged;
+
+        let stored = self.find(snapshot)?;
+        let log_once = |error: &Undecodable| {
+            let Ok(_) = stored.project(|_| {
+                tracing::error!(cause = %error.source, "{error}");
+                Ok::<_, Infallible>(Logged)
+            });
+        };
+        stored.project(Self::decode).inspect_err(log_once).ok()
     }
 
     /// Decodes an object that a listing of the records has returned.
@@ -155,7 +163,8 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Record<T> {
     /// Creates, changes or deletes the record, and tries again after a conflict or an election.
     ///
     /// `change` gets the current value and returns the next one, where `None` stands for no record.
-    /// It is called again for each attempt. Nothing is written if it returns the same value.
+    /// Nothing is written if it returns the same value. It is called again for each attempt, and an
+    /// attempt whose outcome was unknown may have been committed, so `change` must be idempotent.
     pub async fn update(
         &self,
         store: &dyn ReplicatedStore,
@@ -171,6 +180,9 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Record<T> {
             failure = match commit(store, ops).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => contended(),
+                Err(error @ (ProposeError::TooLarge | ProposeError::Stopping)) => {
+                    return Err(error.into());
+                }
                 Err(error) => error.into(),
             };
         }
