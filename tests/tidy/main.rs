@@ -7,6 +7,7 @@ mod dependencies;
 mod docs;
 mod layers;
 mod monitoring;
+mod style;
 mod workspace_hack;
 
 use std::collections::HashSet;
