@@ -103,8 +103,17 @@ fn page_of_commands_is_up_to_date() {
 #[test]
 fn page_of_metrics_is_up_to_date() {
     let mut page = "# Metrics\n\n\
-        Metrics without the prefix `kontiki_` have the same names and labels as in Kubernetes. Those that are computed\n\
-        for each scrape, such as the usage of processes, containers and volumes, are not listed here.\n\n\
+        Control-plane replicas, gateways and nodes serve metrics in the format of Prometheus:\n\n\
+        ```console\n\
+        $ kubectl get --raw /metrics | grep kontiki_api_requests_total\n\
+        # HELP kontiki_api_requests_total REST and gRPC requests answered.\n\
+        # TYPE kontiki_api_requests_total counter\n\
+        kontiki_api_requests_total 64\n\
+        ```\n\n\
+        [Monitor the cluster](../operate/monitoring.md#prometheus) shows how to scrape them.\n\n\
+        Metrics without the prefix `kontiki_` have the same names and labels as in Kubernetes. This\n\
+        page leaves out the metrics that are computed for each scrape, such as the resource usage of\n\
+        processes, containers and volumes.\n\n\
         ## Without labels\n\n| name | type | meaning |\n|---|---|---|\n"
         .to_owned();
     for (name, kind, help) in CATALOG {
