@@ -1,4 +1,4 @@
-//! Shows which steps of the changelog's list "Before you upgrade" apply to the objects in this
+//! Shows which steps of the manual's list "Before you upgrade" apply to the objects in this
 //! cluster.
 //!
 //! These steps do not block an upgrade. Most of them only ask the operator to review an object, and
@@ -26,7 +26,7 @@ const MAX_NAMED: usize = 20;
 type Detector = (&'static str, fn(&Value) -> Result<bool>);
 
 struct Preparation {
-    /// The title of the step, which is the bold text of its entry in the changelog.
+    /// The title of the step, which is the bold text of its entry in the manual.
     title: &'static str,
     /// The step only applies to an upgrade from a version before this one.
     since: &'static str,
@@ -100,11 +100,12 @@ pub async fn print(cluster: &Cluster, steps: &[Step<'_>]) -> usize {
         }
     }
     if !found.is_empty() {
-        println!("These steps of \"Before you upgrade\" in CHANGELOG.md concern your objects:");
+        println!("These steps of \"Before you upgrade\" concern your objects:");
     }
     for (title, affected) in &found {
         affected.print(title);
     }
-    println!("The changelog's steps for machines, backups and scripts cannot be checked here.\n");
+    println!("The steps for machines, backups and scripts cannot be checked here.");
+    println!("See `kontiki help reference/upgrades#before-you-upgrade`.\n");
     found.len() + n_unread
 }

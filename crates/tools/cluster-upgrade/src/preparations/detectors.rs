@@ -1,5 +1,5 @@
 //! The steps to take before an upgrade to 0.3.0, each with functions that detect the objects to
-//! which it applies. Steps that cannot be detected from objects are only in the changelog.
+//! which it applies. Steps that cannot be detected from objects are only in the manual.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Tests that the detectors find the right objects, and that their titles match the changelog.
+//! Tests that the detectors find the right objects, and that their titles match the manual.
 
 use serde_json::{Value, json};
 
@@ -11,9 +11,9 @@ fn titles(resource: &str, object: &Value) -> Vec<&'static str> {
 }
 
 #[test]
-fn changelog_promises_exactly_the_detected_steps() {
-    let changelog = include_str!("../../../../../CHANGELOG.md");
-    let section = changelog.split("\n#### ").find(|it| it.starts_with("Objects")).unwrap();
+fn manual_promises_exactly_the_detected_steps() {
+    let page = include_str!("../../../../../docs/reference/upgrades.md");
+    let section = page.split("\n#### ").find(|it| it.starts_with("Objects")).unwrap();
     let entries = section.lines().filter_map(|it| it.strip_prefix("- **")?.split("**").next());
     assert_eq!(
         Vec::from_iter(entries.map(|it| it.trim_end_matches('.'))),
