@@ -22,7 +22,7 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ("logging", "output goes to the node's rotated log, which `kontiki compose logs` shows"),
     ("mac_address", "the container gets a random MAC address"),
     ("mem_swappiness memswap_limit", "a container with a memory limit uses no swap"),
-    ("models", "no model is run, and the variables that name it are not set"),
+    ("models", "models are not run, and their environment variables are not set"),
     ("oom_kill_disable oom_score_adj", "the node decides what is killed when memory runs out"),
     ("pids_limit pids", "only the node limits the number of processes"),
     ("platform", "the image has to exist for the architecture of the node"),
@@ -30,7 +30,7 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ("runtime", "the container runs with the node's default runtime"),
     ("storage_opt", "the size of the container's file system is not limited"),
     ("use_api_socket", "the container cannot reach Docker Engine"),
-    ("userns_mode", "the container's users are those of the node"),
+    ("userns_mode", "the container uses the same user IDs as the node"),
     ("uts", "the container has a host name of its own"),
     (
         "ipv4_address ipv6_address link_local_ips",
@@ -39,7 +39,7 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ("interface_name priority gw_priority", "the container has one interface, eth0"),
     (
         "restart_policy.delay restart_policy.window",
-        "restarts are delayed by up to five minutes, more after each failure",
+        "the delay before a restart grows with each failure, up to five minutes",
     ),
     (
         "rollback_config failure_action max_failure_ratio",
@@ -47,8 +47,8 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ),
     ("update_config.delay", "an update goes on as soon as the new containers are healthy"),
     ("preferences max_replicas_per_node", "the scheduler spreads the containers over the nodes"),
-    ("template_driver", "the content is used as it is"),
-    ("the image is built without this option", "the image is built without it"),
+    ("template_driver", "the content is used unchanged, and not as a template"),
+    ("entitlements privileged provenance sbom cache_to", "the image is built without this option"),
 ];
 
 /// What it means for the project that the key at this path is ignored.

@@ -178,7 +178,10 @@ fn order_of_an_update_follows_the_file_or_has_a_note() {
     assert_eq!(strategy["rollingUpdate"], json!({"maxSurge": 1, "maxUnavailable": 0}));
     let (_, notes) =
         converted(&format!("services: {{a: {{image: a, restart: 'no', {start_first}}}}}"));
-    assert!(notes[0].starts_with("services.a.deploy.update_config: this is ignored"), "{notes:?}");
+    assert!(
+        notes[0].starts_with("services.a.deploy.update_config: this key is ignored"),
+        "{notes:?}"
+    );
 }
 
 #[test]
@@ -327,7 +330,7 @@ async fn only_a_pod_of_this_cluster_counts_as_an_answer() {
         ),
         (
             FakeNetwork(None, refused, refused),
-            "Dns: a.io does not resolve; Point the name at 192.0.2.1",
+            "Dns: a.io does not resolve. Point the name at 192.0.2.1",
         ),
         (FakeNetwork(elsewhere, (308, ""), (200, "")), "Dns: a.io resolves to 192.0.2.9, which"),
     ] {
